@@ -83,15 +83,18 @@ class AgentMemory(BackgroundLearning):
     - ``author`` is that of turns, answers and the tool ``remember``, unless a session or an API key
       has one.
     - ``budget_tokens`` limits the memories in a prompt, and the answer of the tool ``recall``.
+      That tool may always use 200 tokens, even if the budget is smaller.
     - ``place="message"`` puts the memories before the user's last message, so that a provider can
       cache the history. ``"system"`` puts them after the system prompt, which is the default
       except with Pydantic AI.
     - ``rerank`` is that of ``Facts.recall``, for prompts and for the tool ``recall``. Its time
       counts for ``timeout_ms``, but not the loading of a cross-encoder, by the first call.
     - ``if_unreachable`` says what a call does if the memory fails or takes over ``timeout_ms``:
-      ``"raise"``, or ``"continue"`` with a warning, without memories and without storing the turn.
+      ``"raise"``, or ``"continue"`` with a warning and without memories. The turn may then be
+      missing from the memory.
     - ``key`` is the API key for the URL of a node; at an HTTP port the default is ``CRDTMEM_KEY``.
     - ``durability`` is that of turns and tools, such as ``"majority"``: see ``Session.session``.
+      It does not apply to the learner's writes.
     - ``store_filter`` is called with the role and the text of a message. It returns the text to
       store, such as one without card numbers, or ``None`` to store nothing.
     - ``team``, a name or a ``Team``, lets agents share findings, with or without a user.
@@ -222,6 +225,11 @@ class AgentMemory(BackgroundLearning):
         """Take an agent's findings back, and name the answers whose prompts had them.
 
         It is ``undo`` for the team's space, with its arguments and errors.
+
+        ``since`` is a timezone-aware ``datetime``, ISO 8601 text, or microseconds since 1970; the
+        default undoes all of the agent's findings. Findings that the agent had replaced or settled
+        return. Prompts attribute them to their original agent as long as the history has that
+        write, unless the session or API key that undoes has an author of its own.
         """
         if (team := self.team) is None:
             raise no_team()

@@ -446,6 +446,8 @@ class Conversation:
         ``kind="always"`` marks it for every prompt, ``"wish"`` as a preference, and ``""`` unmarks
         it. If the user has a fact with this text, also a learned one, that fact gets the mark.
         Raises ``ConditionFailed`` if that fact or its mark has higher trust.
+
+        A new fact belongs to this conversation, and is deleted with it.
         """
         if not self._user:
             raise InvalidValue(_NO_USER, hint="name a user, or share a finding with the team")

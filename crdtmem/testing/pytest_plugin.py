@@ -31,6 +31,8 @@ def regions(
     """Yield ``Regions``, made with the arguments of the marker ``crdtmem_regions``.
 
     The parameter of an indirect parametrization is the seed.
+
+    If your project defines its own fixture named ``regions``, that fixture takes precedence.
     """
     marker = request.node.get_closest_marker("crdtmem_regions")
     names, options = (marker.args, dict(marker.kwargs)) if marker else ((), {})

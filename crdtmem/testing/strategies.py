@@ -28,6 +28,8 @@ def schedules(
 
     Each turn has a value of ``actions``. A failing schedule shrinks to fewer steps, earlier names,
     plain cuts and the seed 0. A single region has no links, so it gets neither cuts nor delays.
+
+    With several regions and the fault ``cut``, most schedules begin with one region cut off.
     """
     if not names:
         raise InvalidValue("a schedule needs regions", hint='write schedules("eu", "us", "ap")')

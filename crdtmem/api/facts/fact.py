@@ -151,6 +151,9 @@ class Verdict:
     overruled. Undoing the change or deletion that ended a verdict restores it, unless the verdict's
     trust exceeds the deletion's. At the limit of 64, the least trusted verdict is displaced first,
     then ``compatible`` ones, then the oldest.
+
+    A ``compatible`` verdict counts towards the limit of its first fact only. A verdict that an undo
+    restores has the undo's author.
     """
 
     relation: str

@@ -249,7 +249,8 @@ class Facts(FactsRead):
         conversation. Turns that are among the messages are left out. Nothing is stored.
 
         - ``messages`` are a text, or the messages of a model's call: see ``Conversation``.
-        - ``conversation`` is the session in which their turns are stored.
+        - ``conversation`` is the session in which their turns are stored. If ``messages`` has only
+          one user message, the earlier turns are read from that session.
         - ``rerank`` is that of ``recall``, for the search among both facts and turns.
 
         If the text is empty and the user has facts in the other layout (see ``SpreadFacts``),
@@ -275,6 +276,10 @@ class Facts(FactsRead):
         A prompt usually costs three listings and one to nine searches. It examines all of the
         user's facts, the matching turns, and the conversation's last 400 records. Equal state and
         messages give an equal prompt.
+
+        Matching user turns that no learner has read, up to 150, add a listing of the facts that
+        cite them. If copies of one turn take most of the hits, a further search filters all of the
+        user's turns.
         """
         made = await self._prompt(
             messages, conversation=conversation, budget_tokens=budget_tokens, rerank=rerank
@@ -350,6 +355,9 @@ class Facts(FactsRead):
         authors, unless their ``valid_at`` differs. So a retry adds nothing. No other statement is
         replaced: if the fact was updated since, its first statement becomes a new fact. A statement
         without text and object retracts the fact.
+
+        A statement that differs only in case replaces the fact's claim, because case matters in a
+        code or a name. Without a key, equal triples with different texts are separate facts.
 
         With ``extract``, the first argument is a list of messages, and the result is a list.
         ``extract(messages)`` usually asks a model, and returns texts, or dicts of fields and
@@ -1174,7 +1182,7 @@ class Facts(FactsRead):
 
         The lease is the register ``judge:lease``. During a partition each side elects a holder, so
         a pair may be judged twice, as it may if a holder dies during a call. The hourly limit
-        applies per process; further facts wait, oldest change first.
+        applies to each ``keep_judging`` call; further facts wait, oldest change first.
         """
         judging = self._judging(judge, nearest, screen, below=below, everybody=everybody)
         lease = Lease(self._backend, self._space, self.scopes, self._apply, takeover_ms)

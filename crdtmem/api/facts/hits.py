@@ -30,6 +30,9 @@ class Recollection(Tabular):
     standard deviations above the similarity of unrelated texts, or four for ``multilingual``
     outside English. A process calibrates a custom model or service by embedding 36 fixed sentences.
 
+    A hit is not weak either if its neighbour in a session matches, or if it ranks above a hit that
+    is not weak.
+
     The parts ``recency``, ``trust`` and ``confidence`` count only if given a weight. For ranking, a
     reply is a fact of a session or run whose author is ``assistant``, ``ai``, ``model`` or ``bot``.
     If a fact and its replacement both match, the replacement gets the higher score plus half of the

@@ -331,6 +331,9 @@ class FactsRead:
         questions, which cost one more read per hit. A function gets only the hits' texts, so it may
         do worse than the search on conversations.
 
+        "Today" counts as a date only if the question is in the past tense or has no other topic,
+        because it usually means "now".
+
         Under ``facts_per_user``, a search across all users scores as without the policy and is
         cached until a fact changes. It may miss concurrent writes. Its vector search is exact in
         small indexes, whereas one index of many thousands of facts is approximate.

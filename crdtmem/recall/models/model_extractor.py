@@ -116,7 +116,8 @@ class ModelExtractor:
 
     A change may share no words with the fact that it replaces. The learner therefore searches for
     up to eight new facts that name no known fact, and asks again if one of their three nearest was
-    not shown. It keeps the first answer if the second is invalid or has fewer facts.
+    not shown. It keeps the first answer if ``calls_per_hour`` is used up, or if the second answer
+    is invalid or has fewer facts.
 
     A learner with a backlog sends up to 32 turns of a conversation at once, the further ones as
     ``later``. If that fails, it sends them one by one.
