@@ -372,29 +372,6 @@ class HistoryGap(StoreError):
     ``details["cause"]`` is ``snapshot``, ``retention`` or ``erasure``, and is absent for streams
     and evicted replicas. For a snapshot, ``until_us`` is the end of the gap, and ``members`` lists
     up to 20 members with ``node``, ``region``, ``replica`` and whether each ``holds`` the period.
-
-    While a node has a gap from a snapshot:
-
-    - ``moment`` refuses a dot or another region's time in the gap, and a time before the node
-      joined. A time at which the node was offline means what the node knew then.
-    - An export of a person's history fails if another member has no gap, or if history arrives
-      during the export. Otherwise it exports the available versions.
-    - mem0's history route sets ``X-History: incomplete``.
-    - ``stream.view`` waits for missing events, and gives up if none arrives for 10 seconds.
-    - A retried ``log.pop`` raises this error with the dot of the pop, which did take effect.
-    - Concurrent edits of a file are both kept, but are not merged by lines.
-
-    The node fills the gap from other members, within these limits:
-
-    - Fetching pauses while either node has an erasure to finish, and uses about a sixth of the
-      node's time while writes arrive.
-    - Fetched writes keep the member's times, for retention and for moments, unless the node made a
-      later write before its snapshot arrived. They then count from that write.
-    - A period that no member holds stays missing. The node waits for an offline member with a
-      longer history until that member returns or is evicted.
-    - A gap also stays if an erased write replaced a value that only this node still retains.
-    - Once a gap is older than the retention, values from before it cannot be read after they are
-      overwritten.
     """
 
     code = "history_gap"

@@ -340,6 +340,20 @@ class Backend(Protocol):
         its stream's summaries; a task with its result; and a fact with its verdicts. Idempotency
         keys become keyed hashes, so retries still count once. With ``derived``, a node that lacks
         the archive or older events logs a warning and keeps the facts that cite those events.
+
+        Data that crdtmem derives from a marked entry inherits its persons, and is erased with it.
+        This covers a task's claims, errors and result; an event's summary, undo event and partial
+        copy in a fork; later edits of a file and compacted updates of a document; the value that
+        settles a conflict; a removal from a remove-wins set; a prolonged expiry; and copies made by
+        ``join``, import, rescue and undo.
+
+        An erasure unpacks only the tables from which it removes entries. Erasures that arrive
+        together share one pass over the disk.
+
+        During a shard split, both shards erase the ``places``, because both still hold them.
+        ``derived`` exchanges the ids of the affected entries with all shards, including those
+        closed to the caller's region. If a shard was unreachable, erasing the person again also
+        completes the earlier erasure. The receipt has each shard's signed part under ``by_shard``.
         """
 
     async def erasures(self) -> list[dict[str, Any]]:

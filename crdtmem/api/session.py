@@ -535,10 +535,17 @@ class MemoryProtocol(Backend, Protocol):
         run.
 
         The first page of a search over at most eight tables loads them like any read. Other
-        searches, and ``count``, leave packed tables on disk, so active users stay in memory. A
-        filter that requires an ASCII string decodes only the tables that contain it, and ``near``
-        caches 256 MiB of vectors. With the policy ``facts_per_user``, ``select`` and ``export``
-        list facts user by user rather than by id.
+        searches, and ``count``, read packed tables from disk without loading them, so active users
+        stay in memory.
+
+        A filter reads packed tables until the page is full. It decodes only the tables that contain
+        an ASCII string that it requires, and usually only the matching registers or facts. Without
+        a filter, ``newest`` reads only tables that are recent enough for the page, and a ``count``
+        of registers or facts only those with expiring entries or deleted facts. ``near`` caches 256
+        MiB of vectors, and rereads the rest for each page.
+
+        With the policy ``facts_per_user``, ``select`` and ``export`` list facts user by user rather
+        than by id.
         """
 
     async def count(
@@ -584,6 +591,9 @@ class MemoryProtocol(Backend, Protocol):
         that arrive meanwhile. A file is listed by its id, which begins with its original path: once
         for its record, and again if its content changed. A file is not restored if another file or
         folder now has its path; rename that one and repeat the undo.
+
+        If the period starts before the retained history, the call undoes what it can and logs a
+        warning. ``crdtmem undo --json`` lists the affected spaces under ``cut``.
         """
 
     async def move_facts(

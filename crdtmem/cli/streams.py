@@ -387,7 +387,8 @@ def _consume(
 
     Events are printed and then committed. With COMMAND, written after --, that runs for each event
     instead, and reads it as one line of JSON. An exit code other than 0 is a failed attempt: the
-    event comes again, and later events with its key wait for it.
+    event comes again, and later events with its key wait for it. At SIGTERM the consumer finishes
+    its current event, commits, and leaves the group.
 
     \b
     crdtmem stream consume shop orders billing --max-attempts 5 -- ./bill

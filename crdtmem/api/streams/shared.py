@@ -77,11 +77,19 @@ class SharedSubscription(Subscription):
     whole. The subscription stays usable. Its calls also raise ``ConditionFailed``, and for good,
     once the group is forgotten or another consumer has joined under this one's name.
 
-    Events without a key are spread over the buckets. When a consumer joins, the others hand buckets
-    over at their next commit, so no event is repeated. A consumer loses its buckets if it exceeds
-    ``max_handling_ms`` or blocks the event loop for a lease, and rejoins at its next ``take``. If
-    its only node is down, calls raise ``Unreachable``, and closing may take two more time-outs:
-    subscribe again later, or use ``Stream.work``.
+    Events without a key are spread over the buckets. Events that two regions publish concurrently
+    come in either order, even if they have the same key.
+
+    When a consumer joins, the others hand buckets over at their next commit, or within a second if
+    those buckets have no uncommitted events. No event is repeated, and shares differ by at most one
+    bucket. Buckets move within a second after their consumer closes, and within two seconds after
+    its lease expires. When a partition heals, positions are merged and buckets are divided again,
+    so a consumer with uncommitted events may get one ``ConditionFailed``.
+
+    A paused consumer keeps its buckets while it calls ``take``. A consumer loses its buckets if it
+    exceeds ``max_handling_ms`` or blocks the event loop for a lease, and rejoins at its next
+    ``take``. If its only node is down, calls raise ``Unreachable``, and closing may take two more
+    time-outs: subscribe again later, or use ``Stream.work``.
 
     A lease lasts from 100 ms to a day. Each consumer times the others on its own clock, and counts
     a clock jump or stall as at most a third of a lease. Commits that had not left a lost region are
@@ -91,7 +99,8 @@ class SharedSubscription(Subscription):
 
     An idle group writes nothing, so a dead consumer stays listed until a lease after the next
     event. In a busy group, a consumer writes a renewal if it has not committed for a third of its
-    lease. Each consumer makes three small reads a second, or more with a lease under ten seconds.
+    lease, and buckets without events advance every three seconds. Renewals never wait for other
+    regions. Each consumer makes three small reads a second, or more with a lease under ten seconds.
     """
 
     consumer: str

@@ -266,6 +266,9 @@ class Stream(Generic[R]):
 
         As long as a group has a cursor, retention keeps the events that it has not read. Running
         consumers of a shared group get ``ConditionFailed``.
+
+        Stop consumers at other nodes first. A concurrent commit restores the old positions, even
+        into a new group of the same name, which then skips the events that the old group committed.
         """
         return self._do("forget", group)
 

@@ -246,7 +246,8 @@ class Tasks(Generic[R]):
         - ``key``, of at most 256 letters, makes the call idempotent: if the space has a task with
           this key, in any state, that task is returned, and its ``is_new`` is false. Adds in
           regions that are cut off from each other are one task too, because its default home is the
-          cluster's oldest member. If you pass ``home``, pass the same one everywhere.
+          cluster's oldest member. If you pass ``home``, pass the same one everywhere. The first
+          call that finds a finished task under its key logs a warning, since no worker will run it.
 
         Raises ``LimitExceeded`` for a value of more than about half the limit of a value.
         """

@@ -28,6 +28,19 @@ The rules of a fork hold for the events that it inherits. They are applied when 
 because any writer can set the attribute ``fork`` and so inherit events that were never checked
 against them.
 
+A stream answers 404 until a ``PUT`` creates it. An append gets 409 if the stream is closed or has
+another content type. In a JSON stream, an array in the body is several messages. A producer's
+repeated append gets 204 and is not stored, a skipped sequence number gets 409, and an outdated
+epoch gets 403.
+
+``Stream-Up-To-Date`` marks the last page of a read, ``offset=now`` skips the existing content, and
+a long poll answers 204 if nothing arrives. ``HEAD`` returns the content type, the end offset, and
+whether the stream is closed.
+
+A fork inherits all of its source, or the part before ``Stream-Fork-Offset``.
+``Stream-Fork-Sub-Offset`` moves that point into an event. The fork has the source's content type,
+and is open even if the source is closed.
+
 Not served: the subscriptions of later versions.
 """
 
