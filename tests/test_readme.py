@@ -28,6 +28,8 @@ RUN_ELSEWHERE = {
 }  # fmt: skip
 PAGES_RUN_HERE = [page for page in PAGES if page.stem not in RUN_ELSEWHERE]
 DEPLOYMENT = sorted((ROOT / "deploy").glob("*.md"))
+# Released messages and alert rules keep naming these pages, so lines are never removed.
+NAMED_PAGES = ROOT / "tests/compatibility/named_pages.txt"
 
 
 def text_of(name: str) -> str:
@@ -119,10 +121,11 @@ def links_of(text: str) -> list[tuple[str, str]]:
 
 
 def anchors_of(text: str) -> set[str]:
-    """Return the anchors that GitHub makes of a page's headings."""
+    """Return the anchors that GitHub makes of a page's headings, and the explicit ones."""
     prose = re.sub(r"^```.*?^```", "", text, flags=re.MULTILINE | re.DOTALL)
     headings = re.findall(r"^#+ (.*)$", prose, re.MULTILINE)
-    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    made = {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    return made | set(re.findall(r'<a id="(.+?)">', prose))
 
 
 @pytest.mark.parametrize("page", [README, *PAGES, *DEPLOYMENT], ids=lambda page: page.stem)
@@ -133,6 +136,26 @@ def test_links_lead_to_existing_pages_and_headings(page: Path) -> None:
         if anchor:
             found = anchors_of(target.read_text(encoding="utf-8"))
             assert anchor in found, f"{page.name} links to {path}#{anchor}"
+
+
+def test_pages_and_anchors_named_by_messages_exist() -> None:
+    for name in NAMED_PAGES.read_text(encoding="utf-8").split():
+        path, _, anchor = name.partition("#")
+        assert (ROOT / path).exists(), name
+        assert not anchor or anchor in anchors_of((ROOT / path).read_text(encoding="utf-8")), name
+
+
+def test_pages_named_by_the_source_are_recorded() -> None:
+    named = {
+        name.decode()
+        for folder in ("crdtmem", "gossip", "deploy")
+        for path in (ROOT / folder).rglob("*")
+        if path.is_file() and path.suffix != ".md" and path.parent.name != "__pycache__"
+        for name in re.findall(rb"(?:docs|deploy)/[\w-]+\.md(?:#[\w-]+)?", path.read_bytes())
+    }
+    assert len(named) > 10
+    unrecorded = named - set(NAMED_PAGES.read_text(encoding="utf-8").split())
+    assert not unrecorded, f"add {sorted(unrecorded)} to {NAMED_PAGES}"
 
 
 def test_readme_leads_to_contents_that_list_every_page() -> None:

@@ -4,6 +4,7 @@ site_description: Multi-region replicated memory for AI agents
 docs_dir: ..
 site_dir: ../../build/site
 exclude_docs: /site/
+not_in_nav: /workers.md # Only points to other pages; a released error names it.
 hooks:
   - hooks.py
 
@@ -58,58 +59,54 @@ plugins:
             show_symbol_type_toc: true
             signature_crossrefs: true
 
-# hooks.py adds index.md, changelog.md, deploy/, formats/ and reference/ while the site is built.
+# hooks.py adds index.md, changelog.md, desk.md, deploy/, formats/ and reference/ while the site is built.
 nav:
   - Begin:
       - Overview: index.md
       - tutorial.md
       - install.md
       - concepts.md
+      - hosts.md
       - guarantees.md
-      - contents.md
-  - Tasks:
-      - Remember:
-          - facts.md
-          - recall.md
-          - verdicts.md
-          - users.md
-          - learning.md
-          - teams.md
-          - datatypes.md
-          - select.md
-          - past.md
-          - import.md
-      - Work together:
-          - tasks.md
-          - hosts.md
-          - budgets.md
-      - Record events:
-          - streams.md
-          - kafka-clients.md
-          - views.md
-          - audit.md
-      - subjects.md
       - test-your-application.md
-      - Connect agents:
-          - mcp.md
-          - folder.md
-          - sessions.md
-          - claude.md
-          - frameworks.md
-          - langgraph.md
-          - mem0.md
-          - typescript.md
-      - Connect other systems:
-          - bridges.md
-          - postgres.md
-          - redis.md
-          - kafka-bridge.md
+      - contents.md
+  - Agent memory:
+      - learning.md
+      - teams.md
+      - facts.md
+      - recall.md
+      - verdicts.md
+      - users.md
+      - past.md
+      - subjects.md
+      - import.md
+  - Shared state:
+      - datatypes.md
+      - select.md
+      - budgets.md
+      - tasks.md
+      - streams.md
+      - views.md
+      - audit.md
+  - Integrations:
+      - frameworks.md
+      - langgraph.md
+      - claude.md
+      - mcp.md
+      - mem0.md
+      - typescript.md
+      - folder.md
+      - sessions.md
+      - bridges.md
+      - postgres.md
+      - redis.md
+      - kafka-bridge.md
+      - kafka-clients.md
   - Operation:
       - operation.md
-      - settings.md
+      - networks.md
       - memory-use.md
       - recovery.md
-      - networks.md
       - console.md
       - access.md
       - scale.md
@@ -133,13 +130,16 @@ nav:
       - reference/cli.md
       - http.md
       - errors.md
-      - formats.md
-      - formats/store.md
-      - formats/records.md
-      - formats/replication.md
-      - formats/mesh.md
+      - settings.md
+      - Formats:
+          - formats.md
+          - formats/store.md
+          - formats/records.md
+          - formats/replication.md
+          - formats/mesh.md
       - changelog.md
   - Design:
       - architecture.md
       - benchmarks.md
       - contributing.md
+      - desk.md
