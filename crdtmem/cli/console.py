@@ -49,6 +49,11 @@ def console_command(
     checkpoints. Checkpoints over about 30 MiB or 400,000 items are not shown. Accepting a fork
     closes 200 conflicts at a time. Fact counts above 1,000 may include recently deleted facts.
 
+    The Key and Since filters cover a whole stream. A queue lists 25 workers and 25 kinds. If a
+    worker has held its task for over ten minutes, only that task's kind is known. A fork shows four
+    branches, and decodes 25 conflicting writes. A user's page shows the five spaces with the latest
+    facts, and does not read the archive.
+
     Each API key may have 4 background searches, and the node 16, of which two scan all data at
     once. A search ends 30 seconds after its page is closed, or when its key is revoked. About 1,000
     entries of its result are kept for five minutes.

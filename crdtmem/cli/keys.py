@@ -280,6 +280,12 @@ def audit_command(
     The audit log has the reads by API keys, exports, backups, and changes of the cluster, its keys
     and its policies.
 
+    Values for --action include `export`, `backup`, `policy`, `create key`, `revoke key`, `key
+    ring`, `invite`, `erase`, `evict`, `rescue`, `reclaim`, `move facts`, `stop`, and `catch up` for
+    what a shard copied from another. The console also records `console: settle`, `console:
+    overrule`, `console: mark`, `console: accept fork`, `console: retry task` and `console: cancel
+    task`.
+
     KEY is the key of events in streams, such as the id of a run. Its events are listed in order,
     each with what was known then and the events that answered or undid it.
 

@@ -3,6 +3,9 @@
 The target stands still at its position while it is compared, but the memory goes on. So a
 difference is only a *suspect* at first. The follower then writes all changes up to the end of the
 comparison; a suspect that none of them names is a true difference.
+
+An outbound bridge compares checksums of 65,536 key ranges, and examines only the ranges that
+differ.
 """
 
 from __future__ import annotations

@@ -42,6 +42,12 @@ Every read and write of a value returns `X-Context`. Send it with the next reque
 the answer is at least as recent. Send an `Idempotency-Key` with a write, and retries under the same
 key count once. Errors are problem details (RFC 9457) with a stable `code`.
 
+Routes about the node and its indexes, and changes under `/v1/admin/`, do not wait for a context, so
+operators can reach a lagging node. `/mem0-spread` waits on the shards of the users in the request.
+With up to eleven members, a context stays within 300 characters per shard, because nearly all
+former members share one entry. Stream cursors in Python and Durable Streams also list the writers
+that were members when the stream's newest writer joined.
+
 The API is stable: within `/v1`, fields and operations are only added."""
 
 _ALWAYS: Final = frozenset({400, 401, 403, 421, 429, 500, 503})

@@ -11,4 +11,54 @@ but a header in each event, some attributes of each topic, and a few registers i
 - Requests: ``topics``, ``configs``, ``produce``, ``fetch``, ``stored``, ``commits``, ``groups``;
   ``shards`` passes them on.
 - Sockets: ``connection`` and ``face``.
+
+Limits:
+
+- A request over ``limits.frame_bytes`` or 20,000 items, or over 16 KiB before SASL, closes the
+  connection.
+- A decompressed batch over 64 MiB, 500,000 records or a million headers gets ``MESSAGE_TOO_LARGE``,
+  as does a record over ``limits.value_bytes``.
+- One transaction holds ``limits.batch_deltas`` records, a quarter of ``limits.batch_bytes``, and
+  250,000 maps and lists. A larger batch is committed in parts.
+- Two large batches run at once, one per API key, and others wait in turn. A batch is large if it
+  has more records than a transaction, decompresses to over 256 KiB and eight times its size, or
+  does not fit in ``admission.in_flight_bytes``.
+- Eight fetches read at once, seven per API key, and others wait in turn. A fetch returns up to 8
+  MiB. A node reads ahead at most eight pages of about 1 MiB, and keeps them for two seconds.
+- An API key's ``--rate-bytes`` counts decompressed bytes, even of a refused batch, and up to 64 MiB
+  for a corrupt one. Above the rate, a batch waits for up to half its timeout, or gets the retriable
+  ``NOT_LEADER_OR_FOLLOWER``.
+- An API key's ``--rate`` counts one more request for every 200 topics or partitions, and for each
+  topic after the first that a request changes or commits in.
+- A listing has at most 10,000 topics or groups. The rest are accessible by name.
+- A group may have 1,000 members (``GROUP_MAX_SIZE_REACHED``) and a name of 255 bytes
+  (``INVALID_GROUP_ID``). At most 10,000 groups may have members (``COORDINATOR_NOT_AVAILABLE``).
+- One API key may use all of ``kafka.connections``. If keys are required, an eighth more are allowed
+  for clients that have yet to authenticate. Beyond the limit, a new connection is closed. If
+  another key has at least two more connections, that key loses one instead, preferably an idle one.
+
+Rare cases:
+
+- A search by timestamp starts 20,000 offsets before the first event written at that time, so it
+  misses earlier records that were dated into the future.
+- After a restart, the first request for a partition's end offset scans backwards through its
+  writer's events, and through all of them if the partition is empty.
+- A partition's start can move too far if a ``stream.cut`` is refused, meets a full quota, or cannot
+  find each partition's last record within half its timeout.
+- ``DescribeLogDirs`` estimates sizes from each node's first 100 events.
+- When a new writer's partitions appear, groups rebalance, and waiting consumers get
+  ``NOT_LEADER_OR_FOLLOWER`` to make them refresh their metadata. That repeats after 10 and 40
+  seconds; a group that still lacks the partitions rebalances again 10 seconds later.
+- If a group's position is beyond the end of a partition on some node, that node reports the end
+  instead.
+- ``orders`` and ``kafka.orders`` name the same stream, so only the name that created it is
+  accepted; both work if an agent created it.
+- To stop stateful stream applications, a cluster with several writers hides and refuses topics
+  named ``…-changelog``, ``…-repartition`` or ``changelog__…`` that are compacted or set
+  ``retention.ms``. Such a topic is also refused if it requests another partition count than all
+  topics have.
+- With residency, a key that covers only resident tenants must bootstrap from their shard. It uses
+  only the shards allowed to store that key, and the first of them coordinates its groups, whose
+  members are visible only to keys with the same spaces. For other keys, shard 0 sees topic names
+  but does not store them.
 """

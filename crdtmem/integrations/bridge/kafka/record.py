@@ -7,6 +7,9 @@ bridges write.
 
 The other keys of the record are *notes*, such as ``created:TOPIC``. The position always follows
 them in their transaction, so that taking the lease needs to read only the end of the record.
+
+Because Kafka compacts only closed segments, position topics use segments of 50 MiB and four hours,
+Confluent Cloud's minimum, if the broker allows that.
 """
 
 from __future__ import annotations

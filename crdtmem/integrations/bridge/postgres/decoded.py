@@ -5,6 +5,10 @@ from the WAL's text, but never to a domain or an enum, whose rules may have chan
 
 A change whose row cannot be restored enters the outbox with its key and a refusal, and a comparison
 brings the row afterwards.
+
+A row cannot be restored if a composite type has changed since, or if an update omits a large value
+whose copy in the ledger may be outdated. That is the case after its column was altered, the table
+was rewritten or changes were lost, until the comparison ends.
 """
 
 from __future__ import annotations

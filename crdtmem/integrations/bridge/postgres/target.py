@@ -10,6 +10,9 @@ one schema: each has rows of its own, which the column ``bridge`` tells apart.
 
 To find a row that the server refuses, its batch is halved until it is alone. The former row of such
 a key is deleted, since it may hold what has been erased.
+
+A verification compares rows by SHA-256. Embeddings are only checked for presence, and the
+bookkeeping in ``copy_round`` and ``crdtmem_streams`` is not compared.
 """
 
 from __future__ import annotations

@@ -293,28 +293,46 @@ async def _delete(exchange: HttpExchange) -> web.StreamResponse:
     return _changed(exchange, *await change_once(exchange, delete))
 
 
+_PAGING: Final = (
+    "A page has 1,000 items, or up to 10,000 with `limit`. Each page costs the node as much as the "
+    "full list."
+)
+_RETRYING: Final = (
+    "A retried change returns no `file`. A request that changes nothing records its idempotency "
+    "key by setting and deleting the register `//`, which appears in the change feed."
+)
+_MERGING: Final = (
+    "`PUT` with a `base`, the content that you edited, merges your text with other changes. A "
+    "binary file that differs from `base` returns 409. The content and its `base` must fit in one "
+    "request."
+)
+_DELETING: Final = (
+    "`DELETE` with `?expect=HASH` returns 409 unless the hash matches. A merged file's `hash` is "
+    "null until the next write."
+)
+
 ROUTES: Final = (
     Route(
         "GET", _FILES, "files_list", "List files.", _list, tag="files", answer=FilesPage,
-        description="Each page reads the records of the whole folder.", query=FolderQuery,
-        **_READING,
+        description=_PAGING, query=FolderQuery, **_READING,
     ),
     Route(
         "GET", _FILE, "files_read", "Read a file.", _read, tag="files", answer=FileContent,
-        query=FileQuery, **_READING,
+        description="The file may have up to 64 MiB.", query=FileQuery, **_READING,
     ),
     Route(
         "PUT", _FILE, "files_write", "Write a whole file.", _write, tag="files",
-        answer=ChangedFiles, body=WriteFile, **WRITING,
+        description=f"{_MERGING} {_RETRYING}", answer=ChangedFiles, body=WriteFile, **WRITING,
     ),
     Route(
         "POST", _FILE, "files_change", "Create, edit or rename a file, or purge a folder.", _change,
-        tag="files", answer=ChangedFiles,
+        description=_RETRYING, tag="files", answer=ChangedFiles,
         body=Annotated[FileChange, Field(discriminator="operation")], **WRITING,
     ),
     Route(
         "DELETE", _FILE, "files_delete", "Delete a file or a folder.", _delete, tag="files",
-        answer=ChangedFiles, query=DeleteFileQuery, **WRITING,
+        description=f"{_DELETING} {_RETRYING}", answer=ChangedFiles, query=DeleteFileQuery,
+        **WRITING,
     ),
     Route(
         "GET", f"{_FILE}/view", "files_view", "Show a file or a folder to a model.", _view,
@@ -322,6 +340,6 @@ ROUTES: Final = (
     ),
     Route(
         "GET", f"{_FILE}/history", "files_history", "List the changes of a file.", _history,
-        tag="files", answer=FileVersions, query=FileHistoryQuery, **_READING,
+        description=_PAGING, tag="files", answer=FileVersions, query=FileHistoryQuery, **_READING,
     ),
 )  # fmt: skip

@@ -327,7 +327,9 @@ ROUTES: Final = (
         "POST", f"{_CONSUMER}/take", "groups_take", "Take the next events of a group.", _take,
         description="The first request joins the group. The node keeps the consumer's state, so "
         "send all its requests to one node. Without a commit in between, the next `take` returns "
-        "the same events again, and that counts as an attempt.",
+        "the same events again, and that counts as an attempt. A node serves 256 consumers, at "
+        "most 128 per API key. The key needs the `write` role, and its consumers leave their "
+        "groups when it is revoked or expires.",
         answer=TakenEvents, body=TakeEvents, body_required=False, headers=_WRITE_HEADERS,
         **_WRITING,
     ),

@@ -23,7 +23,10 @@ from crdtmem.wall_clock import now_us
 _UNDOING: Final = (
     "New writes restore what each place held before; `X-Author` and `X-Trust` are theirs. It is "
     "not atomic. A repeated request undoes nothing twice, and lists only what was left to do. "
-    "410: this node lacks a part of the period, and has undone nothing. 413: over a million keys."
+    "410: this node lacks a part of the period, and has undone nothing. 413: over a million keys. "
+    "The response counts all affected keys and lists up to `limit` (default 1,000), starting with "
+    "those that have fields `left` unchanged. To undo exactly the period of a preview, pass its "
+    "`since_us` as `since`."
 )
 _PREVIEW_HEADERS: Final = (*READ_HEADERS, "X-Trust")
 

@@ -36,12 +36,17 @@ _AUDITED_WEIGHT: Final = 10
 _VIEWING: Final = (
     "The node folds the stream anew for each request. Events that were cut, erased or undone do "
     f"not count. 413: it would read over {MOST_EVENTS:,} events or {MOST_MIB} MiB; an event counts "
-    "once for each window that it is in."
+    "once for each window that it is in. Over 1,000 windows also return 413, unless `keep` selects "
+    "only the latest ones."
 )
 _AUDITING: Final = (
     "The events with this key in all streams of the space, and their answers, in canonical order. "
     f"413: it would read over {MOST_EVENTS // _AUDITED_WEIGHT:,} events, or "
-    f"{MOST_MIB / _AUDITED_WEIGHT} MiB."
+    f"{MOST_MIB / _AUDITED_WEIGHT} MiB. For a longer run, `last` reads up to 500 latest events."
+)
+_SUMMARIZING: Final = (
+    "The summary is read as a Python program stored it, and is not extended. Its `value` is null "
+    "if there is none for this `version`, or if one of its events was erased or undone."
 )
 _OF_WINDOWS: Final = [one.name for one in fields(Window) if one.name not in ("value", "revision")]
 """A revision compares with an earlier answer, which the node does not keep."""
@@ -192,7 +197,7 @@ ROUTES: Final = (
     ),
     Route(
         "GET", f"{_STREAM}/summary", "read_summary", "Read the stored summary of a stream.",
-        _summary, description="It is not extended: that takes a function, and so Python.",
+        _summary, description=_SUMMARIZING,
         tag="stream", datatype="stream", answer=SummaryAnswer, query=SummaryQuery, **_READING,
     ),
     Route(
