@@ -14,7 +14,7 @@ def buckets_pass_events_unread(patches: Patches) -> None:
 
     def hasty(self: Consumer, most: int) -> Any:
         handed = hand_out(self, most)
-        self.skip(self._page_end)
+        self.skip(self._page_end.vector)
         return handed
 
     patches.replace(Consumer, "hand_out", hasty)
