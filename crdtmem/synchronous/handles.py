@@ -848,6 +848,9 @@ class SyncFactsRead(Shell):
         questions, which cost one more read per hit. A function gets only the hits' texts, so it may
         do worse than the search on conversations.
 
+        "Today" counts as a date only if the question is in the past tense or has no other topic,
+        because it usually means "now".
+
         Under ``facts_per_user``, a search across all users scores as without the policy and is
         cached until a fact changes. It may miss concurrent writes. Its vector search is exact in
         small indexes, whereas one index of many thousands of facts is approximate.
@@ -986,7 +989,8 @@ class SyncFacts(SyncFactsRead):
         conversation. Turns that are among the messages are left out. Nothing is stored.
 
         - ``messages`` are a text, or the messages of a model's call: see ``Conversation``.
-        - ``conversation`` is the session in which their turns are stored.
+        - ``conversation`` is the session in which their turns are stored. If ``messages`` has only
+          one user message, the earlier turns are read from that session.
         - ``rerank`` is that of ``recall``, for the search among both facts and turns.
 
         If the text is empty and the user has facts in the other layout (see ``SpreadFacts``),
@@ -1012,6 +1016,10 @@ class SyncFacts(SyncFactsRead):
         A prompt usually costs three listings and one to nine searches. It examines all of the
         user's facts, the matching turns, and the conversation's last 400 records. Equal state and
         messages give an equal prompt.
+
+        Matching user turns that no learner has read, up to 150, add a listing of the facts that
+        cite them. If copies of one turn take most of the hits, a further search filters all of the
+        user's turns.
         """
 
     @overload
@@ -1053,6 +1061,9 @@ class SyncFacts(SyncFactsRead):
         authors, unless their ``valid_at`` differs. So a retry adds nothing. No other statement is
         replaced: if the fact was updated since, its first statement becomes a new fact. A statement
         without text and object retracts the fact.
+
+        A statement that differs only in case replaces the fact's claim, because case matters in a
+        code or a name. Without a key, equal triples with different texts are separate facts.
 
         With ``extract``, the first argument is a list of messages, and the result is a list.
         ``extract(messages)`` usually asks a model, and returns texts, or dicts of fields and
@@ -1242,7 +1253,7 @@ class SyncFacts(SyncFactsRead):
 
         The lease is the register ``judge:lease``. During a partition each side elects a holder, so
         a pair may be judged twice, as it may if a holder dies during a call. The hourly limit
-        applies per process; further facts wait, oldest change first.
+        applies to each ``keep_judging`` call; further facts wait, oldest change first.
         """
 
 
@@ -1507,11 +1518,19 @@ class SyncSharedSubscription(SyncSubscription):
     whole. The subscription stays usable. Its calls also raise ``ConditionFailed``, and for good,
     once the group is forgotten or another consumer has joined under this one's name.
 
-    Events without a key are spread over the buckets. When a consumer joins, the others hand buckets
-    over at their next commit, so no event is repeated. A consumer loses its buckets if it exceeds
-    ``max_handling_ms`` or blocks the event loop for a lease, and rejoins at its next ``take``. If
-    its only node is down, calls raise ``Unreachable``, and closing may take two more time-outs:
-    subscribe again later, or use ``Stream.work``.
+    Events without a key are spread over the buckets. Events that two regions publish concurrently
+    come in either order, even if they have the same key.
+
+    When a consumer joins, the others hand buckets over at their next commit, or within a second if
+    those buckets have no uncommitted events. No event is repeated, and shares differ by at most one
+    bucket. Buckets move within a second after their consumer closes, and within two seconds after
+    its lease expires. When a partition heals, positions are merged and buckets are divided again,
+    so a consumer with uncommitted events may get one ``ConditionFailed``.
+
+    A paused consumer keeps its buckets while it calls ``take``. A consumer loses its buckets if it
+    exceeds ``max_handling_ms`` or blocks the event loop for a lease, and rejoins at its next
+    ``take``. If its only node is down, calls raise ``Unreachable``, and closing may take two more
+    time-outs: subscribe again later, or use ``Stream.work``.
 
     A lease lasts from 100 ms to a day. Each consumer times the others on its own clock, and counts
     a clock jump or stall as at most a third of a lease. Commits that had not left a lost region are
@@ -1521,7 +1540,8 @@ class SyncSharedSubscription(SyncSubscription):
 
     An idle group writes nothing, so a dead consumer stays listed until a lease after the next
     event. In a busy group, a consumer writes a renewal if it has not committed for a third of its
-    lease. Each consumer makes three small reads a second, or more with a lease under ten seconds.
+    lease, and buckets without events advance every three seconds. Renewals never wait for other
+    regions. Each consumer makes three small reads a second, or more with a lease under ten seconds.
     """
 
     @property
@@ -1755,6 +1775,9 @@ class SyncStream(Shell, Generic[R]):
 
         As long as a group has a cursor, retention keeps the events that it has not read. Running
         consumers of a shared group get ``ConditionFailed``.
+
+        Stop consumers at other nodes first. A concurrent commit restores the old positions, even
+        into a new group of the same name, which then skips the events that the old group committed.
         """
 
     @overload
@@ -1911,7 +1934,8 @@ class SyncTasks(Shell, Generic[R]):
         - ``key``, of at most 256 letters, makes the call idempotent: if the space has a task with
           this key, in any state, that task is returned, and its ``is_new`` is false. Adds in
           regions that are cut off from each other are one task too, because its default home is the
-          cluster's oldest member. If you pass ``home``, pass the same one everywhere.
+          cluster's oldest member. If you pass ``home``, pass the same one everywhere. The first
+          call that finds a finished task under its key logs a warning, since no worker will run it.
 
         Raises ``LimitExceeded`` for a value of more than about half the limit of a value.
         """
@@ -2720,6 +2744,20 @@ class SyncMemoryProtocol(Shell):
         its stream's summaries; a task with its result; and a fact with its verdicts. Idempotency
         keys become keyed hashes, so retries still count once. With ``derived``, a node that lacks
         the archive or older events logs a warning and keeps the facts that cite those events.
+
+        Data that crdtmem derives from a marked entry inherits its persons, and is erased with it.
+        This covers a task's claims, errors and result; an event's summary, undo event and partial
+        copy in a fork; later edits of a file and compacted updates of a document; the value that
+        settles a conflict; a removal from a remove-wins set; a prolonged expiry; and copies made by
+        ``join``, import, rescue and undo.
+
+        An erasure unpacks only the tables from which it removes entries. Erasures that arrive
+        together share one pass over the disk.
+
+        During a shard split, both shards erase the ``places``, because both still hold them.
+        ``derived`` exchanges the ids of the affected entries with all shards, including those
+        closed to the caller's region. If a shard was unreachable, erasing the person again also
+        completes the earlier erasure. The receipt has each shard's signed part under ``by_shard``.
         """
 
     def erasures(self) -> list[dict[str, Any]]:
@@ -2854,10 +2892,17 @@ class SyncMemoryProtocol(Shell):
         run.
 
         The first page of a search over at most eight tables loads them like any read. Other
-        searches, and ``count``, leave packed tables on disk, so active users stay in memory. A
-        filter that requires an ASCII string decodes only the tables that contain it, and ``near``
-        caches 256 MiB of vectors. With the policy ``facts_per_user``, ``select`` and ``export``
-        list facts user by user rather than by id.
+        searches, and ``count``, read packed tables from disk without loading them, so active users
+        stay in memory.
+
+        A filter reads packed tables until the page is full. It decodes only the tables that contain
+        an ASCII string that it requires, and usually only the matching registers or facts. Without
+        a filter, ``newest`` reads only tables that are recent enough for the page, and a ``count``
+        of registers or facts only those with expiring entries or deleted facts. ``near`` caches 256
+        MiB of vectors, and rereads the rest for each page.
+
+        With the policy ``facts_per_user``, ``select`` and ``export`` list facts user by user rather
+        than by id.
         """
 
     def count(
@@ -2898,6 +2943,9 @@ class SyncMemoryProtocol(Shell):
         that arrive meanwhile. A file is listed by its id, which begins with its original path: once
         for its record, and again if its content changed. A file is not restored if another file or
         folder now has its path; rename that one and repeat the undo.
+
+        If the period starts before the retained history, the call undoes what it can and logs a
+        warning. ``crdtmem undo --json`` lists the affected spaces under ``cut``.
         """
 
     def move_facts(
