@@ -11,6 +11,14 @@
 The sides take turns in one run, on one disk, and each checkpoint is durable before the next step.
 ``CrdtSaver`` runs with ``store_once``. Times are medians. A part whose peer is not installed is
 left out, and the caption names what it needs.
+
+``--only`` selects parts. To install all peers::
+
+    pip install langgraph langgraph-checkpoint-sqlite langgraph-checkpoint-postgres orjson mem0ai
+
+A turn has messages of 50 and 150 words, and takes five transactions. It should be as fast as with
+the peer, and late in the chat 1.3 times as fast as with SqliteSaver. Traffic between regions is all
+that two nodes send each other over TCP, on a link too fast for compression to be used.
 """
 
 from __future__ import annotations

@@ -1,6 +1,17 @@
 """Measures what a memory keeps although its live data does not grow: after writes, and of tasks.
 
 Each figure comes from a process of its own. ``--only`` chooses among ``_PARTS``.
+
+For RAM after writes, 50 callers share one connection to the node's socket, and each write has an
+operation id.
+
+RAM per finished task is the growth of Python's heap from 10,000 to 30,000 finished tasks, in an
+embedded queue that keeps working and remembers 1,000 operation ids. Its clock advances a second per
+task, so answers expire. The first claim is also measured in an embedded memory.
+
+Disk per item is the growth of a node's store over 2,000 calls of one caller, so each call has its
+own commit. A value has 50 bytes, a fact is a short sentence without a stored vector, and a task is
+added, claimed and finished.
 """
 
 from __future__ import annotations

@@ -4,11 +4,16 @@ Both servers run on one core, one after the other, with four partitions, and syn
 same disk; the tools run on the other core. Each server gets a round to warm up, and the median of
 the later rounds counts. Reading is timed without the join of the group.
 
-The pause is the longest time between two events of a consumer whose region gets ``kill -9`` while
+The pause is the longest gap between two consumed events when the consumer's node is killed while
 another region writes. It is measured for each client that is installed, and once more with links
 that fall silent, so that the other region sees no connection end. The client always sees that.
 
 ``--only`` selects ``speed`` or ``pauses``.
+
+The tools are ``kafka-producer-perf-test`` and ``kafka-consumer-perf-test``, and measuring
+librdkafka's pause needs confluent-kafka. Kafka serves consumers straight from its files, while a
+node converts a row to a record for each event, which saturates its core. In the simulator, failover
+from a silent region can exceed the target because a region with two nodes relays acknowledgements.
 """
 
 from __future__ import annotations

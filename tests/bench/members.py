@@ -3,6 +3,9 @@
 Both clusters have three lasting nodes, which are real processes. Their logs come from
 ``tests.support.former_members``. A fourth node joins each cluster and takes single writes. A time
 is the processor time of all four nodes together, and the clusters take turns at writing.
+
+Compaction removes the former members' votes, a quarter of that log. Admissions, public keys and
+cuts stay. Each member also signs every earlier erasure.
 """
 
 from __future__ import annotations

@@ -3,6 +3,15 @@
 Every prompt comes from ``Conversation.before``, in a new conversation, and only its text is judged.
 ``--only`` chooses among the parts ``tuning`` (the default) and ``held-out``, the marks ``right``,
 ``wrong`` and ``none``, and the scenes ``months`` and ``questions``. ``--show`` prints the prompts.
+
+The suite prints the share of faulty prompts, while docs/benchmarks.md gives the share that contain
+the memory. With wrong marks, a fifth of all facts get another kind, so many trivial facts are
+marked ``always``. In the recorded run, the 10 changes took 14 extractor calls.
+
+Filler turns come from LoCoMo and tau-bench's airline chats (see ``prompts_data``), and the last of
+the 2,000 repeat the first. The questions are those in LoCoMo that one turn answers. A
+conversation's second speaker is stored as the assistant, although these replies are shorter than an
+assistant's and answer more questions.
 """
 
 from __future__ import annotations

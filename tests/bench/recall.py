@@ -5,6 +5,25 @@ not among the first ten hits. The speed is measured on sentences from the docstr
 installed packages, which are as uneven as real texts, and on a mixture of random vectors. Each
 engine runs on one thread of one process and gets the same questions, which are not among the stored
 texts. Limits are longer on slow machines: see ``yardstick``.
+
+LoCoMo is read from ``../shared/data/locomo``, beside the clone. Its turns are stored with their
+dates, which adds about 0.03 to the share found in the top ten. Boosting a turn by the question
+before it adds 0.015.
+
+These scoring rules were measured and rejected:
+
+- Boosting a turn by its session's best match adds 0.004 on LoCoMo, but loses 0.03 on questions
+  about the current fact.
+- Matching irregular verbs adds nothing, and matching similar words from the model's table adds
+  0.004 to 0.01.
+- Boosting later texts by similarity alone raises the held-out questions about the current fact to
+  0.58. But it lowers correct first hits from 0.81 to 0.69 on Python's language reference, where a
+  query has three words of a sentence and one other.
+
+The thresholds for weak hits were chosen on 40 facts about one person. There ``multilingual`` finds
+0.90 to 0.97 of the answers in the top three, and 0.50 to 0.75 of the answers to paraphrased
+questions are not weak. A static table distilled from it finds only 0.48 to 0.60 outside English, so
+none is offered.
 """
 
 from __future__ import annotations

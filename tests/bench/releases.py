@@ -3,6 +3,10 @@
 Processor time rises and falls with the other work of a machine, so it is taken by turns, and the
 least counts. Instructions, as valgrind's callgrind counts them, do not depend on other work. Of
 these too the least round counts, since a timer may start upkeep in any one.
+
+``kernel --against WHEEL`` compares processor time, whose ratios vary by a tenth or more on a busy
+machine. ``--instructions`` counts instructions instead, which takes about five minutes of processor
+time.
 """
 
 from __future__ import annotations

@@ -10,6 +10,28 @@ them all. Another moves a group to another region.
 
 ``--only`` selects rows and peers by the names in ``_ROWS``, ``_PARTS`` and ``_PEERS``, such as
 ``--only batches,values,redis-py``. If it names no row, all rows run; likewise for peers.
+
+Redis runs with ``appendfsync always``, and Kafka with ``acks=all`` and a flush of each message.
+
+This profile of 0.4.0 gives µs of processor time per event, measured with ``thread_time`` on a busy
+machine, so only the proportions carry over::
+
+    part of publishing                  one at a time  batches of 100  50 clients
+    the client                                    540              23         167
+    receive, decode and check                     217              24          73
+    stage, encode and hash                        276              23          51
+    build and insert rows                         215              22          46
+    SQLite's commit and checkpoint                546              24          48
+    publish and answer                            429               8          55
+    the whole node, with its event loop         2,102             114         335
+
+An event is stored twice, in the log and as a row, and SQLite writes each page twice, to its
+write-ahead log and to the file. A single commit makes about 280 Python calls, none of which
+dominates.
+
+At best, replaying an event costs the node 8.3 µs: 3.2 to fetch its row, 0.7 for its checksum, 1.5
+for Python objects, and 2.9 to pack and send it. The client adds 2.8 µs, and 4.4 more if the program
+reads the value. The target allows 5.5 µs in total.
 """
 
 from __future__ import annotations

@@ -15,6 +15,11 @@ The parts, which ``--only`` selects:
 Memory is the peak of a node's resident set, and times are those of one client on a Unix socket.
 The system's cache of files counts on neither side. With ``--directory`` the filled
 store is kept there for the next run.
+
+``--whole`` runs 100,000 users, ten times the default, and first takes about 20 minutes to fill the
+store. ``--whole --only node`` measures startup, and a second run with the same ``--directory`` also
+replays the writes of 1,000 users. The first ``add`` returns later than the first read because it
+waits for the ids of all facts.
 """
 
 from __future__ import annotations

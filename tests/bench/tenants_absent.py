@@ -3,6 +3,9 @@
 One user after the other adds 100 facts. The process then moves its wall clock an hour ahead, and
 waits for the packing. A second process opens the store. Each figure is the growth of the resident
 set over that of the same process with a memory of one user, divided by the number of facts.
+
+Most of that growth is fixed: numpy, the cipher, SQLite's caches, and the 8 MiB of tables that stay
+unpacked.
 """
 
 from __future__ import annotations

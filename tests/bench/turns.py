@@ -1,6 +1,21 @@
 """Measures the turns of an agent that learns, beside the last release and beside mem0.
 
-docs/benchmarks.md has the method of each part. The part ``crowd`` runs only if it is named.
+The suite needs Linux, the packages of the suite ``agent``, ``redis-server``, the last release's
+wheel and LoCoMo (see ``recall``). ``--only`` selects among ``_PARTS``; ``crowd`` runs only if it is
+named. ``--earlier``, ``--rounds``, ``--users`` and ``--turns`` change the sizes.
+
+A turn is a message and its answer, made of LoCoMo's sentences. A stub model in the agent's process
+extracts one fact from each. A user's statements repeat after 2,700 turns. This tree's agent has
+``facts_per_user=True``. mem0 has the same model and embeddings, its embedded Qdrant and no
+telemetry.
+
+Each system has its own processes, and the systems alternate in ten slices of 20 turns. Each turn
+waits until it is learned, so the learner cannot batch. Processor time covers all threads of agent
+and node, including that wait and the time between slices.
+
+Earlier turns are bulk-loaded (see ``turns_fill``). Each user then takes a real turn; in ``crowd``,
+every tenth user does. Users arrive far faster than in production, so ``absent`` (200 users) and
+``crowd`` (10,000) set ``memory.idle_ms`` to 4 s, or to ``--idle-ms``.
 """
 
 from __future__ import annotations

@@ -5,6 +5,11 @@ answers from the labels of the questions: an answer replaces what is outdated, a
 of a contradiction conflict. So a labelled pair that is never proposed gets no verdict. One
 more run stores all labels as verdicts, to show what recall makes of them, and another one does so
 for short facts of one form.
+
+A verdict cannot help if the search finds neither fact: "Which part of town do I live in?" misses
+both "rents a flat in Torry" and "bought a terraced house in Cove Bay". Without a judge, a
+contradiction is missed if one side shares no word with the question, such as "he's my only one" for
+"How many children does Bashir have?".
 """
 
 from __future__ import annotations
