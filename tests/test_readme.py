@@ -29,7 +29,7 @@ RUN_ELSEWHERE = {
 PAGES_RUN_HERE = [page for page in PAGES if page.stem not in RUN_ELSEWHERE]
 DEPLOYMENT = sorted((ROOT / "deploy").glob("*.md"))
 # Released messages and alert rules keep naming these pages, so lines are never removed.
-NAMED_PAGES = ROOT / "tests/compatibility/named_pages.txt"
+NAMED_PAGES = ROOT / "tests/compatibility/named_pages.list"
 
 
 def text_of(name: str) -> str:

@@ -46,7 +46,7 @@ def test_marks_are_written_only_where_callers_name_persons_and_by_with_persons()
             names = node.keys if isinstance(node, ast.Dict) else [node.slice] if is_set else []
             if any(getattr(name, "id", "") == "SUBJECTS" for name in names):
                 writers.add(path.relative_to(root).as_posix())
-    assert writers == {"crdt/subjects.py", "replica/transaction.py"}
+    assert writers == {"api/facts/claim_input.py", "crdt/subjects.py", "replica/transaction.py"}
 
 
 def test_summary_goes_with_each_of_its_persons_and_begins_anew(memory: SyncMemory) -> None:

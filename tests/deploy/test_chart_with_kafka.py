@@ -13,8 +13,9 @@ from tests.deploy.settings_of import settings_of
 from tests.support.capabilities import ROOT, needs
 
 INSIDE: dict[str, Any] = {"port": 9092, "tlsSecret": "123"}
-_EXAMPLE = (ROOT / "deploy" / "README.md").read_text(encoding="utf-8").split("```yaml")[1]
-OUTSIDE: dict[str, Any] = yaml.safe_load(_EXAMPLE.partition("```")[0])["kafka"]
+_EXAMPLES = (ROOT / "deploy" / "README.md").read_text(encoding="utf-8").split("```yaml")[1:]
+_VALUES = [yaml.safe_load(one.partition("```")[0]) for one in _EXAMPLES]
+(OUTSIDE,) = [one["kafka"] for one in _VALUES if "kafka" in one]
 
 
 def changes(kafka: dict[str, Any], **others: Any) -> str:

@@ -86,6 +86,7 @@ class HarnessView:
     ) -> None:
         self.replica = replica.replica
         self.evicted = replica.state.evicted
+        self.folds = replica.state.folds
         self.joined = replica.vector
         self.key = key
         self.author = stamp.author
