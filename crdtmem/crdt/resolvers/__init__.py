@@ -40,7 +40,7 @@ MERGE: Final = "merge"
 """The resolver for which a node records the changes of names: see ``crdt.name_changes``."""
 
 _ORDER: Final = "in the order None, bool, number, text, bytes, list, dict"
-_THEN_LATEST: Final = "; of equals the latest"
+_THEN_LATEST: Final = "; the latest wins a tie"
 
 _TABLE: Final = (
     Resolver("latest", 1, latest, "the value written last, by its writer's clock"),

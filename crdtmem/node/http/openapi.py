@@ -43,7 +43,8 @@ the answer is at least as recent. Send an `Idempotency-Key` with a write, and re
 key count once. Errors are problem details (RFC 9457) with a stable `code`.
 
 Routes about the node and its indexes, and changes under `/v1/admin/`, do not wait for a context, so
-operators can reach a lagging node. `/mem0-spread` waits on the shards of the users in the request.
+operators can reach a lagging node. Under `/mem0-spread`, the mem0 API for users who are spread over
+shards, a request waits only on the shards of its users.
 With up to eleven members, a context stays within 300 characters per shard, because nearly all
 former members share one entry. Stream cursors in Python and Durable Streams also list the writers
 that were members when the stream's newest writer joined.
