@@ -369,9 +369,11 @@ class HistoryGap(StoreError):
 
     Continue from the context in ``details["resume"]``, or ask a member that the hint names.
 
-    ``details["cause"]`` is ``snapshot``, ``retention`` or ``erasure``, and is absent for streams
-    and evicted replicas. For a snapshot, ``until_us`` is the end of the gap, and ``members`` lists
-    up to 20 members with ``node``, ``region``, ``replica`` and whether each ``holds`` the period.
+    If present, ``details["cause"]`` says why: the versions expired (``retention``), were erased
+    (``erasure``), or never arrived because the node caught up from a copy of another member's
+    current state (``snapshot``). With ``snapshot``, ``until_us`` is the time at which the gap ends,
+    and ``members`` lists up to 20 members with ``node``, ``region``, ``replica`` and whether each
+    ``holds`` the missing period.
     """
 
     code = "history_gap"
