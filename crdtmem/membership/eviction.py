@@ -516,8 +516,7 @@ class Evictions:
         if not cuts and self.own == self._closer(epoch, choice):
             cuts.update(self._newly_final(epoch, choice, vector))
         if cuts:
-            due = sorted(cuts.items())[:_CLOSED_AT_ONCE]
-            return [operation for cut in due for operation in closing_operations(*cut)]
+            return closing_operations(dict(sorted(cuts.items())[:_CLOSED_AT_ONCE]))
         if self._must_withdraw(epoch):
             return [withdrawal_operation(self.own)]
         if not choice.evicted:

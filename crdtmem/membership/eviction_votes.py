@@ -163,11 +163,14 @@ def withdrawal_operation(own: int) -> Operation:
     return _write(RETIRE_PREFIX, own, "delete")
 
 
-def closing_operations(replica: int, last: int) -> list[Operation]:
-    """Return the writes that record a final cut, and remove the votes of and about its replica."""
+def closing_operations(cuts: Mapping[int, int]) -> list[Operation]:
+    """Return the writes that record final cuts, and remove the votes of and about their replicas.
+
+    Writes with the same key prefix are adjacent, so that they share a segment of the batch.
+    """
+    records = [_write(FORMER_PREFIX, replica, "set", last) for replica, last in cuts.items()]
     prefixes = (PROPOSAL_PREFIX, PROMISE_PREFIX, RETIRE_PREFIX)
-    removals = [_write(prefix, replica, "delete") for prefix in prefixes]
-    return [_write(FORMER_PREFIX, replica, "set", last), *removals]
+    return records + [_write(prefix, replica, "delete") for prefix in prefixes for replica in cuts]
 
 
 def _write(prefix: str, replica: int, name: str, *arguments: Any) -> Operation:

@@ -24,7 +24,13 @@ from typing import Any, Final
 
 from crdtmem.crdt.batch import BatchHeader
 from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, as_siblings
-from crdtmem.crdt.features import FEATURES, IMPORT_NOTES, SHORT_LIVED_MEMBERS, later_than
+from crdtmem.crdt.features import (
+    FEATURES,
+    FOLDED_TOKENS,
+    IMPORT_NOTES,
+    SHORT_LIVED_MEMBERS,
+    later_than,
+)
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.crdt.policy import SYSTEM_SPACE
@@ -54,7 +60,10 @@ SHORT_LIVED_MARK: Final = "is-short-lived"
 
 _KEY_DIGITS: Final = 64
 
-_IMPLIED: Final = FEATURES.difference(later_than("0.5.0", FEATURES)) | {SHORT_LIVED_MEMBERS}
+_IMPLIED: Final = FEATURES.difference(later_than("0.5.0", FEATURES)) | {
+    SHORT_LIVED_MEMBERS,
+    FOLDED_TOKENS,
+}
 _FOR_IMPLIED: Final = "*"
 """Stands for the features ``_IMPLIED`` in a compact admission, to keep that small."""
 
@@ -164,7 +173,8 @@ def founding_operations(
     """
     replica, region = identity
     former = (predecessor, predecessor_last)
-    return [_admission((replica, region, node), replica, replica, former, features)]
+    ids = {"cluster_id": replica, "sponsor": replica}
+    return [_admission((replica, region, node), ids, former, features)]
 
 
 def greeting_features(features: Iterable[str], *, short_lived: bool) -> tuple[str, ...]:
@@ -178,10 +188,14 @@ def announcement_operation(replica: int, features: Iterable[str]) -> Operation:
     return Operation(SYSTEM_SPACE, REGISTER, key, "set", (sorted(features),))
 
 
-def identity_operation(replica: int, identity: str) -> Operation:
-    """Return the write that announces a node's public key, to which ring keys are sealed."""
+def identity_operation(replica: int, identity: str, *, compact: bool = False) -> Operation:
+    """Return the write that announces a node's public key, to which ring keys are sealed.
+
+    ``compact`` writes bytes instead of hexadecimal digits, for a cluster whose votes are compact.
+    """
     key = IDENTITY_PREFIX + replica_text(replica)
-    return Operation(SYSTEM_SPACE, REGISTER, key, "set", (identity,))
+    value = bytes.fromhex(identity) if compact else identity
+    return Operation(SYSTEM_SPACE, REGISTER, key, "set", (value,))
 
 
 def exclusion_operation(epoch: Epoch, replica: int) -> Operation:
@@ -223,7 +237,8 @@ def admission_operations(
     The newcomer must not hold deltas beyond a cut. So the sponsor first checks that it holds no
     more of any evicted replica than the sponsor itself (``Evictions.admits``), and until it may
     write, the newcomer takes batches from one member only (``sync.handshake.StateSource``).
-    ``compact`` abbreviates the features, for a cluster whose votes are compact.
+    ``compact`` is for a cluster whose votes are compact: it abbreviates the features, and omits the
+    sponsor, which the record's dot names too.
 
     Raises ``ConditionFailed`` if the sponsor is no member itself, and ``LimitExceeded`` if there
     are ``limit`` members already.
@@ -244,24 +259,21 @@ def admission_operations(
     if compact and features >= _IMPLIED:
         # Clients of any version look for ``IMPORT_NOTES`` in the record itself.
         features = features - _IMPLIED | {_FOR_IMPLIED, IMPORT_NOTES}
-    return [_admission((newcomer, region, node), epoch.own, epoch.cluster_id, former, features)]
+    # Clients of any version read the cluster id from the record, for exports and imports.
+    ids = {"cluster_id": epoch.cluster_id} | ({} if compact else {"sponsor": epoch.own})
+    return [_admission((newcomer, region, node), ids, former, features)]
 
 
 def _admission(
     identity: tuple[int, str, str],
-    sponsor: int,
-    cluster_id: int,
+    ids: Mapping[str, int],
     former: tuple[int | None, int],
     features: Iterable[str],
 ) -> Operation:
     newcomer, region, node = identity
     predecessor, predecessor_last = former
-    record: dict[str, Any] = {
-        "cluster_id": replica_text(cluster_id),
-        "node": node,
-        "region": region,
-        "sponsor": replica_text(sponsor),
-    }
+    record: dict[str, Any] = {name: replica_text(replica) for name, replica in ids.items()}
+    record.update(node=node, region=region)
     if predecessor is not None:
         record["predecessor"] = replica_text(predecessor)
         record["predecessor_last"] = predecessor_last
@@ -334,6 +346,8 @@ def _read_member(state: State, replica: int) -> Member | None:
 
 def _public_key(value: object) -> str:
     """Return a public key in lower case, or an empty text for any other value."""
+    if type(value) is bytes:
+        value = value.hex()
     is_key = type(value) is str and len(value) == _KEY_DIGITS and not value.strip(hexdigits)
     return str(value).lower() if is_key else ""
 

@@ -455,7 +455,8 @@ class Membership:
             self._identified = False
         elif self.node.identity and not self._identified:
             self._identified = True
-            operations.append(identity_operation(self.own, self.node.identity))
+            compact = bool(self.evictions.closed)
+            operations.append(identity_operation(self.own, self.node.identity, compact=compact))
         return self._write(operations, now_us) if operations else []
 
     def _sponsor_deferred(self, now_us: int) -> list[Effect]:

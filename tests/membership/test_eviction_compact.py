@@ -11,7 +11,14 @@ from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ConditionFailed
 from crdtmem.membership.eviction import LISTED_FORMER_MEMBERS, Evictions
-from crdtmem.membership.members import REGISTER, Epoch, announcement_operation
+from crdtmem.membership.members import (
+    IDENTITY_PREFIX,
+    MEMBER_PREFIX,
+    REGISTER,
+    Epoch,
+    announcement_operation,
+    records_of,
+)
 from crdtmem.replica.transaction import Operation
 from crdtmem.runtime.subjects.earlier_versions import written_by_earlier_versions
 from tests.membership.world import ACTIONS, Step, World
@@ -203,6 +210,19 @@ def test_compact_admission_is_not_taken_for_that_of_an_earlier_version():
     add_former_members(lasting, 3 * LISTED_FORMER_MEMBERS, LISTED_FORMER_MEMBERS)
     assert lasting[0].engine.membership.evictions.closed
     assert not written_by_earlier_versions(lasting[0].engine)
+
+
+def test_compact_records_keep_sponsor_features_public_key_and_cluster_id_for_clients():
+    (sponsor,) = engines.World(1).cluster("a")
+    add_former_members([sponsor], 3 * LISTED_FORMER_MEMBERS, LISTED_FORMER_MEMBERS)
+    last = max(sponsor.engine.epoch.records.values(), key=lambda member: member.order)
+    admission, key = (
+        records_of(sponsor.engine.state, prefix, last.replica)[0][1]
+        for prefix in (MEMBER_PREFIX, IDENTITY_PREFIX)
+    )
+    assert "sponsor" not in admission
+    assert admission["cluster_id"] == f"{sponsor.id:016x}"
+    assert (last.sponsor, last.features, last.identity) == (sponsor.id, FEATURES, key.hex())
 
 
 @pytest.mark.parametrize("value", [[], [0, b"short"], [0, "text"], [-1, b""], [0, b"", 4], -1])

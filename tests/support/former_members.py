@@ -67,7 +67,11 @@ def _first_batch(visitor: Engine, sponsor: EngineNode, more: Sequence[Operation]
     replica.dependencies.folds = sponsor.engine.replica.dependencies.folds
     replica.clock.receive(sponsor.engine.replica.clock.order)
     transaction = Transaction()
-    transaction.add(identity_operation(visitor.replica_id, world.random.randbytes(32).hex()))
+    key, compact = (
+        world.random.randbytes(32).hex(),
+        bool(sponsor.engine.membership.evictions.closed),
+    )
+    transaction.add(identity_operation(visitor.replica_id, key, compact=compact))
     transaction.add(Operation(SPACE, REGISTER, visitor.node.name, "set", (True,)))
     for operation in more:
         transaction.add(operation)
