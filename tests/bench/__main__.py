@@ -1,4 +1,4 @@
-"""Runs a benchmark: ``python -m tests.bench SUITE [--json] [--quick]``. ``SUITES`` has all suites.
+"""Runs a benchmark: ``python -m tests.bench SUITE [--json] [--quick | --save]``.
 
 A suite is a module of this package with ``run`` and ``Plan``, a dataclass with a class method
 ``quick``. The exit code is 1 if a row misses its target.
@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import argparse
 import sys
+import time
 from dataclasses import fields, replace
 from importlib import import_module
 from typing import Any
 
-from tests.bench.report import Row, as_json, show
+from tests.bench.report import Row, as_json, show, show_progress
+from tests.bench.saved import conditions, save
 from tests.bench.yardstick import interpreter
 
 SUITES = (
@@ -53,7 +55,7 @@ def measure(given: argparse.Namespace) -> tuple[list[Row], dict[str, Any]]:
         suite.Plan.whole() if given.whole else suite.Plan.quick() if given.quick else suite.Plan()
     )
     known = {item.name for item in fields(plan)}
-    names = vars(given).keys() - {"suite", "json", "quick", "whole"}
+    names = vars(given).keys() - {"suite", "json", "quick", "save", "whole"}
     chosen = {name: value for name in names if name in known and (value := getattr(given, name))}
     rows, about = suite.run(replace(plan, **chosen))
     return rows, about | interpreter()
@@ -64,7 +66,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.bench", description=__doc__)
     parser.add_argument("suite", choices=SUITES)
     parser.add_argument("--json", action="store_true", help="print one JSON object")
-    parser.add_argument("--quick", action="store_true", help="small sizes, one round")
+    purpose = parser.add_mutually_exclusive_group()
+    purpose.add_argument("--quick", action="store_true", help="small sizes, one round")
+    purpose.add_argument("--save", action="store_true", help="keep the results for the manual")
     parser.add_argument("--whole", action="store_true", help="tenants at ten times the size")
     parser.add_argument("--rounds", type=int, default=None, help="rounds per figure (5, or 3)")
     parser.add_argument("--directory", default="", help="where the suite's stores are made")
@@ -91,7 +95,11 @@ def main() -> int:
     parser.add_argument("--earlier", type=int, help="turns before the measured ones, for turns")
     parser.add_argument("--idle-ms", type=int, help="time until a user is absent, for turns")
     given = parser.parse_args()
+    run, began_s = conditions() if given.save else {}, time.monotonic()
     rows, about = measure(given)
+    if given.save:
+        run["seconds"] = round(time.monotonic() - began_s)
+        show_progress(f"saved in {save(vars(given), rows, about | {'run': run})}")
     if given.json:
         print(as_json(rows, about))
     else:
