@@ -8,6 +8,18 @@ only the data that needs no feature. Every new datatype or resolver names its fe
 A feature is a row of ``FEATURE_TABLE``, whose traces describe its data. They keep a version without
 the feature from joining a cluster that has such data, and from opening a store that holds it
 (``store.held_features``).
+
+To add a feature:
+
+1. Add a row to ``FEATURE_TABLE``, with the current version and a way to detect its data:
+   ``_datatypes(NAME)``, ``_policies(NAME)`` for a resolver or a setting, or a ``Trace`` for
+   particular entries of a datatype. Older versions are then kept out of clusters and stores that
+   hold such data.
+2. Refuse its writes with ``require_features`` until every member has announced it.
+3. Add an example to ``USES`` in ``tests/compatibility/feature_uses.py``. The tests write it, and
+   offer the store to each release.
+4. Run ``pytest -m "slow or not slow" tests/store/test_held_features.py
+   tests/compatibility/test_released_stores.py`` and ``python -m tests.tools.manual``.
 """
 
 from __future__ import annotations

@@ -11,6 +11,13 @@ runtime tells the packer the time now and then, and all tables are watched from 
 Each write adds an estimate to its table, also if it replaces a value. So a table is weighed again
 before its growth causes any packing. Tables that cannot be packed, or are not worth it, are
 *exempt*: they do not count, or one large table would leave no room for all others.
+
+A table is never packed while CPython's reference counts show that it is in use. Task queues and the
+audit log always are in use, so they shelve individual entries instead: see ``shelved_entries``.
+
+Operations that visit every table do not unpack them. Checkpoints and snapshots copy the chunks, and
+startup reads the stored summaries. Searches, exports and erasures use the summaries to skip tables,
+and read the rest through a temporary ``Table.view``.
 """
 
 from __future__ import annotations

@@ -6,6 +6,18 @@ this module, a program of 0.4.0 that changes a quota would also remove ``tasks_h
 From 0.6.0 on a client sends every setting that it knows (``crdt.policy.as_sent``). Earlier clients
 leave out those that are off, and do not name their version. So the node takes the oldest release
 that can have sent the write, and keeps the settings of all later ones.
+
+An omitted setting is therefore turned off only if:
+
+- the setting existed in 0.4.0, and the client is 0.4.0 or later;
+- the write includes another setting that is at least as new, which shows that the client knows
+  both;
+- the policy was last written, at an upgraded node, by an older client that knew the setting;
+- the write comes from ``crdtmem policy`` and changes nothing else, even if it only repeats the
+  current quota; or
+- the setting is ``below``, which extends a policy to subspaces.
+
+A policy sent to ``PUT …/policy`` is stored exactly as sent.
 """
 
 from __future__ import annotations

@@ -7,6 +7,10 @@ cost as much as listing the slots of every term, such lists take over, until the
 
 Invariants: scores equal those of ``LexicalIndex`` with the same documents. A removed text is gone
 at once.
+
+A small index is not saved, and is rebuilt when it is next needed. With the embedding model
+``static`` or ``hashed``, an index of up to 300 texts is searched on the event loop, because
+switching threads would cost more than the search.
 """
 
 from __future__ import annotations

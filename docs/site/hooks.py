@@ -40,6 +40,7 @@ _OUTSIDE: Final = {
     "deploy/index.md": ROOT / "deploy/README.md",
     "deploy/runbook.md": ROOT / "deploy/runbook.md",
     "desk.md": ROOT / "simulations/desk/README.md",
+    "formats/deltas.md": ROOT / "crdtmem/crdt/formats.md",
     "formats/store.md": ROOT / "crdtmem/store/formats.md",
     "formats/records.md": ROOT / "crdtmem/replica/formats.md",
     "formats/replication.md": ROOT / "crdtmem/sync/formats.md",

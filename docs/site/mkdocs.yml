@@ -133,6 +133,7 @@ nav:
       - settings.md
       - Formats:
           - formats.md
+          - formats/deltas.md
           - formats/store.md
           - formats/records.md
           - formats/replication.md

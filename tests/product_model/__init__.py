@@ -127,4 +127,15 @@ the whole memory into it. Each bridge goes on at the node that a step draws.
 
 One rule syncs the session of a coding agent: a new machine gets each line that was not erased, and
 no other.
+
+Limits and new rules
+--------------------
+
+Steps run one after another, so the model finds no races. It does not cover framework adapters or
+the Kafka and Redis bridges, and compares only the field names of operator reports. After an undo or
+erasure, it does not check the text of affected files, or whether a retried task still exists.
+
+To cover a new method, add a ``@rule`` function to ``tests/product_model/rules/`` that makes the
+call and updates the model. A new route, command or tool also needs a translation in
+``tests/product_model/doors/``.
 """

@@ -1,4 +1,10 @@
-"""Defines the query and the results of recall as plain values, for every interface of a node."""
+"""Defines the query and the results of recall as plain values, for every interface of a node.
+
+For a new recall option, add a field with a default at the end of ``RecallQuery``, validate it
+there, and evaluate it in ``crdtmem/recall/``. Then add the argument to ``Facts.recall``, HTTP, the
+command line and MCP. The request encoding and the cache key are derived from the fields. A node
+that does not know the option refuses it with ``ConditionFailed``.
+"""
 
 from __future__ import annotations
 

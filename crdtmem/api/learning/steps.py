@@ -4,6 +4,8 @@
 older node run it themselves. The caller builds the transaction, so it has one operation id at every
 node, and passes the checks of any other commit. A step never deletes: the caller handles an edited
 or repeated message by further requests.
+
+A reranker or a team also needs further requests.
 """
 
 from __future__ import annotations

@@ -4,11 +4,33 @@ Clients pack bodies by ``VERBS`` and choose shards by it (``client.routed_calls`
 node for the requests that it forwards (``node.http.sharded_exchange``). Nodes unpack bodies
 (``node.handlers.request``), check API keys (``node.access.rules``) and refuse the spaces of other
 shards (``node.handlers.shard_guard``) by it. It also makes the HTTP routes of administration
-(``node.http.routes.node``) and the table in ``docs/formats.md``. ``docs/contributing.md`` lists
-what a new verb needs beside its declaration.
+(``node.http.routes.node``) and the table in ``docs/formats.md``.
 
 A body is an array of its parts. Parts that came with a later version stand at the end, and a client
 leaves them out where they have their defaults: so older nodes understand it, and it them.
+
+To add a verb:
+
+1. Declare it here, with the role and the spaces that an API key needs.
+2. Choose its routing: ``Routing.SPACE``, ``Routing.NODE``, or a ``Merge`` of all shards' answers. A
+   new ``Merge`` needs a case in ``crdtmem/client/routed_calls.py``.
+3. Choose its HTTP route. ``route`` generates one, as for most verbs of administration. ``asked_by``
+   names a route that you write in ``crdtmem/node/http/routes/``. ``no_route`` gives the reason for
+   having none.
+4. Write a method with the verb's name among the handlers in ``crdtmem/node/handlers/``. A joining
+   node holds back reads of spaces by itself; add any other verb that needs the cluster's data to
+   ``_NEEDS_STATE`` in ``state_gate.py``.
+5. If the Python API uses it, declare a method in ``Backend`` (for users) or ``InternalBackend`` of
+   ``crdtmem/api/backend.py``. Implement it in ``Memory``, and in ``crdtmem/api/wire/verb_reads.py``
+   with a fallback for the nodes that lack the verb.
+6. Add a case to ``tests/node/http/verb_cases.py``, and a rule to ``tests/product_model``; a new
+   public method needs such a rule too.
+7. Run ``mypy``, ``pytest tests/client/test_routed_calls.py tests/node/http/routes/test_node.py``
+   and ``python -m tests.tools.manual``. They name a missing routing, merge, method, handler or
+   route.
+
+Add a new request field at the end of the body, with a default, and add the new field count to the
+verb's ``lengths``, so that older nodes still understand the requests that do not use it.
 """
 
 from __future__ import annotations

@@ -3,6 +3,19 @@
 A new datatype is a module of this package and one line here; the wire, the stores and the
 conformance tests then know it. Users write its name, batches carry its code: neither is ever given
 to another datatype.
+
+To add a datatype, start from ``flag.py``:
+
+1. Write a subclass of ``FlatType`` (one slot per key) or ``NestedType`` (a slot per field) in this
+   package, and register it in its table.
+2. If the datatype keeps entries only to override delayed writes, as tombstones do, set
+   ``collectible`` and implement ``collect`` to remove them.
+3. Add a handle and an export in ``crdtmem/api/``, the models of its operations in
+   ``crdtmem/node/http/``, and a workload of the simulator.
+4. Run ``pytest tests/crdt tests/node/http tests/simulations tests/test_formats.py``. These tests
+   name every table that lacks the datatype.
+
+Nodes that do not know a datatype refuse its batches, so give it a feature: see ``crdt.features``.
 """
 
 from __future__ import annotations

@@ -8,6 +8,9 @@
 
 Clients speak the protocol of the control socket, so they repeat calls after a failover as they do
 for a file, and the next host recognises a repeated write by its operation id.
+
+Calls are not queued in a table, because that would leave personal data on disk for erasures to
+find.
 """
 
 from __future__ import annotations
