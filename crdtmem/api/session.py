@@ -298,6 +298,9 @@ class Session:
 
         ``space("team/notes")`` has a single label, and so is not the space that commands call
         ``team/notes``: it gives a ``UserWarning``.
+
+        To use a label that contains a slash without a warning, call
+        ``warnings.filterwarnings("ignore", "a slash in a label")``.
         """
         warn_of_slash(labels, within=1)
         commit, put, many = self._commit_operation, self._commit_put, self._commit_puts
@@ -530,6 +533,12 @@ class MemoryProtocol(Backend, Protocol):
         - ``resolver``, such as ``"merge"``, shows and filters concurrent values in place of the
           resolver of their space.
         - ``at_least`` is a context to wait for first, as in ``read``.
+
+        In a large table of registers that is not packed, a repeated filter tests only the items
+        that were written since its last use.
+
+        With ``near``, an item with a list of vectors is ranked by its nearest one. Items without a
+        vector of the query's length come last, with a ``score`` of ``None``.
 
         Raises ``InvalidValue``, ``UnknownName`` or ``LimitExceeded`` for a query that cannot be
         run.

@@ -21,7 +21,11 @@ if TYPE_CHECKING:
 
 @click.group("sessions")
 def sessions_command() -> None:
-    """Sync the sessions of a coding agent, so that you can resume them on any machine."""
+    """Sync the sessions of a coding agent, so that you can resume them on any machine.
+
+    A sync prints "incomplete" if it skips a file, and so does a dry run if transfers are pending.
+    The exit code is 0 in these cases too, so scripts should read the --json output.
+    """
 
 
 @sessions_command.command("sync")

@@ -173,6 +173,10 @@ def erase_command(
     then erases them from its disk; a member that is away does so when it returns. What is written
     about the person later is not erased. `crdtmem receipt` prints the proof.
 
+    An erasure through /shard/N/ or a shard's store file covers only that shard, and --wait all
+    fails. Do not use --derived there: once an entry is erased, a later erasure cannot find the
+    facts on other shards that cite it.
+
     \b
     crdtmem erase alice --find "Alice Miller" --dry-run
     crdtmem erase alice --find "Alice Miller" --reason "asked by mail" --requested-by dpo
@@ -317,6 +321,9 @@ def receipt_command(
     RECEIPT is the id of an erasure, or a file with a receipt; without it, all erasures are listed.
     A file is checked without a node if you give the fingerprint of the members' keys, which each
     receipt shows: note it while you trust the cluster. An invalid file gives exit code 6.
+
+    A member that joined with an empty store after the erasure was complete never held the data, so
+    its signature is included only if you request the receipt from that member.
 
     \b
     crdtmem receipt 6b2b7360-0fdb1569 --json > receipt.json

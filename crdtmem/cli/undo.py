@@ -79,6 +79,8 @@ def undo_command(
     snapshot lacks its history: it changes nothing, and names a member to ask instead. The exit code
     is then 5, as it is if such a gap keeps a single key from being undone.
 
+    An unfinished undo exits with 4 if the node is still catching up.
+
     \b
     crdtmem undo --author crawler --since 14:30 --dry-run
     crdtmem undo --author crawler --since 14:30 --as ops

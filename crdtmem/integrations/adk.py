@@ -78,6 +78,11 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
     - All apps share a team. It learns a tool's result before later plugins or
       ``after_tool_callback`` change it, unless the result has ``error``, ``isError`` or the status
       ``"error"``.
+
+    If ``CrdtMemory`` is only the memory service and not a plugin, your program calls
+    ``add_session_to_memory``, and the agent reads with ADK's tools ``preload_memory`` or
+    ``load_memory``. ``crdtmem audit`` then lists no answers, because ADK does not tell a service
+    which answer used a search.
     """
 
     def __init__(

@@ -99,6 +99,31 @@ class AgentMemory(BackgroundLearning):
       store, such as one without card numbers, or ``None`` to store nothing.
     - ``team``, a name or a ``Team``, lets agents share findings, with or without a user.
     - ``agent_authors=True`` makes each agent the author of its answers, as a team does.
+
+    The provider may count more requests than ``calls_per_hour``, because a rejected call can be
+    retried with other parameters.
+
+    Learners divide and resume their work as follows:
+
+    - One user gets at most about half of a learner's calls, or 90% if no other user was served in
+      the last hour. The rotation covers the 100,000 oldest waiting turns.
+    - The turns that a user stored on one node are learned in order. If that node is down, they wait
+      until it returns or is evicted.
+    - If a learner is killed, the turns that it had claimed wait for up to 30 seconds.
+    - A program that exits without ``close`` spends up to 10 seconds on its own pending turns, and
+      leaves the rest to the next learner.
+
+    Given a ``Shared`` with several nodes, ``AgentMemory`` fails over per user, and tracks the last
+    writes of 10,000 users. If the next node has not caught up in time (by default 3.3 seconds with
+    two nodes):
+
+    - Users whose last turn or tool call exists only on the lost node get ``NotCovered``, or no
+      memories with ``if_unreachable="continue"``. Call
+      ``shared.run(lambda client: client.forget_seen())`` to serve them without those writes.
+    - Other users are served, but without the lost node's unreplicated writes, including deletions
+      and erasures.
+    - Calls in progress, and calls through the ``Shared`` object that bypass ``AgentMemory``, get
+      ``NotCovered``.
     """
 
     _memory: UsersMemory

@@ -174,6 +174,9 @@ class Conversation:
         After the result of a tool the memories are those of the turn's first call, unless one of
         them has been deleted or rewritten since. If the list ends with a message whose id has been
         answered, that answer is being regenerated, and is deleted.
+
+        Each process caches the memories of its 256 most recent turns. A turn that continues in
+        another process gets a new selection.
         """
         return await self._before(_said(messages), is_users=store, store=store)
 
@@ -404,6 +407,9 @@ class Conversation:
         An edit leaves later turns, turns that have not reached this region, and facts from
         ``remember`` in place. Passing the old text again does not revert the edit. Memories that
         ``added_to`` put into a message are not stored.
+
+        A message over 4,000 characters is split into several turns and stored atomically. More than
+        1,000,000 characters, after filtering, raise ``LimitExceeded``.
         """
         said = [one for one in _said(messages) if one.role in (USER, ASSISTANT)]
         turn = self._memory._turns.latest(self._scopes)

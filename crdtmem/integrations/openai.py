@@ -361,6 +361,9 @@ class CrdtSession:
     session = CrdtSession("ticket-17", memory, about="alice")
     result = await Runner.run(agent, "Where is my order?", session=session)
     ```
+
+    An item can hold up to 256 MiB. Items that a run adds together, such as a tool call and its
+    output, stay together. Concurrent runs may interleave, but lose nothing.
     """
 
     def __init__(

@@ -2,6 +2,8 @@
 
 A callback only queues its event, and one thread publishes them in order. So a run neither waits for
 the memory nor fails with it. An event that cannot be published is lost, and the log says so.
+
+Values over 100,000 characters are truncated and marked with a ``cut`` header.
 """
 
 from __future__ import annotations

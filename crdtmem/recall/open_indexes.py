@@ -9,6 +9,17 @@ The allowances are shares of the memory limit, or less by a setting. While the p
 limit they shrink, so that indexes, which can be built again, give way before writes are refused.
 Memory and time are inputs here. A small index is also closed once it and its table are idle.
 
+A small index has under 1,000 facts and a million characters. It is held in RAM, and rebuilt on
+demand. With SQLite it saves the vectors from the ``sentences`` model or an embedding service, so
+rebuilding does not call the model again. Small indexes may take a quarter of a node's memory limit,
+or 256 MiB in an embedded memory.
+
+A large index is kept in files beside an SQLite store, and in RAM with any other store. Large
+indexes may take half of the memory limit, and 64 may be open (fewer with a low ``ulimit -n``).
+
+Writes do not open an index. A node closes indexes above 80% of its memory limit, and reopens the
+eight most recent at startup.
+
 Invariant: an index that a question holds is not chosen, unless ``_HELD_FACTOR`` times the allowed
 number of large indexes are open.
 """

@@ -3,6 +3,8 @@
 Errors reach logs, alarms and the results of tasks, which no erasure searches. Providers echo keys
 and texts, also cut short or escaped. So a reason is filtered word by word.
 
+An error message quotes up to 300 characters of the provider's response.
+
 Invariant: a reason has no secret of the request, and no word of its texts except ``_PLAIN_WORDS``.
 """
 

@@ -2,6 +2,10 @@
 
 The hub's clients ask for a newer commit at every load. Behind a firewall that takes minutes, and
 two nodes could get different weights under one name.
+
+``sentences``, ``multilingual`` and the reranker ``cross-encoder/ms-marco-MiniLM-L6-v2`` are pinned
+to a commit. If that is unavailable, another cached commit is used with a warning. A model in a
+folder counts as a new model once the folder's name or files change.
 """
 
 from __future__ import annotations

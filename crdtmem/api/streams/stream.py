@@ -132,6 +132,26 @@ class Stream(Generic[R]):
         - ``authors`` lists the authors who may publish.
         - ``masked`` lists fields, such as ``"card.number"``, that are stored as ``***``.
 
+        Besides the RFC forms, a rule by default accepts times without a zone, signed or fractional
+        durations, URIs with any characters except spaces after the scheme, non-ASCII email
+        addresses, IPv6 zones, and any ``regex``. Unknown formats are never checked. If ``$schema``
+        names draft 6 or 7, that draft's formats are always checked strictly.
+
+        A node accepts no other writes while it validates an event, so schemas are limited:
+
+        - A ``$ref`` must point to ``#/$defs/NAME`` and cannot be recursive. Lookahead, lookbehind
+          and draft 4 are not supported.
+        - A schema can have 50,000 keywords and list items, and its patterns must compile in about
+          0.2 seconds.
+        - An event is rejected with ``limit_exceeded`` if validation would take more than two
+          milliseconds plus about a microsecond per byte.
+
+        ``limits=False`` removes the limits on pattern cost and validation time. Use it only if you
+        trust all publishers.
+
+        The file for ``crdtmem stream rule`` can be UTF-8 or UTF-16, with comments and trailing
+        commas.
+
         Raises ``InvalidValue`` for a malformed rule, or one that changes an existing version. An
         API key needs the role ``admin``.
         """
@@ -197,6 +217,8 @@ class Stream(Generic[R]):
         Keep the stream object: it caches its last 16 views, so further calls with an equal ``fold``
         read only new events. Events that were cut, erased or undone do not count. Raises
         ``NotCaughtUp`` if the node still fetches older events.
+
+        Events that were removed by compaction (``--events-keep latest``) may still be counted.
         """
         from crdtmem.api.streams.views import view
 
@@ -215,6 +237,9 @@ class Stream(Generic[R]):
           summary is returned.
 
         The summary also begins again once an event in it is erased or undone.
+
+        A summary that covers more than 1,000 persons is discarded when any person is erased, even
+        one whom it does not cover.
         """
         from crdtmem.api.streams.summaries import summary
 
@@ -327,6 +352,10 @@ class Stream(Generic[R]):
         - ``max_attempts`` is how often an event may fail before it is rejected: see ``fail``.
         - ``max_handling_ms`` is the longest time between two calls of the subscription. After it
           the consumer counts as dead, so that a handler that hangs does not block its buckets.
+
+        A group can have 128 consumers, of which those beyond 32 stand by. A consumer can have
+        100,000 uncommitted events, and a group 1,000 uncommitted failed events. Exports do not
+        include groups.
         """
         page_size(max_lag, "events")
         terms = Terms(consumer, lease_ms, max_attempts, max_handling_ms)

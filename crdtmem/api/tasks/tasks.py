@@ -249,6 +249,11 @@ class Tasks(Generic[R]):
           cluster's oldest member. If you pass ``home``, pass the same one everywhere. The first
           call that finds a finished task under its key logs a warning, since no worker will run it.
 
+        Within a priority, a worker gets its own node's tasks first, longest wait first.
+
+        A task's result has the same size limit as its value. Store larger data separately, and
+        refer to it from the task.
+
         Raises ``LimitExceeded`` for a value of more than about half the limit of a value.
         """
         _check_name(kind, "kind")

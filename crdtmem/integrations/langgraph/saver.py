@@ -255,6 +255,11 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
       all writes since its last snapshot, including those that its reducer dropped.
     - An erasure by words misses checkpoints written after its search, or in a region that it had
       not reached. Search again once it is complete.
+
+    Even with ``store_once``, a value from which a step removes text is stored in full, so that
+    erasing the removed words leaves later checkpoints intact. Trim messages in occasional large
+    steps, because a window that slides on every turn saves nothing. Encrypted values save nothing
+    either: with an ``EncryptedSerializer``, keep messages in LangGraph's ``DeltaChannel``.
     """
 
     def __init__(

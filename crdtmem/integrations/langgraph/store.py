@@ -56,6 +56,11 @@ class CrdtStore(BaseStore, AdapterMemory):
         store.put(("users", "alice"), "drink", {"text": "likes tea"})
         graph = builder.compile(store=store)
     ```
+
+    In an item over 1 MiB, a ``filter`` may miss fields over 1 KiB, and nested fields beyond the
+    first 8 KiB.
+
+    The puts of one ``batch`` become visible together, unless they exceed the transaction limits.
     """
 
     supports_ttl = True

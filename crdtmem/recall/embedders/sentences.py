@@ -9,6 +9,11 @@ that is installed and the hub serves their ONNX files. Both compute the same vec
 Processors round differently, so two machines may differ by a few units of 127. The writer's vector
 is therefore replicated with the fact.
 
+Query and passage prefixes come from the model's ``config_sentence_transformers.json``. If that has
+none, ``e5-small``, ``e5-base`` and ``e5-large`` (but not their ``instruct`` variants) get
+``"query: "`` and ``"passage: "``. The settings ``recall.question_prefix`` and
+``recall.text_prefix`` override them.
+
 Invariants: the version of a folder's model depends on the content of its files, so vectors of two
 different models are never compared. Python files that come with a model are never run.
 

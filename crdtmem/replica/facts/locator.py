@@ -9,6 +9,9 @@ After a start there are millions of ids to add. ``queue`` and ``add_queued`` sor
 which is much quicker than ``add``, and need eight bytes for each until then. The caller compares
 the tables of two spaces whose ids have equal checksums, so a queued id has a further byte of
 checksum: among ten million ids, that leaves about 50 such pairs instead of 12,000.
+
+A node rebuilds the locator at startup and after receiving a peer's snapshot. During the rebuild,
+``add``, reads by id and filters on users wait. Listing and recall for one user do not.
 """
 
 from __future__ import annotations

@@ -11,6 +11,15 @@ removals and the segments that name an erased subject or author. An erasure name
 only, so the first pass for such an erasure hashes every key and field of the log.
 
 After a crash at any step the pass starts again. Its end is durable before it is reported.
+
+An erasure removes the bytes from each location as follows:
+
+- The state, the log, checkpoints, and PostgreSQL's tables and statistics are rewritten.
+- Packed tables are replaced, and the old chunks' encryption keys are dropped.
+- Late writes, snapshots and the quarantine get another pass.
+- SQLite's free space and WAL are overwritten with zeros.
+- Indexes and views are purged or rebuilt. A failed purge leaves the erasure pending.
+- Every file of the archive is checked. A missing file leaves the erasure pending.
 """
 
 from __future__ import annotations
