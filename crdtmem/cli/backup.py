@@ -25,6 +25,8 @@ def backup_command(path: Path, as_json: bool, **where: Any) -> None:
     The copy is consistent, and is verified. `crdtmem restore` makes a store of it, whose node gets
     a new replica id. With shards, it holds the node's shard alone.
 
+    If the verification finds damage, the command keeps the file and exits with 5.
+
     \b
     crdtmem backup /backups/monday.db
     """
@@ -57,6 +59,9 @@ def restore_command(backup: Path, store: Path, as_json: bool) -> None:
     The command also refuses if STORE-journal is not empty, or a process holds STORE-lock. The old
     mark, indexes, key ring and key pair may stay. STORE.unfinished, which an interrupted run leaves
     behind, is replaced. BACKUP may also be a stopped or killed node's store with its -wal file.
+
+    SQLite would apply a leftover STORE-wal to the new store. To keep the old store usable, rename
+    both files alike, for example to old.db and old.db-wal.
 
     \b
     crdtmem restore /backups/monday.db crdtmem.db

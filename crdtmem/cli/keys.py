@@ -89,6 +89,10 @@ def keys_command() -> None:
 def _create(name: str, out: Path | None, as_json: bool, **given: Any) -> None:
     """Create the API key NAME, and print it once; the cluster stores only its digest.
 
+    A node checks the key, its rights and its rate before it parses the body of an HTTP write. If a
+    request with several transactions reaches the rate limit midway, its earlier writes remain, as
+    the error's `state_left` says.
+
     \b
     crdtmem keys create planner --role write --space team --expires-in 90d --out planner.key
     """
@@ -179,7 +183,12 @@ def _creator(key: dict[str, Any]) -> str:
 )
 @node_options
 def _revoke(key_id: str, descendants: bool, as_json: bool, **where: Any) -> None:
-    """Revoke the API key ID on every node. Its connections are closed within seconds."""
+    """Revoke the API key ID on every node. Its connections are closed within seconds.
+
+    The key's waiting task claims, uncommitted writes and invitations end at once. A claimed task
+    stays claimed until its lease expires or an admin releases it. A consumer that was connected
+    through another shard also keeps its part of the stream until its lease expires.
+    """
     from crdtmem.node.access.tokens import KEY_PREFIX, named_id
 
     if key_id.startswith(KEY_PREFIX):
@@ -255,6 +264,9 @@ def _generate(path: Path, as_json: bool) -> None:
     """Write a new key to PATH, which must not exist, for the first start of a node.
 
     Name the file in http.admin_key_file: the key has all rights at nodes with that setting.
+
+    A world-readable key file causes a warning and the `secret_file` alarm. A world-readable key
+    ring is refused unless it is mounted read-only.
     """
     from crdtmem.node.access.tokens import draw_token, id_of, write_key_file
 

@@ -86,6 +86,12 @@ def evict_command(
     --region is refused while a member of that region is alive. If the command cannot finish, it
     exits with 4, and continues when you repeat it.
 
+    Short-lived members are evicted automatically after `evict_after_ms` without a connection. That
+    delay shrinks while further failures keep an eviction from finishing.
+
+    --force leaves the evicted member out when counting the majority. If that is not enough, it also
+    leaves out members whose evictions are pending.
+
     \b
     crdtmem evict eu-west/node-2
     crdtmem evict --region us-east --budgets reclaim
@@ -221,6 +227,11 @@ def rescue_command(
     transactions that contain the DOTs, or with --all every lost one, as new operations with their
     authors. Each is repeated once, even if the command runs again. Only the successor of the
     evicted replica can do it. The exit code is 6 if some could not be written.
+
+    An evicted short-lived node rescues its writes automatically when it returns. Values, claims and
+    policies then keep their original timestamps, so conflicts resolve as after a partition. A
+    delete does not affect a write that is rescued later. API key changes are not rescued
+    automatically, and neither are writes to a tenant that has since moved to another shard.
 
     \b
     crdtmem rescue list

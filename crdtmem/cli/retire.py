@@ -46,6 +46,10 @@ def retire_command(forced: bool, as_json: bool, **where: Any) -> None:
     exits with 4 and the node works on.
 
     Service and settings that `crdtmem join` has made for this node are removed; the store stays.
+
+    The command also exits with 4 if only this node holds some history or quarantined writes, unless
+    you pass --force. If another member is down, the node stops, but its eviction and its tasks wait
+    until that member returns or is evicted.
     """
     # Found now: a node that was not named is found by its socket.
     node_url = node_address(where["node_url"], where["config_path"])

@@ -14,6 +14,13 @@ once. Caches hear of those at the next ``pack``, since they may be in the midst 
 Packing never changes an answer. A table whose slots other code refers to is passed over, and a
 flight stages its changes apart from the tables, so a table that is packed too early is only
 unpacked again.
+
+The table used last always stays unpacked, and so do 8 MiB of idle tables unless you set
+``idle_ms``. Once unpacked tables exceed 8 MiB, new tables are packed after a second or two, so
+imports do not grow the process. Calls that scan everything leave tables packed, and an erasure
+unpacks only those that it changes.
+
+With an idle time, ``crdtmem_table_uses_total`` counts at most one hit per table and second.
 """
 
 from __future__ import annotations

@@ -15,6 +15,8 @@ ago. Without that pause, a node that writes to all its spaces in turn would do l
 
 A checkpoint is also wanted if a replay would unpack many tables that were packed as idle, so that a
 start does not take the memory which packing has freed.
+
+A node spends at most a fifth of its time on checkpoints.
 """
 
 from __future__ import annotations

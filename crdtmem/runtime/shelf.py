@@ -10,6 +10,13 @@ gone with their keys, even on a disk that no longer takes writes. The tag of GCM
 
 A chunk that cannot be written stays in memory, compressed. A chunk that cannot be read raises
 ``StoreCorrupt`` and calls ``on_lost``, since the state is then incomplete.
+
+If a chunk is damaged, a node stops; a store opened without a node raises ``Defect``. No data is
+lost: check the disk and restart.
+
+When a SQLite store starts with about 10,000 packed tables or more, it fills the shelf in the
+background, and checkpoints, backups and ``verify`` wait for it. If the checkpoint turns out to be
+damaged, the node stops; the next start falls back to the previous checkpoint without losing data.
 """
 
 from __future__ import annotations

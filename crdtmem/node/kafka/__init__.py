@@ -61,4 +61,26 @@ Rare cases:
   only the shards allowed to store that key, and the first of them coordinates its groups, whose
   members are visible only to keys with the same spaces. For other keys, shard 0 sees topic names
   but does not store them.
+- Sarama's ``ClusterAdmin`` may query another region, which shows a change only after replication.
+- An agent reads a JSON record as text if it has over 250,000 maps and lists, or if the parsed value
+  plus its original formatting exceeds ``limits.value_bytes``.
+- With the ``range`` assignor, the node spreads each group member's partitions over the writers, so
+  that an idle writer leaves no member idle.
+- If a ``stream.cut`` has moved a partition's start too far, a consumer gets ``OFFSET_OUT_OF_RANGE``
+  although it missed nothing.
+- When a second writer appears, a running Quix Streams reports ``Unknown partition`` or ``Policy
+  violation``.
+- In a cluster with several writers, compacted topics other than changelogs stay readable, but only
+  the first writer accepts their records.
+- A running client cannot fail over to a new region until its next metadata refresh, typically
+  within five minutes.
+- Offsets are stored only by topic and group name, so keys with different rights overwrite each
+  other's offsets if they use one group name on the same topic.
+- If any shard restricts its clients' regions with ``open_to``, each node needs a stand-in listener
+  for the regions of all shards, because the listener identifies a client's region. The node logs
+  missing listeners.
+- Once a Kafka client has used a stream, erasure never lowers a partition's end, and its start
+  normally moves only past records removed by retention, ``stream.cut`` or ``DeleteRecords``.
+- A record without a ``crdtmem-kind`` header is checked only by the stream rule for all kinds
+  (``*``).
 """

@@ -9,6 +9,10 @@ table of another owner. So the catalog is read afterwards: the table must have a
 column's type, also to the same one, deletes its statistics. The owner of the tables may do it all.
 
 Sources: PostgreSQL's manual on VACUUM, ALTER TABLE and ``pg_class``.
+
+If another session has locked a table, each attempt gives up after 50 ms. Old rows are kept for an
+older snapshot in the same database, and for an older writing or prepared transaction in any
+database.
 """
 
 from __future__ import annotations

@@ -10,6 +10,9 @@ process cannot, and takes a new replica id. If another process has opened the st
 process stops, because its state is outdated.
 
 A backup is an SQLite file, which any node can start from.
+
+If a managed server forbids ``pg_current_wal_lsn()`` or ``pg_control_system()``, a new process also
+takes a new replica id after a mere database restart.
 """
 
 from __future__ import annotations
