@@ -31,9 +31,10 @@ LAST_RELEASE = list(WHEELS)[-1]
 def unpacked(version: str, program: Path) -> dict[str, str]:
     """Link ``program`` to an unpacked release, and return the environment that imports it.
 
-    All tests share one copy of a wheel, so Python compiles its modules only once.
+    All tests share one copy of a wheel, so Python compiles its modules only once. Raises
+    ``FileExistsError`` for an existing folder, with which Python would import today's package.
     """
-    if not program.exists():
+    if not program.is_symlink():
         (wheel,) = (RELEASES / WHEELS[version]).glob("crdtmem-*.whl")
         name = f"release-{version}-{zlib.crc32(wheel.read_bytes()):08x}"
         program.parent.mkdir(parents=True, exist_ok=True)

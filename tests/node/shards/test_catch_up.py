@@ -330,7 +330,7 @@ def test_shard_of_0_4_0_is_named_and_still_gets_erasures(tmp_path: Path) -> None
             older = await asyncio.create_subprocess_exec(
                 sys.executable, "-P", "-m", "crdtmem", "node",
                 *[f"--set={name}={value}" for name, value in given.items()],
-                env=os.environ | unpacked("0.4.0", tmp_path), stdout=asyncio.subprocess.PIPE,
+                env=unpacked("0.4.0", tmp_path / "program"), stdout=asyncio.subprocess.PIPE,
             )  # fmt: skip
             try:
                 assert (await older.stdout.readline()).startswith(b"ready")
