@@ -41,6 +41,9 @@ _LONGEST_GRACE_MS: Final = 24 * 3_600_000
 _STOP_CHECK_S: Final = 0.1
 """How often the stop flag is read. Neither a signal handler nor a thread's event can be awaited."""
 
+_CANCEL_CHECK_S: Final = 0.01
+"""How often a worker that ends checks that a slot's pending cancellation still stands."""
+
 CLEAN_UP_S: Final = 1.0
 """How long a worker that ends waits for a cancelled handler."""
 
@@ -220,10 +223,7 @@ class Worker(ABC):
                         slot.cancel()
                 await _wait_for_slots(slots, self._grace_s)
             finally:
-                for slot in slots:
-                    # A second cancellation would keep the slot from giving its work back.
-                    if not slot.cancelling():
-                        slot.cancel()
+                _cancel_once(slots)
                 await asyncio.gather(*slots, return_exceptions=True)
 
     @abstractmethod
@@ -253,6 +253,22 @@ class Worker(ABC):
                 self._is_waiting_for_node = False
                 return result
             await pauses.wait()
+
+
+def _cancel_once(slots: list[asyncio.Task[None]]) -> None:
+    """Cancel each slot, but never twice: that would keep it from giving its work back.
+
+    A pending cancellation may come from an ``asyncio.timeout`` within the slot, which takes it
+    back and lets the slot go on. So a slot that is skipped is checked again until it has ended.
+    """
+    skipped = []
+    for slot in slots:
+        if not slot.cancelling():
+            slot.cancel()
+        elif not slot.done():
+            skipped.append(slot)
+    if skipped:
+        asyncio.get_running_loop().call_later(_CANCEL_CHECK_S, _cancel_once, skipped)
 
 
 async def _wait_for_slots(slots: list[asyncio.Task[None]], timeout_s: float) -> None:
