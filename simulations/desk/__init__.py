@@ -8,7 +8,7 @@
 - ``ledger`` records every call with its outcome, and ``holdings`` reads what a node has at the end.
 - ``checks`` compares the two, and ``findings`` says which errors and faults are expected.
 - ``memory_trend`` looks for a leak in the one node that runs as ``watched_node``.
-- ``run`` puts these together for ``command``.
+- ``run`` puts these together for ``command``, and ``deadlines`` limits each part of its closing.
 
 Checks
 ------

@@ -167,8 +167,8 @@ class Bridges:
             try:
                 yield
             finally:
-                await self._stop_application()
                 await self._stop(signal.SIGKILL)
+                await self._stop_application()
 
     async def _stop_application(self) -> None:
         self._database.works = False

@@ -11,8 +11,8 @@ import asyncio
 import time
 import traceback
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import nullcontext
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import AsyncExitStack
 from functools import partial
 from itertools import count, cycle, pairwise
 from pathlib import Path
@@ -33,6 +33,7 @@ from simulations.desk.accidents import (
 )
 from simulations.desk.app import BILLING, CHATS, FILING, KEPT_EVENTS, Desk, user_of
 from simulations.desk.checks import judge
+from simulations.desk.deadlines import Stuck, within
 from simulations.desk.findings import explanation
 from simulations.desk.holdings import (
     NodeContents,
@@ -68,6 +69,12 @@ _PACKING_S: Final = 20.0
 _JUDGE_RESTS_S: Final = 3.0
 _AFTERMATH_S: Final = 2.0
 """How long an accident lasts after its node has caught up: clients pause between attempts."""
+
+_PART_S: Final = 3 * PATIENCE_S
+"""After this time a part of closing counts as stuck."""
+
+_READING_S: Final = 6 * PATIENCE_S
+"""The limit for a part of closing that reads all data."""
 
 _REACHED: Final = (
     "recalls_with_instead_of", "units_spent", "scheduled_tasks", "cancellations", "retries",
@@ -149,35 +156,40 @@ class DeskRun:
 
     async def play(self) -> dict[str, Any]:
         """Run the desk, and return the report. Raises ``CrdtmemError`` if it cannot be opened."""
-        shards = self._shards.running() if self._shards else nullcontext()
-        async with self._model.running(), shards, self._regions:
+        async with AsyncExitStack() as servers:
+            await servers.enter_async_context(self._model.running())
+            if self._shards is not None:
+                await servers.enter_async_context(self._shards.running())
+            await servers.enter_async_context(self._regions)
             self._ledger.accidents += [
                 Accident("open", region, self._began_s, time.time() + _AFTERMATH_S)
                 for region in REGIONS
             ]
             await self._staff.start()
             if self._kafka is not None:
-                self._staff.add_job(
-                    self._attempt("Kafka's auditor", self._kafka.work(self._others))
-                )
+                auditing = self._attempt("Kafka's auditor", self._kafka.work(self._others))
+                self._staff.add_job(auditing, "kafka-auditor")
             self._began_s = time.time()
             watching = asyncio.create_task(self._watch())
             counting = asyncio.create_task(
                 self._shards.count() if self._shards else asyncio.sleep(0)
             )
             try:
-                async with self._bridges.running() if self._bridges else nullcontext():
+                async with AsyncExitStack() as bridges:
+                    if self._bridges is not None:
+                        await bridges.enter_async_context(self._bridges.running())
                     await self._attempt("the accidents", self._rounds())
                     watching.cancel()
                     await self._close()
+                    await self._bounded("stopping the bridges", bridges.aclose())
                 if self._shards is not None:
-                    await self._attempt(
-                        "the other shards", self._check_shards(self._shards, counting)
-                    )
+                    checking = self._check_shards(self._shards, counting)
+                    await self._bounded("the other shards", checking, _READING_S)
             finally:
                 watching.cancel()
                 counting.cancel()
                 await self._staff.stop(at_once=True)
+            await self._bounded("stopping the nodes", servers.aclose())
         return self._report()
 
     async def _check_shards(self, shards: Shards, counting: Awaitable[None]) -> None:
@@ -202,6 +214,8 @@ class DeskRun:
         """Await a part of the run, and return whether it succeeded; its failure is a fault."""
         try:
             await work
+        except Stuck as error:
+            words = f"{what} is stuck: {error}"
         except (CrdtmemError, SimulationError, TimeoutError) as error:
             words = f"{what} failed: {error!s:.2000}" if str(error) else f"{what} took too long"
         except Exception:  # noqa: BLE001 - the run goes on, and fails at its end
@@ -315,35 +329,42 @@ class DeskRun:
 
     # ------------------------------------------------------------------ closing
 
+    async def _bounded(
+        self, what: str, work: Coroutine[Any, Any, Any], limit_s: float = _PART_S
+    ) -> None:
+        """Attempt a part of closing; a part that outlasts its limit is a fault too."""
+        await self._attempt(what, within(limit_s, work))
+
     async def _close(self) -> None:
         self._say("the desk closes")
         self._staff.takes_mail = False
-        await self._attempt("answering the last tickets", self._answer_all())
-        await self._staff.stop()
-        await self._attempt("the last verdicts", self._await_judge())
-        await self._attempt("learning the last turns", self._await_learners())
-        await self._attempt("the last audit", self._audit_all())
+        await self._bounded("answering the last tickets", self._answer_all())
+        await self._bounded("stopping the staff", self._staff.stop())
+        await self._staff.stop(at_once=True)
+        await self._bounded("the last verdicts", self._await_judge())
+        await self._bounded("learning the last turns", self._await_learners())
+        await self._bounded("the last audit", self._audit_all())
         if self._kafka is not None:
-            await self._attempt("the last audit by Kafka", self._kafka.finish(self._watched))
+            await self._bounded("the last audit by Kafka", self._kafka.finish(self._watched))
         await asyncio.gather(
-            self._attempt("the last bills", self._finish_group(BILLING, "billing-0", Desk.bill)),
-            self._attempt("the last files", self._finish_group(FILING, "filer", Desk.file_events)),
+            self._bounded("the last bills", self._finish_group(BILLING, "billing-0", Desk.bill)),
+            self._bounded("the last files", self._finish_group(FILING, "filer", Desk.file_events)),
         )
         if self._bridges is not None:
             self._say("comparing, verifying and removing the bridges")
-            await self._attempt("closing the bridges", self._bridges.close())
+            await self._bounded("closing the bridges", self._bridges.close(), _READING_S)
         self._say("waiting until the bytes of all erasures are gone")
         # A node erases bytes in a tenth of its time, and reads its whole log for that.
         patience_s = PATIENCE_S + self._seconds / 2
         erasing = until(
             self._regions.erasures_are_complete, "end of erasures", timeout_s=patience_s
         )
-        await self._attempt("erasing the bytes", erasing)
+        await self._bounded("erasing the bytes", erasing, patience_s + PATIENCE_S)
         for region in REGIONS:
             self._say(f"reading {region}")
-            await self._attempt(f"reading {region}", self._read(region))
-            await self._attempt(f"reading the threads in {region}", self._read_threads(region))
-        await self._attempt("comparing the nodes", self._compare())
+            await self._bounded(f"reading {region}", self._read(region), _READING_S)
+            await self._bounded(f"reading the threads in {region}", self._read_threads(region))
+        await self._bounded("comparing the nodes", self._compare())
 
     async def _answer_all(self) -> None:
         async with self._staff.desk("manager", [self._watched]) as desk:
@@ -413,7 +434,7 @@ class DeskRun:
         regions, ledger = self._regions, self._ledger
         await regions.wait_until_ready(region)
         await regions.wait_for_events(region)
-        async with self._staff.desk("admin", [region], 60_000) as desk, asyncio.timeout(600):
+        async with self._staff.desk("admin", [region], 60_000) as desk:
             held = await read_contents(desk, ledger)
             metrics = partial(regions.packing, region)
             held.packing = await settled_packing(desk, metrics, timeout_s=_PACKING_S)

@@ -30,6 +30,7 @@ from simulations.desk.console import (
     open_listed_task,
     open_page,
 )
+from simulations.desk.deadlines import cancel_all
 from simulations.desk.findings import explanation
 from simulations.desk.ledger import Ledger, Step, Tracker
 from simulations.desk.regions import Regions
@@ -146,18 +147,19 @@ class Staff:
             await asyncio.gather(*[write_thread(desk, mail, 1) for mail in self._with_thread])
         for region in REGIONS:
             await self._regions.wait_until_ready(region)
-        self._jobs = [asyncio.create_task(self._work(name, *job)) for name, job in jobs.items()]
+        for name, job in jobs.items():
+            self.add_job(self._work(name, *job), name)
 
-    def add_job(self, job: Coroutine[Any, Any, Any]) -> None:
-        """Start a further job, which has to end once the staff no longer ``works``."""
-        self._jobs.append(asyncio.create_task(job))
+    def add_job(self, job: Coroutine[Any, Any, Any], name: str | None = None) -> None:
+        """Start a job, which has to end once the staff no longer ``works``."""
+        self._jobs.append(asyncio.create_task(job, name=name))
 
     async def stop(self, *, at_once: bool = False) -> None:
         """Let every job finish its present step, or cancel it."""
         self.works = False
-        for job in self._jobs if at_once else ():
-            job.cancel()
-        if self._jobs:
+        if at_once:
+            await cancel_all(self._jobs)
+        elif self._jobs:
             await asyncio.wait(self._jobs)
 
     async def _work(self, name: str, job: Job, shifts: list[Sequence[str]]) -> None:

@@ -7,7 +7,8 @@ import asyncio
 import json
 import re
 import zlib
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -20,7 +21,7 @@ from crdtmem import Assembled, Context, Event, Fact, Policy, Task, Unreachable, 
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.version_vector import VersionVector
 from simulations import desk
-from simulations.desk import app
+from simulations.desk import app, deadlines
 from simulations.desk.accidents import NODE_ACCIDENTS, PLANTED_COUNT
 from simulations.desk.checks import judge, packing
 from simulations.desk.findings import EXPLAINED, REFUSALS, explanation
@@ -37,6 +38,7 @@ from simulations.desk.ledger import (
 )
 from simulations.desk.memory_trend import Sample, trend
 from simulations.desk.regions import ALLOWANCE_BYTES, Regions
+from simulations.desk.run import DeskRun
 from simulations.desk.threads import shows_messages, thread_path, write_thread
 from tests.support import serving
 from tests.support.capabilities import ROOT
@@ -568,6 +570,56 @@ def test_thread_is_shown_only_between_its_write_and_its_erasure(tmp_path: Path) 
         assert await shown_steps() == []
 
     serving.run(tmp_path, scene)
+
+
+def test_stuck_job_becomes_a_fault_with_its_name_and_awaits(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(deadlines, "_CLEAN_UP_S", 0.01)
+    told: list[str] = []
+    run = DeskRun(tmp_path, minutes=1, seed=1, rate=1, tell=told.append)
+    staff, has_begun, never = run._staff, asyncio.Event(), asyncio.Event()
+
+    @asynccontextmanager
+    async def connected() -> AsyncIterator[None]:
+        try:
+            has_begun.set()
+            await never.wait()
+            yield
+        finally:
+            await never.wait()  # The clean-up hangs too.
+
+    async def consume() -> None:
+        async with connected():
+            pytest.fail("the consumer has connected")
+
+    async def audit() -> None:
+        await asyncio.gather(consume())
+
+    async def close() -> None:
+        async with run._model.running():
+            staff.add_job(asyncio.sleep(0), "clerk")
+            staff.add_job(audit(), "auditor")
+            await has_begun.wait()
+            await run._bounded("stopping the staff", staff.stop(), 0)
+            await staff.stop(at_once=True)
+            assert [job.cancelled() for job in staff._jobs] == [False, True]
+            await run._bounded("stopping the nodes", run._regions.stop())
+
+    asyncio.run(close())
+    [fault], [line] = run._faults, told
+    chain = r"stopping the staff is stuck.*task auditor:.*audit:.*consume:.*connected:.*Event\.wait"
+    assert re.match(chain, fault, re.DOTALL)
+    assert "clerk" not in fault
+    assert line.endswith(f"FAULT {fault}")
+
+
+def test_stray_cancellation_in_closing_becomes_an_error() -> None:
+    async def stop() -> None:
+        raise asyncio.CancelledError
+
+    with pytest.raises(RuntimeError, match="cancellation of another task"):
+        asyncio.run(deadlines.within(PATIENCE_S, stop()))
 
 
 def test_application_imports_only_the_public_api() -> None:
