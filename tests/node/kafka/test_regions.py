@@ -110,6 +110,27 @@ def test_group_that_begins_in_two_regions_at_once_works_in_one() -> None:
     play(scene, "eu", "us")
 
 
+def test_member_outlasts_its_session_while_an_unacknowledged_claim_holds_its_join() -> None:
+    async def scene(brokers: Brokers) -> None:
+        client, node = await brokers.client("eu"), brokers.node("eu")
+        service = service_of(node)
+
+        def is_join_held() -> bool:
+            groups = map(service.coordinator.summary, service.coordinator.groups())
+            return [one["group_state"] for one in groups] == ["CompletingRebalance"]
+
+        with patch.object(service.directory, "acknowledged_claims", return_value=()):
+            joining = asyncio.create_task(client.join())
+            await eventually(is_join_held, "join that waits for its claim")
+            in_an_hour_us = node.runtime.elapsed_us() + 3_600_000_000
+            with patch.object(node.runtime, "elapsed_us", return_value=in_an_hour_us):
+                service.advance()
+            await joining
+        assert client.assigned == b"all"
+
+    play(scene, "eu")
+
+
 def test_retry_and_commits_on_both_sides_of_a_cut_are_joined() -> None:
     async def scene(brokers: Brokers) -> None:
         eu, us = await brokers.client("eu"), await brokers.client("us")
