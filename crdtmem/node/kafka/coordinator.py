@@ -11,7 +11,7 @@ clients try again.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from itertools import chain, count, islice
 from typing import Any, Final
 
@@ -144,11 +144,18 @@ class Coordinator:
             Code.REBALANCE_IN_PROGRESS if found.state is State.COMPLETING else Code.NONE
         )
 
-    def tick(self, now_ms: int) -> None:
-        """End the sessions and the phases of rebalances that are due, and look at no others."""
+    def tick(self, now_ms: int, holds_joins: Callable[[GroupId], bool] = lambda _: False) -> None:
+        """End the sessions and the phases of rebalances that are due, and look at no others.
+
+        ``holds_joins`` says whether the node holds a group's JoinGroup responses back. Its members
+        can then send neither SyncGroup nor Heartbeat, so their deadlines are postponed.
+        """
         for group, member_id in self._shared.deadlines.take_due(now_ms):
-            self._groups[group].expire(now_ms, member_id)
-            self._forget_if_empty(group)
+            if self._groups[group].state is State.COMPLETING and holds_joins(group):
+                self._shared.deadlines.set(group, member_id, now_ms + SESSION_MS.start)
+            else:
+                self._groups[group].expire(now_ms, member_id)
+                self._forget_if_empty(group)
 
     def stand_by(self, now_ms: int, group: GroupId, is_standing_by: bool) -> None:
         """Say whether a group works elsewhere, so that its members here are assigned nothing.

@@ -123,7 +123,7 @@ class Service:
         at_ms = self.node.runtime.elapsed_us() // 1_000
         directory.refresh()
         self._brokers.clear()
-        coordinator.tick(at_ms)
+        coordinator.tick(at_ms, lambda group: self.claims.is_pending(claim_of(group)))
         self._follow_writers(at_ms)
         self.client_regions = {group: self.client_regions[group] for group in coordinator.groups()}
         for group, client_regions in list(self.client_regions.items()):
