@@ -855,6 +855,17 @@ class SyncFactsRead(Shell):
         cached until a fact changes. It may miss concurrent writes. Its vector search is exact in
         small indexes, whereas one index of many thousands of facts is approximate.
 
+        If you store conversation turns without ``AgentMemory``, use the speaker as author and give
+        each conversation a ``session``, so that recall can find an answer through the question
+        before it. Give each turn a ``key``, or two turns that say "Yes." become one fact. Date
+        older turns with ``valid_at``.
+
+        If the question names a date, facts from that time score double. Facts from a day before to
+        a week after get a smaller boost, since people often report events later.
+
+        An exception in a ``rerank`` function fails the search, so return equal scores if you want
+        to fall back to the original order.
+
         Raises ``InvalidValue`` for an empty question, one of over 16 KiB, or a reranker that fails,
         and ``UnknownName`` for a cross-encoder that cannot be loaded.
         """
@@ -1678,6 +1689,26 @@ class SyncStream(Shell, Generic[R]):
         - ``authors`` lists the authors who may publish.
         - ``masked`` lists fields, such as ``"card.number"``, that are stored as ``***``.
 
+        Besides the RFC forms, a rule by default accepts times without a zone, signed or fractional
+        durations, URIs with any characters except spaces after the scheme, non-ASCII email
+        addresses, IPv6 zones, and any ``regex``. Unknown formats are never checked. If ``$schema``
+        names draft 6 or 7, that draft's formats are always checked strictly.
+
+        A node accepts no other writes while it validates an event, so schemas are limited:
+
+        - A ``$ref`` must point to ``#/$defs/NAME`` and cannot be recursive. Lookahead, lookbehind
+          and draft 4 are not supported.
+        - A schema can have 50,000 keywords and list items, and its patterns must compile in about
+          0.2 seconds.
+        - An event is rejected with ``limit_exceeded`` if validation would take more than two
+          milliseconds plus about a microsecond per byte.
+
+        ``limits=False`` removes the limits on pattern cost and validation time. Use it only if you
+        trust all publishers.
+
+        The file for ``crdtmem stream rule`` can be UTF-8 or UTF-16, with comments and trailing
+        commas.
+
         Raises ``InvalidValue`` for a malformed rule, or one that changes an existing version. An
         API key needs the role ``admin``.
         """
@@ -1732,6 +1763,8 @@ class SyncStream(Shell, Generic[R]):
         Keep the stream object: it caches its last 16 views, so further calls with an equal ``fold``
         read only new events. Events that were cut, erased or undone do not count. Raises
         ``NotCaughtUp`` if the node still fetches older events.
+
+        Events that were removed by compaction (``--events-keep latest``) may still be counted.
         """
 
     def summary(self, summarize: Summarize, *, version: int | str = 1, every: int = 1) -> Summary:
@@ -1745,6 +1778,9 @@ class SyncStream(Shell, Generic[R]):
           summary is returned.
 
         The summary also begins again once an event in it is erased or undone.
+
+        A summary that covers more than 1,000 persons is discarded when any person is erased, even
+        one whom it does not cover.
         """
 
     def groups(self) -> dict[str, Context]:
@@ -1835,6 +1871,10 @@ class SyncStream(Shell, Generic[R]):
         - ``max_attempts`` is how often an event may fail before it is rejected: see ``fail``.
         - ``max_handling_ms`` is the longest time between two calls of the subscription. After it
           the consumer counts as dead, so that a handler that hangs does not block its buckets.
+
+        A group can have 128 consumers, of which those beyond 32 stand by. A consumer can have
+        100,000 uncommitted events, and a group 1,000 uncommitted failed events. Exports do not
+        include groups.
         """
 
     def work(
@@ -1936,6 +1976,11 @@ class SyncTasks(Shell, Generic[R]):
           regions that are cut off from each other are one task too, because its default home is the
           cluster's oldest member. If you pass ``home``, pass the same one everywhere. The first
           call that finds a finished task under its key logs a warning, since no worker will run it.
+
+        Within a priority, a worker gets its own node's tasks first, longest wait first.
+
+        A task's result has the same size limit as its value. Store larger data separately, and
+        refer to it from the task.
 
         Raises ``LimitExceeded`` for a value of more than about half the limit of a value.
         """
@@ -2431,6 +2476,9 @@ class SyncSession(Shell):
 
         ``space("team/notes")`` has a single label, and so is not the space that commands call
         ``team/notes``: it gives a ``UserWarning``.
+
+        To use a label that contains a slash without a warning, call
+        ``warnings.filterwarnings("ignore", "a slash in a label")``.
         """
 
     def session(self, **options: Unpack[SessionOptions]) -> SyncSession:
@@ -2887,6 +2935,12 @@ class SyncMemoryProtocol(Shell):
         - ``resolver``, such as ``"merge"``, shows and filters concurrent values in place of the
           resolver of their space.
         - ``at_least`` is a context to wait for first, as in ``read``.
+
+        In a large table of registers that is not packed, a repeated filter tests only the items
+        that were written since its last use.
+
+        With ``near``, an item with a list of vectors is ranked by its nearest one. Items without a
+        vector of the query's length come last, with a ``score`` of ``None``.
 
         Raises ``InvalidValue``, ``UnknownName`` or ``LimitExceeded`` for a query that cannot be
         run.
