@@ -117,7 +117,14 @@ def subject_command(name: str, words: tuple[str, ...], as_json: bool, **where: A
         click.echo(f"nothing is held about {name}{place}{more}")
 
 
-@click.command("erase")
+_RARE_CASES = """\
+An erasure through /shard/N/ or a shard's store file covers only that shard, and --wait all
+fails. Do not use --derived there: once an entry is erased, a later erasure cannot find the
+facts on other shards that cite it.
+"""
+
+
+@click.command("erase", epilog=_RARE_CASES)
 @click.argument("name", required=False)
 @_find_option
 @click.option(
@@ -172,10 +179,6 @@ def erase_command(
     The command lists the entries and asks first. Reads stop showing them at once, and each member
     then erases them from its disk; a member that is away does so when it returns. What is written
     about the person later is not erased. `crdtmem receipt` prints the proof.
-
-    An erasure through /shard/N/ or a shard's store file covers only that shard, and --wait all
-    fails. Do not use --derived there: once an entry is erased, a later erasure cannot find the
-    facts on other shards that cite it.
 
     \b
     crdtmem erase alice --find "Alice Miller" --dry-run

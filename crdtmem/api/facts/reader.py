@@ -338,17 +338,6 @@ class FactsRead:
         cached until a fact changes. It may miss concurrent writes. Its vector search is exact in
         small indexes, whereas one index of many thousands of facts is approximate.
 
-        If you store conversation turns without ``AgentMemory``, use the speaker as author and give
-        each conversation a ``session``, so that recall can find an answer through the question
-        before it. Give each turn a ``key``, or two turns that say "Yes." become one fact. Date
-        older turns with ``valid_at``.
-
-        If the question names a date, facts from that time score double. Facts from a day before to
-        a week after get a smaller boost, since people often report events later.
-
-        An exception in a ``rerank`` function fails the search, so return equal scores if you want
-        to fall back to the original order.
-
         Raises ``InvalidValue`` for an empty question, one of over 16 KiB, or a reranker that fails,
         and ``UnknownName`` for a cross-encoder that cannot be loaded.
         """
