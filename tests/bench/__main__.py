@@ -87,7 +87,7 @@ def main() -> int:
     parser.add_argument(
         "--only",
         default="",
-        help="parts of agent, bounds, prompts, streams, tenants, turns or wan: batches,redis",
+        help="parts of a suite, as its module names them: batches,redis",
     )
     parser.add_argument("--show", action="store_true", help="the suite prompts prints each prompt")
     parser.add_argument("--users", type=int, help="users, for agent, tenants and turns")

@@ -15,9 +15,9 @@ import psutil
 
 from crdtmem import __version__
 from tests.bench.report import Row
+from tests.bench.tables import RESULTS
 from tests.tools.progress import git
 
-FOLDER: Final = Path(__file__).with_name("results")
 _NAMING: Final = ("whole", "part", "only", "congestion", "instructions")
 """The options that select other rows, and therefore another file."""
 _FOLDERS: Final = re.compile(r"(?<![\w/])(?:/[\w.+-]+)+/(?=\w)")
@@ -39,7 +39,7 @@ def conditions() -> dict[str, Any]:
 
 
 def save(
-    options: Mapping[str, Any], rows: list[Row], about: Mapping[str, Any], folder: Path = FOLDER
+    options: Mapping[str, Any], rows: list[Row], about: Mapping[str, Any], folder: Path = RESULTS
 ) -> Path:
     """Write one run as JSON, a row on each line, without this machine's folders."""
     given = {name: one for name, one in options.items() if one and name not in {"json", "save"}}

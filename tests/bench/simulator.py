@@ -47,6 +47,8 @@ class Plan:
     rounds: int = 3
     seconds: int = 60
     larger: tuple[tuple[int, int], ...] = ((100, 10), (500, 2))
+    only: str = ""
+    """The numbers of nodes to measure, such as ``5,100``; 500 take many minutes to connect."""
 
     @classmethod
     def quick(cls) -> Plan:
@@ -164,7 +166,7 @@ def kinds(plan: Plan) -> list[Kind]:
             found.append(Kind(f"5 nodes, {each}, {how}", 5, writes, grouped, plan.seconds))
     for nodes, seconds in plan.larger:
         found.append(Kind(f"{nodes} nodes, transactions of 20, relayed", nodes, 20, True, seconds))
-    return found
+    return [kind for kind in found if not plan.only or str(kind.nodes) in plan.only.split(",")]
 
 
 def measured(kind: Kind, rounds: int) -> Row:

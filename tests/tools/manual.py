@@ -10,6 +10,7 @@ from __future__ import annotations
 import inspect
 import re
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -24,6 +25,7 @@ from crdtmem.node.http.route_table import ROUTES
 from crdtmem.node.http.routes.durable_streams import DURABLE_ROUTES
 from crdtmem.node.http.routing import Route
 from crdtmem.node.settings import settings_table
+from tests.bench.tables import FIGURES, GROWTH_PICTURE, growth_picture
 from tests.support.capabilities import ROOT
 
 COMMAND: Final = "python -m tests.tools.manual"
@@ -148,6 +150,12 @@ def _body_of(verb: Verb) -> str:
     return f"{text}{']' * len(more)}" or "none"
 
 
+def figures(name: str) -> str:
+    """Return a table of the benchmarks' saved results."""
+    head, *rows = FIGURES[name]()
+    return _table(head, rows)
+
+
 TABLES: Final[dict[str, Callable[[], str]]] = {
     "settings": lambda: settings(limits=False),
     "limits": lambda: settings(limits=True),
@@ -160,6 +168,7 @@ TABLES: Final[dict[str, Callable[[], str]]] = {
     "features": features,
     "resolvers": resolvers,
     "verbs": verbs,
+    **{f"figures_{name}": partial(figures, name) for name in FIGURES},
 }
 
 
@@ -225,3 +234,4 @@ def write(pages: Iterable[Path] = PAGES) -> None:
 
 if __name__ == "__main__":
     write()
+    GROWTH_PICTURE.write_text(growth_picture(), encoding="utf-8")

@@ -1,0 +1,234 @@
+"""Makes the manual's tables of figures from the saved results, for ``tests.tools.manual``.
+
+``tables.toml`` chooses and labels the rows of most tables. Tables with other columns are functions.
+"""
+
+from __future__ import annotations
+
+import json
+import tomllib
+from collections.abc import Callable, Iterator, Mapping
+from functools import cache, partial
+from pathlib import Path
+from typing import Any, Final
+
+from tests.bench.line_chart import line_chart
+from tests.support.capabilities import ROOT
+
+RESULTS: Final = Path(__file__).with_name("results")
+GROWTH_PICTURE: Final = ROOT / "docs" / "pictures" / "growth.svg"
+Lines = Iterator[tuple[str, ...]]
+"""The cells of a table; the first line is its head."""
+
+_CHOSEN: Final = tomllib.loads(Path(__file__).with_suffix(".toml").read_text(encoding="utf-8"))
+_PEERS: Final = _CHOSEN.pop("peers")
+_UNITS: Final = _CHOSEN.pop("units")
+_LIMITS: Final = {"limit", "the limit", "bound", "bound: log n", "the bound", "the aim", "target"}
+"""Rows name these in the place of a peer if their target is a fixed figure."""
+
+
+@cache
+def saved(run: str) -> dict[str, Any]:
+    """Return the results of a run, by the name of its file."""
+    return json.loads((RESULTS / f"{run}.json").read_text(encoding="utf-8"))
+
+
+def row_of(run: str, key: str) -> dict[str, Any]:
+    """Return the first saved row that matches ``NAME`` or ``NAME @ PEER``."""
+    for row in saved(run)["rows"]:
+        if key in (row["name"], f"{row['name']} @ {row['peer']}"):
+            return row
+    raise LookupError(f"{run}.json has no row {key!r}: name its successor in tables.toml")
+
+
+def figure(value: float, unit: str = "") -> str:
+    """Return a figure with three significant digits."""
+    digits = f"{float(f'{value:.3g}'):,f}".rstrip("0").rstrip(".")
+    return f"{digits} {_UNITS.get(unit, unit)}".rstrip()
+
+
+def cells(row: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return a row's figure, its peer's figure, their ratio, and the target with any miss."""
+    own, theirs, unit = figure(row["value"], row["unit"]), row["peer_value"], row["unit"]
+    if theirs is None:
+        return own, "", "", ""
+    verdict = "" if row["pass"] else ": **missed**"
+    if row["peer"] in _LIMITS:
+        return own, "", "", figure(theirs / row["target"], unit) + verdict
+    peer = f"{_PEERS.get(row['peer'], row['peer'])}: {figure(theirs, unit)}"
+    ratio = "" if row["ratio"] is None else f"{row['ratio']:.2f}"
+    return own, peer, ratio, f"{round(row['target'], 2):g}{verdict}"
+
+
+def _chosen(table: str) -> Lines:
+    lines = [
+        (label, *cells(row_of(run, key)))
+        for run, labels in _CHOSEN[table].items()
+        for key, label in labels.items()
+    ]
+    head = "measure", "crdtmem", "peer", "ratio", "target"
+    return zip(*(one for one in zip(head, *lines, strict=True) if any(one[1:])), strict=True)
+
+
+def _suites() -> Lines:
+    yield "suite", "version", "minutes", "loop time", "targets met"
+    for path in sorted(RESULTS.glob("*.json")):
+        run = saved(path.stem)
+        suite, about = run["options"]["suite"], run["about"]
+        judged = [row["pass"] for row in run["rows"] if row["pass"] is not None]
+        yield (
+            f"[`{suite}`](../tests/bench/{suite}.py)",
+            about["run"]["version"],
+            f"{about['run']['seconds'] / 60:.1f}",
+            about["a million steps of a loop"],
+            f"[{sum(judged)} of {len(judged)}](../tests/bench/results/{path.name})",
+        )
+
+
+def _found(run: str, name: str, field: str = "value") -> str:
+    """Return the share of successes for a row that holds the share of misses."""
+    return f"{1 - row_of(run, name)[field]:.2f}"
+
+
+def _locomo() -> Lines:
+    tops = 1, 5, 10, 20
+    yield "search by", *(f"top {top}" for top in tops)
+    for name, label in {
+        "words": "keywords only",
+        "static alone": "vectors only, with the `static` model",
+        "all with static": "**all, with `static`: the default**",
+        "all with hashed": "all, with `hashed`",
+        "all with sentences": "all, with `sentences`",
+    }.items():
+        row = row_of("recall", f"not found: {name}")
+        yield label, *(f"{row[f'recall@{top}']:.2f}" for top in tops)
+
+
+def _changing() -> Lines:
+    yield "expected answer", "tuning set", "held-out set", "other languages"
+    for kind, label in {
+        "what holds now, before what is outdated": "the current fact, above the outdated one",
+        "both sides of a contradiction": "both sides of a contradiction",
+        "a standing wish": "a standing preference",
+        "a fact that never changed": "a fact that never changed",
+    }.items():
+        names = [f"missed, {part}: {kind}" for part in ("tuned", "held out", "other languages")]
+        found = partial(_found, "recall")
+        yield label, *(f"{found(name)} ({found(name, 'peer_value')})" for name in names)
+
+
+def _languages() -> Lines:
+    yield "share of questions", "English", "German", "French", "Russian", "Chinese", "Japanese"
+    for kind, label in {
+        "other words, first three": "paraphrased: answer in the top 3 (chance: 0.19)",
+        "other words, not weak": "paraphrased: answer is not weak",
+        "shared word, not weak": "with a shared word: answer is not weak",
+        "unanswerable, only weak hits": "unanswerable: all hits are weak",
+    }.items():
+        codes = "en", "de", "fr", "ru", "zh", "ja"
+        yield label, *(_found("recall", f"missed, static, {code}: {kind}") for code in codes)
+
+
+def _verdicts() -> Lines:
+    columns = {
+        "calls": "judge calls per fact",
+        "newer first": "current fact first",
+        "contradiction": "both sides of a contradiction",
+        "wish": "standing preference",
+        "fact": "unchanged fact",
+        "ms": "ms per recall",
+    }
+    yield "verdicts", *columns.values()
+    for name, label in {
+        "no judge": "none",
+        "3 nearest judged": "on the 3 nearest facts: the default",
+        "10 nearest judged": "on the 10 nearest facts",
+        "all labels": "on all labelled pairs",
+    }.items():
+        row = row_of("recall", f"missed, held out, {name}: what holds now, before what is outdated")
+        yield label, *(f"{row[field]:.2f}" if field in row else "" for field in columns)
+
+
+def _console() -> Lines:
+    yield "page", "median", "first fetch", "first complete result", "client's slowest read"
+    for path, label in {
+        "/": "the home page",
+        "/work": "*Work*",
+        "/events/team?stream=calls&words=999": "a stream, filtered by text",
+        "/persons?name=eve": "a person by name",
+        "/persons?words=miller": "text search of all data",
+    }.items():
+        fields = "value", "first ms", "first complete ms", "longest wait ms"
+        yield label, *(figure(row_of("console", path)[field], "ms") for field in fields)
+
+
+def _shards() -> Lines:
+    counts = "1", "2", "4", "16"
+    yield "shards", *counts
+    for kind in "update", "read":
+        rows = [row_of("shards", f"processor time of {n} shards per {kind}") for n in counts]
+        yield f"{kind}s a second", *(figure(row["a second"]) for row in rows)
+        times = (figure(one["value"], "µs") + ": **missed**" * (not one["pass"]) for one in rows)
+        yield f"node CPU time per {kind}", *times
+
+
+def _prompts() -> Lines:
+    yield "the prompt has", "prompts", "correct marks", "a fifth of marks wrong", "no marks"
+    for kind, label in {
+        "no rule after 2,000 turns": "a standing rule, after 2,000 turns",
+        "no preference after 300 turns": "a preference in other words, after 300 turns",
+        "no preference after 2,000 turns": "the same after 2,000",
+        "no evidence for a question": "the turn that answers a question",
+        "no evidence after a follow-up": 'the same after "Yes, please"',
+        "no new statement": "the new statement after a change",
+        "outdated statement, unmarked": "no outdated statement, unless it is flagged",
+    }.items():
+        names = [f"held-out, {marks}: {kind}" for marks in ("right", "wrong", "none")]
+        count = row_of("prompts-held-out", names[0])["unit"].removeprefix("of ")
+        yield label, count, *(_found("prompts-held-out", name) for name in names)
+
+
+def _growth() -> Lines:
+    """Yield the calls that miss their target by more than noise explains: a factor of two."""
+    yield "milliseconds with this many items", *map(figure, saved("growth")["about"]["sizes"])
+    for row in saved("growth")["rows"]:
+        if "ms" in row and 2 * row["ratio"] < row["target"]:
+            yield row["name"], *map(figure, _times_ms(row["name"]))
+
+
+def _times_ms(call: str) -> list[float]:
+    return [float(one) for one in row_of("growth", call)["ms"]]
+
+
+def growth_picture() -> str:
+    """Return the picture of some calls whose cost is nearly flat, and some whose cost grows."""
+    flat = {
+        "recall (ms)": "Facts.recall",
+        "undo of one author (ms)": "MemoryProtocol.undo",
+        "a page of facts (ms)": "Facts.get_all, one user's later page",
+    }
+    growing = {
+        "export (s)": "MemoryProtocol.export",
+        "erasure, until the bytes are gone (s)": "MemoryProtocol.erase, until the bytes are gone",
+        "first recall, which builds the index (s)": "Facts.recall, the first",
+    }
+    return line_chart(
+        "items stored",
+        saved("growth")["about"]["sizes"],
+        {label: _times_ms(call) for label, call in flat.items()},
+        {label: [ms / 1_000 for ms in _times_ms(call)] for label, call in growing.items()},
+    )
+
+
+FIGURES: Final[dict[str, Callable[[], Lines]]] = {
+    **{name: partial(_chosen, name) for name in _CHOSEN},
+    "suites": _suites,
+    "locomo": _locomo,
+    "changing": _changing,
+    "languages": _languages,
+    "verdicts": _verdicts,
+    "console": _console,
+    "shards": _shards,
+    "prompts": _prompts,
+    "growth": _growth,
+}
