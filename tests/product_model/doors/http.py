@@ -400,5 +400,7 @@ def _verb(door, parts, verb, body):
     if given.get("replica"):
         given["replica"] = f"{given['replica']:016x}"
     answer = door.send(parts, method, path, given if method == "POST" else None)
-    is_wrapped = type(answer) is dict and list(answer) == [verb]
+    # HTTP wraps only those answers that are not maps already.
+    is_map = VERBS[verb].answer.startswith("a map")
+    is_wrapped = not is_map and type(answer) is dict and list(answer) == [verb]
     return in_json(answer[verb] if is_wrapped else answer)
