@@ -1,7 +1,7 @@
 """Lists what tests may need beyond Python, and where its absence is allowed.
 
 A suite that silently skips what a machine lacks looks green on a machine that lacks everything, and
-a missing dependency in CI hides tests. So a test names its needs (``needs("loro")``), and the table
+a missing dependency in CI hides tests. So a test names its needs (``needs("curl")``), and the table
 says whether ``.ci/run`` installs each capability. With ``CRDTMEM_CI`` set, a test may be skipped
 only for an absence that the table allows; ``tests/conftest.py`` turns any other skip into a
 failure.
@@ -132,7 +132,6 @@ CAPABILITIES: dict[str, Capability] = {
     "releases": Capability(RELEASES.is_dir, False, "put released wheels at ../shared/releases"),
     "data": Capability(SHARED_DATA.is_dir, False, "put the data folder at ../shared/data"),
     "durable_streams": Capability(_module("durable_streams"), True, "pip install '.[test]'"),
-    "loro": Capability(_module("loro"), True, "pip install '.[bench]'"),
     "psutil": Capability(_module("psutil"), True, "pip install '.[test]'"),
     "psycopg": Capability(_module("psycopg"), True, "pip install '.[test]'"),
     "uvloop": Capability(_module("uvloop"), True, "pip install ."),
@@ -140,7 +139,11 @@ CAPABILITIES: dict[str, Capability] = {
     "readme": Capability((ROOT / "README.md").is_file, True, "write README.md"),
     "curl": Capability(_command("curl"), True, "apt-get install curl"),
     "openssl": Capability(_command("openssl"), True, "apt-get install openssl"),
-    "sentences": Capability(_module("onnxruntime"), True, "pip install '.[sentences]'"),
+    "sentences": Capability(
+        _module("onnxruntime"),
+        sys.version_info < (3, 15),
+        "pip install '.[sentences]', before Python 3.15",
+    ),
     "cross_encoder": Capability(
         _module("sentence_transformers"), False, "pip install '.[semantic]', which brings PyTorch"
     ),

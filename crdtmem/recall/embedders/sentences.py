@@ -26,6 +26,7 @@ from __future__ import annotations
 import hashlib
 import os
 import re
+import sys
 from collections.abc import Callable
 from functools import partial
 from importlib.util import find_spec
@@ -87,9 +88,11 @@ class SentenceEmbedder(FunctionEmbedder):
 def require_packages(choice: ModelChoice) -> None:
     """Raise ``UnknownName`` if no package is installed that can run a transformer."""
     if not (_has_onnx(choice) or find_spec("sentence_transformers")):
+        # onnxruntime has no wheel for Python 3.15, so the smaller extra cannot be installed there.
+        fits_onnx = choice.name in _ONNX and sys.version_info < (3, 15)
         raise UnknownName(
             f"no package that runs the model {choice.label} is installed",
-            hint=_INSTALL.format("sentences" if choice.name in _ONNX else "semantic"),
+            hint=_INSTALL.format("sentences" if fits_onnx else "semantic"),
         )
 
 

@@ -97,6 +97,7 @@ def test_folder_without_model_or_without_weights_is_refused(e5: Any, tmp_path: P
 def test_multilingual_model_has_equal_vectors_in_onnx_and_in_pytorch(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    needs("sentences")
     name, exported = TRANSFORMERS["multilingual"], tmp_path / "model.onnx"
     model = SentenceTransformer(name, device="cpu")
     sample = dict(model.tokenizer(GERMAN, padding=True, return_tensors="pt"))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -93,11 +94,17 @@ def test_transformer_gets_known_prefixes_unless_others_are_set(
 
 
 @pytest.mark.parametrize(
-    ("name", "extra"), [("multilingual", "sentences"), ("intfloat/e5-small-v2", "semantic")]
+    ("name", "python", "extra"),
+    [
+        ("multilingual", (3, 14), "sentences"),
+        ("multilingual", (3, 15), "semantic"),
+        ("intfloat/e5-small-v2", (3, 14), "semantic"),
+    ],
 )
 def test_transformer_without_package_names_its_extra(
-    monkeypatch: pytest.MonkeyPatch, name: str, extra: str
+    monkeypatch: pytest.MonkeyPatch, name: str, python: tuple[int, int], extra: str
 ) -> None:
+    monkeypatch.setattr(sentences, "sys", SimpleNamespace(version_info=python))
     monkeypatch.setattr(sentences, "find_spec", lambda _: None)
     with pytest.raises(UnknownName, match=rf"model {name} is installed.*'.\[{extra}\]'"):
         make_embedder(name)
