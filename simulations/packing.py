@@ -4,6 +4,8 @@ Packing must never change an answer, whatever is under way: a snapshot, a checkp
 an erasure. A real node packs seldom, so a simulated one has a tiny allowance
 (``unpacked_bytes``), and after some calls (``packing_percent``) packs as if it had none. The
 draws have a random stream of their own. In a world without these settings nothing is packed.
+
+The shelf is simulated, so the file and the encryption of the real one need tests of their own.
 """
 
 from __future__ import annotations

@@ -7,7 +7,8 @@ credits wait. If a node sends nothing while calls are open, it is probed after h
 an answer, an error, its deadline, or the loss of the connection.
 
 Any byte ends a silence: a part of a frame, a node's receipt for a part of a request, and TCP's
-acknowledgement of bytes behind which more wait.
+acknowledgement of bytes behind which more wait. The node sends receipts because a proxy may have
+accepted a whole request long before the node has received it.
 
 With ``silence_ms``, the time that a call spends on the link does not count. A late call may wait
 for the node, or behind bytes on a thin link; a *probe* tells which. The node answers it at once,

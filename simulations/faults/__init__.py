@@ -1,5 +1,8 @@
 """The table of all faults, and ``heal_all``, which ends them.
 
+Messages are forged only in the mesh (see ``mesh``). The bytes between replicas are damaged but
+never forged, because replication trusts its members.
+
 A new fault is a class in a module of this package and an entry in that module's list.
 """
 

@@ -1,4 +1,8 @@
-"""Runs the model of the whole product, and prints what it has played, found and never seen."""
+"""Runs the model of the whole product, and prints what it has played, found and never seen.
+
+A field under "fields never filled" was empty in every answer, so no step has reached the code that
+fills it.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,11 @@ source (or from the imported module, where the source is not enough) to a list o
 place and the rule. ``test_tidy.py`` applies them to the project, and each to a planted violation,
 because a check that cannot fail is a defect.
 
+Functions are short so that they fit on a screen, and ``except`` is narrow so that no error
+vanishes. Folders of tests mirror the source so that tests are found by path, and no module imports
+a file of tests, so that each can change alone. A fixed defect leaves a test in
+``tests/regressions``, and comments say why, not what; nothing checks these two conventions.
+
 Source: TigerBeetle's ``tidy`` and httpx's test of its exported members.
 """
 

@@ -4,6 +4,9 @@ Every step follows from the record and the state, so the keeper goes on after a 
 was. The file gives a shard its tenants once, at version 1. Later it only tells where nodes run, and
 which tenants other shards have; a file that gives this shard other tenants is ignored, with an
 alarm. A restore can lose a split: ``catch_up`` takes it from the new shard.
+
+After a split, each side drops the other's tenants by an erasure. That reaches every place that the
+erasure of a person reaches, except the archive, which both shards share.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """A connection for logical replication, which makes a slot and streams its messages.
 
 The server keeps its decoder between two reads, so it decodes an open transaction once, and no
-``statement_timeout`` applies. libpq carries the stream; only its three messages are read here.
+``statement_timeout`` applies. Reading the slot through an SQL function would decode all open
+transactions again each time. libpq carries the stream; only its three messages are read here.
 """
 
 from __future__ import annotations

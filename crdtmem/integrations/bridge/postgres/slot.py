@@ -2,7 +2,8 @@
 
 The slot puts nothing on the table. A publication would: PostgreSQL refuses updates of a published
 table after its key was dropped, and several other migrations. So the slot has a plugin that needs
-none; ``slot_reader`` picks the table's changes from those of the whole database.
+none, ``test_decoding``, although ``pgoutput`` would filter on the server. ``slot_reader`` picks the
+table's changes from those of the whole database.
 
 A slot that is not read makes the server keep its WAL. So decoding is used only if
 ``max_slot_wal_keep_size`` limits that.
