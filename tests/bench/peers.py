@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
-import loro
 import pycrdt
 
 from tests.bench.shapes import Shape
@@ -37,6 +36,10 @@ class Loro:
     """A ``LoroDoc`` with one map."""
 
     def __init__(self, shape: Shape) -> None:
+        # loro has no wheel for Python 3.15, where the other measurements must still run.
+        import loro
+
+        self._loro = loro
         self._shape = shape
         self._doc = loro.LoroDoc()
         self._map = self._doc.get_map("m")
@@ -53,7 +56,7 @@ class Loro:
             for key, amount in items.items():
                 counter: Any = counters.get(key)
                 if counter is None:
-                    counter = holder.get_or_create_container(key, loro.LoroCounter())
+                    counter = holder.get_or_create_container(key, self._loro.LoroCounter())
                     counters[key] = counter
                 counter.increment(amount)
         else:
@@ -68,7 +71,7 @@ class Loro:
         for items in transactions:
             before = self._doc.oplog_vv
             self._write_one(items)
-            updates.append(self._doc.export(loro.ExportMode.Updates(before)))
+            updates.append(self._doc.export(self._loro.ExportMode.Updates(before)))
         return updates
 
     def join(self, updates: list[bytes]) -> None:
