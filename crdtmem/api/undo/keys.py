@@ -1,7 +1,8 @@
 """Reads the versions of a key, and plans what an undo does with it.
 
 A key with many versions is read twice: first since the moment, to see which fields the author has
-written, then from the beginning, but keeping only these.
+written, then from the beginning, but keeping only these. Events replace nothing, so a stream in
+which the author has only published is read since the moment both times.
 
 An entry that was removed within a gap of the history still looks live among the versions. So the
 state is read too, where such an entry could change the plan.
@@ -85,6 +86,11 @@ class KeyPlanner:
         wanted: set[Any] | None = None
         if page.cursor is not None and datatype in _BY_FIELD:
             wanted = await self._written_fields(backend)
+        elif page.cursor is not None and datatype == StreamType.code:
+            events = {(self._whole, EVENT)}
+            if await self._written_fields(backend) <= events:
+                wanted = events
+                page = await backend.history(*name, after=self._before_writes, limit=_LONG_PAGE)
         while True:
             self._require_no_new_gap(page.missing)
             if datatype == FactType.code:
@@ -131,12 +137,16 @@ class KeyPlanner:
             if dot_of(version) not in live:
                 held.drop(version.dot)
 
+    @property
+    def _before_writes(self) -> str:
+        """A cursor before all versions since the moment: no order precedes the time of writing."""
+        return cursor_text(max(0, self._writes.since_us - 1), pack_dot(1, 1))
+
     async def _written_fields(self, backend: Backend) -> set[Any]:
         """Return the fields that the author has written since the moment."""
         space, key, _, datatype = self._whole
         found: set[Any] = set()
-        # An order is never before the time of writing.
-        after: str | None = cursor_text(max(0, self._writes.since_us - 1), pack_dot(1, 1))
+        after: str | None = self._before_writes
         while after is not None:
             page = await backend.history(space, datatype, key, after=after, limit=_LONG_PAGE)
             self._require_no_new_gap(page.missing)

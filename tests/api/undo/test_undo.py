@@ -424,3 +424,39 @@ def test_result_lists_the_keys_that_were_restored_before_a_refusal(
             assert [await space.get(key) for key in "abc"] == [None] * 3
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize("sets_attribute", [False, True])
+def test_undo_of_events_skips_the_older_versions_of_a_long_stream(
+    monkeypatch: pytest.MonkeyPatch, sets_attribute: bool
+) -> None:
+    monkeypatch.setattr("crdtmem.api.undo.keys._PAGE", 5)
+    history, pages = Memory.history, []
+
+    async def counted(*arguments: Any, **named: Any) -> Any:
+        pages.append(await history(*arguments, **named))
+        return pages[-1]
+
+    async def run() -> None:
+        async with await Memory.open("memory:") as memory:
+            stream = memory.session(author="agent").space("team").stream("calls")
+            for number in range(100):
+                await stream.publish(number)
+            await stream.set("owner", "ada")
+            since = _now(memory)
+            await stream.publish("bogus")
+            await memory.session(author="ada").space("team").stream("calls").publish("sound")
+            if sets_attribute:
+                await stream.set("owner", "agent")
+            bogus, _ = (await stream.read(last=2)).events
+
+            monkeypatch.setattr(Memory, "history", counted)
+            [undone] = await memory.undo(author="agent", since=since)
+            assert set(undone.undone) == {bogus.dot, *["owner"] * sets_attribute}
+            assert (await memory.read("team", "stream", "calls")).value["attributes"][
+                "owner"
+            ] == "ada"
+            assert sets_attribute or sum(len(page.versions) for page in pages) < 20
+            assert not any(one.undone for one in await memory.undo(author="agent", since=since))
+
+    asyncio.run(run())
