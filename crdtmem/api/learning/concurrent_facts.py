@@ -22,6 +22,7 @@ from crdtmem.api.facts import Fact
 from crdtmem.api.facts.orphans import versions_of
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import joined_at
+from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, parse_dot
 from crdtmem.crdt.folds import awaited_context
@@ -42,6 +43,9 @@ _READS_PER_SAVE: Final = 200
 _OWNERS_KEPT: Final = 10_000
 _MOST_RELATED: Final = 100
 """So many facts are read at most, along the verdicts of a deleted fact."""
+
+_DELETED_KEPT: Final = 5_000
+"""The most deleted facts of a space whose verdicts are remembered."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +103,7 @@ class ConcurrentFacts:
         self._checked: dict[str, VersionVector] = {}
         self._call: object = None
         self._before_call = VersionVector()
+        self._related_to_deleted = BoundedDict[str, tuple[str, ...]](_DELETED_KEPT)
 
     async def check_present(self) -> None:
         """Check all facts, as if they had arrived in the order of their writing."""
@@ -117,12 +122,14 @@ class ConcurrentFacts:
         """Take the facts within a cursor as checked. The cursor may cover other shards too."""
         joined = await joined_at(self._backend, self.space)
         self._start, self._checked = cursor.vector.meet(joined.vector), {}
+        self._related_to_deleted.clear()
 
     async def check_changes(self, changes: Sequence[Change], cursor: Context) -> None:
         """Check the facts that got a claim or were deleted by changes that end at ``cursor``."""
         written: dict[str, set[int | None]] = {}
         for change in changes:
             written.setdefault(change.key, set()).add(parse_dot(change.dot))
+            self._related_to_deleted.pop(change.key, None)
         done: set[str] = set()
         for key, dots in written.items():
             self.unsaved_reads += 1
@@ -146,15 +153,28 @@ class ConcurrentFacts:
         reached, standing = [deleted_id, *further_ids], list[Lesson]()
         for name in reached:
             if (fact := await self._facts.get(name)) is None:
-                related = [other_of(one.field) for one in await versions_of(self._facts, name)]
+                related = await self._former_relatives(name)
             else:
-                related = [*fact.replaced_by]
+                related = tuple(fact.replaced_by)
                 if not related and (lesson := await self._lessons.lesson_of(fact)):
                     if others := [one for one in standing if one.source.id != lesson.source.id]:
                         await self._report(lesson, others, deleted_id)
                     standing.append(lesson)
-            reached += sorted({*related} - {"", *reached})[: _MOST_RELATED - len(reached)]
+            reached += sorted({*related} - {*reached})[: _MOST_RELATED - len(reached)]
         self.unsaved_reads += len(reached) - 1
+
+    async def _former_relatives(self, deleted_id: str) -> tuple[str, ...]:
+        """Return the ids that the verdicts of a deleted fact have named.
+
+        They are remembered until the fact changes. Otherwise each deletion in a long line of
+        replaced facts would read the histories of all earlier ones again.
+        """
+        if (related := self._related_to_deleted.get(deleted_id)) is None:
+            versions = await versions_of(self._facts, deleted_id)
+            related = tuple({other_of(one.field) for one in versions} - {""})
+            if versions:
+                self._related_to_deleted.put(deleted_id, related)
+        return related
 
     async def _check(self, fact: Fact, checked: VersionVector) -> set[str]:
         """Check a fact's lesson against the owner's facts in ``checked``, and add it to them.

@@ -257,3 +257,22 @@ def test_note_of_an_agent_is_learned_without_the_turns_of_its_users(service):
     service.tell("eu", "I have a cat.", {**ALICE, "agent": "clerk"})
     service.tell("eu", "Be gentle.", {"agent": "clerk"})
     assert service.asked[-1]["before"] == [{"user": "Be brief."}]
+
+
+def test_deleting_a_line_of_replaced_facts_reads_each_history_once(service, monkeypatch):
+    versions_of, read = concurrent_facts.versions_of, []
+
+    async def counted(facts, fact_id):
+        read.append(fact_id)
+        return await versions_of(facts, fact_id)
+
+    monkeypatch.setattr(concurrent_facts, "versions_of", counted)
+    service.start("eu")
+    for number in range(12):
+        service.tell("eu", f"I live in Town{number}.")
+    *replaced, _ = reversed(service.facts().get_all(where=NO_TURNS, everybody=True))
+    for fact in replaced:
+        service.facts().delete(fact.id)
+        service.regions.advance(100)
+    assert [read.count(fact.id) for fact in replaced] == [1] * 11
+    assert service.holding() == ["The user lives in Town11."]
