@@ -23,7 +23,7 @@ from simulations.desk.app import SPACE, user_of
 from simulations.desk.database import TABLE, Database
 from simulations.desk.holdings import CUSTOMERS, imported_rows
 from simulations.desk.ledger import Accident, BridgeComparison, Ledger, Step, Verification
-from simulations.desk.regions import PATIENCE_S, Regions
+from simulations.desk.regions import PATIENCE_S, READING_S, Regions
 from simulations.desk.staff import Staff
 from simulations.errors import LivenessViolation, MachineFailed
 
@@ -119,7 +119,8 @@ class Bridge:
 
     async def command(self, option: str) -> list[dict[str, Any]]:
         """Run the stopped bridge with one more option. Raises ``MachineFailed`` if it fails."""
-        async with asyncio.timeout(2 * PATIENCE_S):
+        # At a node that has lost its disk, a verification first copies all data again.
+        async with asyncio.timeout(READING_S):
             code, printed = await self._run(option, f"--timeout-ms={PATIENCE_S * 1_000:.0f}")
         if code and not any("equal" in one for one in printed):
             raise MachineFailed(f"{self.name} {option} ended with {code}: {self._tail()}")

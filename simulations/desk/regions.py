@@ -30,6 +30,9 @@ from simulations.errors import MachineFailed
 PATIENCE_S: Final = 120.0
 """The longest wait for a command, or for nodes to agree."""
 
+READING_S: Final = 6 * PATIENCE_S
+"""The longest wait for work that reads all data."""
+
 _IDLE_MS: Final = 2_000
 """A customer's pause between two chats is long enough to be packed, and to lose the index."""
 

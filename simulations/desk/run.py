@@ -45,7 +45,7 @@ from simulations.desk.holdings import (
 from simulations.desk.judge import RuleModel
 from simulations.desk.ledger import Accident, Ledger
 from simulations.desk.memory_trend import BOUNDED_BYTES, Sample, trend
-from simulations.desk.regions import PATIENCE_S, Regions
+from simulations.desk.regions import PATIENCE_S, READING_S, Regions
 from simulations.desk.shards import Shards
 from simulations.desk.staff import Job, Staff
 from simulations.errors import LivenessViolation, SimulationError
@@ -72,9 +72,6 @@ _AFTERMATH_S: Final = 2.0
 
 _PART_S: Final = 3 * PATIENCE_S
 """After this time a part of closing counts as stuck."""
-
-_READING_S: Final = 6 * PATIENCE_S
-"""The limit for a part of closing that reads all data."""
 
 _REACHED: Final = (
     "recalls_with_instead_of", "units_spent", "scheduled_tasks", "cancellations", "retries",
@@ -184,7 +181,7 @@ class DeskRun:
                     await self._bounded("stopping the bridges", bridges.aclose())
                 if self._shards is not None:
                     checking = self._check_shards(self._shards, counting)
-                    await self._bounded("the other shards", checking, _READING_S)
+                    await self._bounded("the other shards", checking, READING_S)
             finally:
                 watching.cancel()
                 counting.cancel()
@@ -352,7 +349,7 @@ class DeskRun:
         )
         if self._bridges is not None:
             self._say("comparing, verifying and removing the bridges")
-            await self._bounded("closing the bridges", self._bridges.close(), _READING_S)
+            await self._bounded("closing the bridges", self._bridges.close(), READING_S)
         self._say("waiting until the bytes of all erasures are gone")
         # A node erases bytes in a tenth of its time, and reads its whole log for that.
         patience_s = PATIENCE_S + self._seconds / 2
@@ -362,7 +359,7 @@ class DeskRun:
         await self._bounded("erasing the bytes", erasing, patience_s + PATIENCE_S)
         for region in REGIONS:
             self._say(f"reading {region}")
-            await self._bounded(f"reading {region}", self._read(region), _READING_S)
+            await self._bounded(f"reading {region}", self._read(region), READING_S)
             await self._bounded(f"reading the threads in {region}", self._read_threads(region))
         await self._bounded("comparing the nodes", self._compare())
 

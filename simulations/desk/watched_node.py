@@ -15,7 +15,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from functools import wraps
+from functools import lru_cache, wraps
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, Final
 from weakref import WeakSet
@@ -47,6 +47,8 @@ BOUNDED: Final[dict[type, tuple[str, ...]]] = {
 _SAMPLED: Final = 400
 _SHARED: Final = (type, ModuleType, FunctionType, MethodType)
 _GIVE_BACK_S: Final = 2.0
+_WEIGH_S: Final = 30.0
+"""How long a weight is reused. Weighing for every status took 15 % of a busy node's time."""
 
 
 def weight(held: object, seen: set[int]) -> float:
@@ -115,7 +117,12 @@ def main() -> int:
     """Run the node, with ``BOUNDED_BYTES`` in the footprint of its status."""
     threading.Thread(target=_give_back, daemon=True).start()
     weigh, as_value = watch_bounded(), Footprint.as_value
-    Footprint.as_value = lambda self: {**as_value(self), BOUNDED_BYTES: weigh()}  # type: ignore[method-assign]
+    weight_in = lru_cache(maxsize=1)(lambda _period: weigh())
+
+    def with_weight(self: Footprint) -> dict[str, Any]:
+        return {**as_value(self), BOUNDED_BYTES: weight_in(time.monotonic() // _WEIGH_S)}
+
+    Footprint.as_value = with_weight  # type: ignore[method-assign]
     return child.main(sys.argv[1:])
 
 
