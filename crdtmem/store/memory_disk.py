@@ -244,5 +244,12 @@ class MemoryDisk:
         return bisect_right(self.records, ordinal, key=lambda record: record.ordinal)
 
 
+class _DiskConnection(sqlite3.Connection):
+    """Closes itself, since a disk outlives its stores. Python 3.13 would warn of it otherwise."""
+
+    def __del__(self) -> None:
+        self.close()
+
+
 def _database() -> sqlite3.Connection:
-    return sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
+    return _DiskConnection(":memory:", isolation_level=None, check_same_thread=False)

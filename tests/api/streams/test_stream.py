@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import sqlite3
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -16,7 +15,7 @@ from crdtmem.crdt.codec import pack
 from crdtmem.crdt.streams.event import Event, EventRow, EventsRead
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.runtime.streams.reader import EventReader
-from crdtmem.store.streams.table import EventTable
+from crdtmem.store.memory_disk import MemoryDisk
 from tests.support.inside import cluster, run
 from tests.support.memories import crash, fresh_url, opened, with_memory
 from tests.support.waiting import eventually_answered
@@ -287,7 +286,7 @@ def test_subscription_beyond_its_lag_goes_on_with_the_last_events() -> None:
 
 
 def test_last_events_in_canonical_order_are_found_without_those_that_a_member_lacks() -> None:
-    table, place = EventTable(sqlite3.connect(":memory:", isolation_level=None)), (("a",), "s")
+    table, place = MemoryDisk().events, (("a",), "s")
 
     def publish(*sequences: int) -> None:
         rows = [(number, pack((number, 1, "r", "", None, (number,)))) for number in sequences]

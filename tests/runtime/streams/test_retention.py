@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import sqlite3
 from pathlib import Path
 
 import pytest
@@ -17,7 +16,7 @@ from crdtmem.runtime.asyncio_runtime import BatchQueue
 from crdtmem.runtime.maintenance import _read_for_peer
 from crdtmem.runtime.streams import retention
 from crdtmem.runtime.streams.retention import ANSWER_DAYS, CutSearch, EventLimits, Retention
-from crdtmem.store.streams.table import EventTable
+from crdtmem.store.memory_disk import MemoryDisk
 from tests.support.inside import cluster, run
 from tests.support.memories import fresh_url, with_memory
 from tests.support.stream_events import published, rows_of
@@ -181,7 +180,7 @@ def test_search_finds_the_last_cut_that_no_barrier_forbids(seed: int) -> None:
         rows.append(received_row(gap, replica, heads[replica], data))
     # The rows of each replica arrive in their order.
     waiting = {replica: [row for row in rows if row.replica == replica] for replica in replicas}
-    table = EventTable(sqlite3.connect(":memory:", isolation_level=None))
+    table = MemoryDisk().events
     while left := [queue for queue in waiting.values() if queue]:
         table.insert([draw.choice(left).pop(0)])
 
@@ -237,7 +236,7 @@ def test_cuts_that_regions_search_at_once_leave_the_limit_together() -> None:
             joined = VersionVector(
                 {rows[-1].replica: rows[-1].sequence for rows in waiting if rows}
             )
-            table = EventTable(sqlite3.connect(":memory:", isolation_level=None))
+            table = MemoryDisk().events
             while left := [rows for rows in waiting if rows]:
                 table.insert([draw.choice(left).pop(0)])
             search = CutSearch(place, VersionVector(), {"": joined})
@@ -274,7 +273,7 @@ def test_policy_keeps_the_latest_event_of_each_key_in_every_region() -> None:
                 latest[row.key] = row
         kept = {row for row in rows if row.sequence > within[row.replica]} | {*latest.values()}
         for _ in range(2):
-            table = EventTable(sqlite3.connect(":memory:", isolation_level=None))
+            table = MemoryDisk().events
             waiting = [[row for row in rows if row.replica == replica] for replica in replicas]
             while left := [queue for queue in waiting if queue]:
                 table.insert([draw.choice(left).pop(0)])
@@ -385,9 +384,7 @@ def test_cut_reaches_every_region(tmp_path: Path) -> None:
 
 def test_newcomer_gets_of_cut_events_only_which_was_the_last() -> None:
     place, through = (("a",), "s"), VersionVector({1: 9, 2: 4})
-    peer, newcomer = [
-        EventTable(sqlite3.connect(":memory:", isolation_level=None)) for _ in range(2)
-    ]
+    peer, newcomer = [MemoryDisk().events for _ in range(2)]
     for replica, sequence in ((1, 1), (1, 2), (2, 1), (1, 3), (2, 2), (1, 9), (2, 4)):
         peer.insert([EventRow(*place, replica, sequence, pack((1, 1, "", "", None, (1,))))])
     newcomer.open_gap(*place, VersionVector(), through)
