@@ -9,6 +9,7 @@ author and subjects the writes then have.
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import Future
 from functools import wraps
@@ -246,7 +247,7 @@ def _takes_environment_key(url: str) -> bool:
 
 def _loop_of(memory: object) -> asyncio.AbstractEventLoop:
     """Return the loop of an open memory, on which the caller runs. Raises ``InvalidValue``."""
-    if not isinstance(memory, MemoryProtocol) or not asyncio.iscoroutinefunction(memory.commit):
+    if not isinstance(memory, MemoryProtocol) or not inspect.iscoroutinefunction(memory.commit):
         raise InvalidValue(
             f"a {type(memory).__name__} is no memory for an adapter",
             hint='pass a URL such as "sqlite:///agents.db", a Shared, an open memory or a session',

@@ -142,7 +142,9 @@ def update_bonuses(
     return bonus, updated
 
 
-def _is_close(lexical: NDArray[np.int64], earlier: NDArray[np.int64]) -> NDArray[np.bool_]:
+def _is_close(
+    lexical: NDArray[np.int64], earlier: NDArray[np.int64] | np.int64
+) -> NDArray[np.bool_]:
     """Return which scores by words are high enough for an update of a text that has ``earlier``."""
     return (4 * lexical >= 3 * earlier) & (lexical > 0)
 

@@ -117,6 +117,7 @@ def _reader(url: str) -> Iterator[dict[str, int]]:
                     kind = "value" if found else "wrong"
             except urllib.error.HTTPError as error:
                 kind = "refused" if error.code == 503 else "wrong"
+                error.close()
             except OSError:
                 kind = "unreachable"
             answers[kind] = answers.get(kind, 0) + 1

@@ -26,7 +26,8 @@ def ask(node: NodeProcess, path: str, method: str = "GET") -> tuple[int, str]:
         with urllib.request.urlopen(request) as answer:
             return answer.status, answer.read().decode()
     except urllib.error.HTTPError as error:
-        return error.code, error.read().decode()
+        with error:
+            return error.code, error.read().decode()
 
 
 def figures(node: NodeProcess) -> dict[tuple[str, frozenset[tuple[str, str]]], float]:
@@ -81,8 +82,9 @@ def test_metrics_count_what_clients_do(node: NodeProcess) -> None:
 def test_metrics_count_errors_of_http_by_code(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, *LISTEN, "--http=127.0.0.1:0") as node:
         for path in ("/nowhere", "/v1/spaces/a/register/%ff"):
-            with pytest.raises(urllib.error.HTTPError):
+            with pytest.raises(urllib.error.HTTPError) as refused:
                 urllib.request.urlopen(f"{node.ready['http']}{path}")
+            refused.value.close()
         counted = {
             dict(labels)["code"]: count
             for (name, labels), count in figures(node).items()

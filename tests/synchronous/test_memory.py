@@ -173,8 +173,11 @@ def interrupted(call: Callable[[], object], after: int) -> bool:
     """Make a call, and interrupt it after so many calls within it, where Python handles signals."""
     left = after
 
-    def count(_frame: object, kind: str, _what: object) -> None:
+    def count(_frame: object, kind: str, what: object) -> None:
         nonlocal left
+        # Python 3.14 reports this return too, but handles no signal before the block has begun.
+        if kind == "c_return" and what.__name__ == "__enter__":
+            return
         left -= kind in ("call", "c_return")
         if left < 0:
             sys.setprofile(None)

@@ -78,7 +78,7 @@ class StaticEmbedder(FunctionEmbedder):
             if len(text) > _LONGEST_WORD:
                 words = [word[:_LONGEST_WORD] for word in words]
             tokens = list(chain.from_iterable(map(self._tokens, words)))
-            np.add.reduce(self._table.take(tokens, 0), 0, np.int64, sums[at])
+            np.add.reduce(self._table.take(tokens, 0), 0, dtype=np.int64, out=sums[at])
         return sums
 
 

@@ -45,7 +45,8 @@ def ask(node: NodeProcess, path: str, key: str = "", context: str = "", wait_ms:
         with urllib.request.urlopen(request) as answer:
             return Answer(answer.status, None, answer.read().decode())
     except urllib.error.HTTPError as error:
-        return Answer(error.code, error.headers["Retry-After"], error.read().decode())
+        with error:
+            return Answer(error.code, error.headers["Retry-After"], error.read().decode())
 
 
 class Cluster(NamedTuple):
