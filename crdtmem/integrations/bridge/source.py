@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol, runtime_checkable
 
@@ -66,6 +66,17 @@ class Source(Protocol):
 
     async def close(self) -> None:
         """Give the lease back, if the system can be reached. Idempotent."""
+
+
+@runtime_checkable
+class BusySource(Source, Protocol):
+    """A source that may never be empty, and so tells a taker when it has caught up."""
+
+    async def note_backlog(self) -> Callable[[], Awaitable[bool]]:
+        """Return a check of whether all items that the source has now have been taken.
+
+        This method and the check are called only between two pages.
+        """
 
 
 @runtime_checkable

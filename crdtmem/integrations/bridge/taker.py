@@ -55,7 +55,13 @@ from crdtmem.integrations.bridge.sink import AS as AS
 from crdtmem.integrations.bridge.sink import ItemWriter
 from crdtmem.integrations.bridge.sink import Sink as Sink
 from crdtmem.integrations.bridge.sink import fact_of as fact_of
-from crdtmem.integrations.bridge.source import CheckedSource, SourceItem, SourcePage, TableSource
+from crdtmem.integrations.bridge.source import (
+    BusySource,
+    CheckedSource,
+    SourceItem,
+    SourcePage,
+    TableSource,
+)
 from crdtmem.integrations.bridge.source import Source as Source
 from crdtmem.integrations.bridge.take_record import PAGE_START, PageProgress, TakeRecord
 
@@ -114,7 +120,7 @@ class Taker:
     async def run(
         self, *, once: bool = False, give_up_s: float | None = None, verify: bool = False
     ) -> None:
-        """Take items for ever, or with ``once`` until the source has no more.
+        """Take items for ever, or with ``once`` until the source's backlog is taken.
 
         ``verify`` is ``once`` with a verification at its end, whose result is ``progress.report``.
         Transient failures are retried: see ``keep_working``.
@@ -171,10 +177,13 @@ class Taker:
     # ------------------------------------------------------------------ pages
 
     async def _take_pages(self, *, wait: bool) -> None:
-        """Write pages to the memory until the source has no more.
+        """Write pages to the memory until it has all that the source has now.
 
         If ``wait`` is true, keeps waiting for new pages until a verification is due.
         """
+        is_caught_up = None
+        if not wait and isinstance(self._source, BusySource):
+            is_caught_up = await self._source.note_backlog()
         while (page := await self._next(wait=wait)) is not None:
             self._leased_s = time.monotonic()
             times = [item.time_us for item in page.items]
@@ -183,6 +192,8 @@ class Taker:
             await self._source.taken(page.position, self._context)
             self.progress.latest_us = max([self.progress.latest_us, *times])
             self._report_progress()
+            if is_caught_up is not None and await is_caught_up():
+                return
 
     async def _next(self, *, wait: bool) -> SourcePage | None:
         if not wait:

@@ -17,7 +17,7 @@ from __future__ import annotations
 import json
 import logging
 from collections import Counter
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from decimal import Decimal
 from typing import Any, Final
 
@@ -67,6 +67,11 @@ SELECT candidate FROM parse_ident(%(asked)s) AS parts,
 WHERE %(name)s || ' ' || candidate IN (SELECT name FROM {schema}.crdtmem_takes) ORDER BY place
 """
 
+_GAP: Final = "SELECT 1 FROM {schema}.crdtmem_gaps WHERE take = %(take)s LIMIT 1"
+_LAST: Final = "SELECT coalesce(max(id), 0) FROM {schema}.crdtmem_outbox WHERE take = %(take)s"
+_UP_TO: Final = (
+    "SELECT 1 FROM {schema}.crdtmem_outbox WHERE take = %(take)s AND id <= %(last)s LIMIT 1"
+)
 _ITEMS: Final = """
 SELECT id, key, kind, value::text, (extract(epoch FROM changed_at) * 1e6)::bigint, refusal
 FROM {schema}.crdtmem_outbox WHERE take = %(take)s AND id = ANY(%(ids)s::bigint[]) ORDER BY id
@@ -208,6 +213,26 @@ class PostgresSource:
                 return None
             await pauses.wait()
 
+    async def note_backlog(self) -> Callable[[], Awaitable[bool]]:
+        """Note the last change that is committed now: see ``BusySource``."""
+        shape = await self._ensure_recording()
+        async with self._take.transaction_with_lease() as work:
+            decodes = work.state.decodes
+        if decodes:
+            await self._recording.catch_up(shape)
+        async with self._take.transaction_with_lease() as work:
+            (last,) = await work.one(_LAST)
+
+        async def is_taken() -> bool:
+            async with self._take.transaction_with_lease() as work:
+                state = work.state
+                # A round finds older changes, and puts them at the end of the outbox.
+                if state.stage or state.step_after is not None or state.mends_after is not None:
+                    return False
+                return not (await work.all(_GAP) or await work.all(_UP_TO, last=last))
+
+        return is_taken
+
     async def _page(self, work: TakeTransaction) -> tuple[SourcePage | None, bool]:
         """Return the next page or ``None``, and whether to try again without a pause."""
         if not work.state.ids and work.state.mends_after is not None:
@@ -222,8 +247,7 @@ class PostgresSource:
                 is_busy |= await self._choose_page(work)
         if not work.state.ids:
             await work.set(ledger.SET_OLDEST)
-            gap = "SELECT 1 FROM {schema}.crdtmem_gaps WHERE take = %(take)s LIMIT 1"
-            return None, is_busy or bool(await work.all(gap))
+            return None, is_busy or bool(await work.all(_GAP))
         items = [self._item(*row) for row in await work.all(_ITEMS, ids=work.state.ids)]
         return SourcePage(items, str(work.state.page)), False
 

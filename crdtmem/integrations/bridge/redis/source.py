@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
@@ -171,6 +171,17 @@ class RedisSource:
             with translated_errors():
                 after = {self._stream: format_id(self._at.last)}
                 await self._record.client.xread(after, 1, int(RENEWED_S * 1_000))
+
+    async def note_backlog(self) -> Callable[[], Awaitable[bool]]:
+        """Note the id of the latest entry: see ``BusySource``."""
+        look = await self._read_state(self._at.last)
+        # The ids of a stream that was made anew are comparable only in its next life.
+        life = self._at.life + look.was_recreated_since(self._at)
+
+        async def is_taken() -> bool:
+            return self._at.life == life and self._at.last >= look.latest
+
+        return is_taken
 
     async def taken(self, position: str, context: str) -> None:
         """Store the context in which the memory committed the latest page: see ``Source``."""

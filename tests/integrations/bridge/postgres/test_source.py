@@ -215,3 +215,27 @@ def test_deleted_row_is_marked_by_a_column_of_its_key(server: Postgres, tables: 
         ]  # fmt: skip
 
     taken(server, body)
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize("option", ["once", "verify"])
+def test_taker_ends_after_its_backlog_although_the_table_never_rests(
+    server: Postgres, tables: Any, monkeypatch: pytest.MonkeyPatch, option: str
+) -> None:
+    monkeypatch.setattr("crdtmem.integrations.bridge.postgres.source._PAGE", 2)
+    acknowledge, later = PostgresSource.taken, iter(range(100, 140))
+
+    async def write_meanwhile(source: PostgresSource, *arguments: str) -> None:
+        await acknowledge(source, *arguments)
+        tables.execute("INSERT INTO tickets VALUES (%s, 'later')", [next(later)])
+
+    async def body(memory: Memory, take: Take) -> None:
+        await take()
+        monkeypatch.setattr(PostgresSource, "taken", write_meanwhile)
+        for first in (1, 8):
+            tables.execute(f"INSERT INTO tickets SELECT generate_series({first}, {first + 6})")
+            await taker_of(memory, server).run(**{option: True})
+            keys = {int(key) for _, key, _ in await events(memory)}
+            assert keys >= set(range(1, first + 7))
+
+    taken(server, body)

@@ -260,3 +260,24 @@ def test_key_that_is_no_stream_is_named(server: Redis, keys: Any) -> None:
     keys.rpush("orders", 1)
     with pytest.raises(ConfigError, match="is a list, not a stream"):
         Reader(server.url).take()
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize("option", ["once", "verify"])
+def test_taker_ends_after_its_backlog_although_the_stream_never_rests(
+    server: Redis, keys: Any, monkeypatch: pytest.MonkeyPatch, option: str
+) -> None:
+    add(keys, *range(1_200))
+    acknowledge, later = RedisSource.taken, iter(range(1_200, 1_220))
+
+    async def write_meanwhile(source: RedisSource, *arguments: str) -> None:
+        await acknowledge(source, *arguments)
+        add(keys, next(later))
+
+    async def body(memory: Memory) -> None:
+        taker = Taker(memory, RedisSource(server.url, "orders"), Sink(("shop",), "events"), "o")
+        await taker.run(**{option: True})
+        assert taker.progress.written >= 1_200
+
+    monkeypatch.setattr(RedisSource, "taken", write_meanwhile)
+    with_memory(fresh_url(), body)
