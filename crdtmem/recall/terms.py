@@ -9,7 +9,6 @@ Invariant: the table is empty between two calls.
 
 from __future__ import annotations
 
-import atexit
 import sqlite3
 from collections.abc import Collection, Sequence
 from threading import Lock
@@ -43,13 +42,6 @@ class _Tokenizer:
         """Begin anew in a child, since a thread of the parent may have been using the table."""
         self._lock, self._database = Lock(), None
 
-    def close(self) -> None:
-        """Close the table, of which Python 3.13 would warn at exit; a later call makes it anew."""
-        with self._lock:
-            if self._database is not None:
-                self._database.close()
-                self._database = None
-
     def terms(self, texts: Sequence[str]) -> list[list[bytes]]:
         found: list[list[bytes]] = [[] for _ in texts]
         with self._lock, translated("splitting texts into terms", ":memory:"):
@@ -78,7 +70,6 @@ def _connect() -> sqlite3.Connection:
 
 
 _SHARED: Final = _Tokenizer()
-atexit.register(_SHARED.close)
 
 
 def terms_of(texts: Sequence[str]) -> list[list[bytes]]:

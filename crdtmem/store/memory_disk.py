@@ -20,6 +20,7 @@ from crdtmem.errors import StoreError
 from crdtmem.lean_dataclass import hashable_dataclass, lean_dataclass
 from crdtmem.store.base import KIND_BATCH, LogRecord, content_digest
 from crdtmem.store.identity_check import BootState, Mark, StorePosition
+from crdtmem.store.sqlite.connection import SqliteConnection
 from crdtmem.store.streams.table import EventTable
 
 _IDENTITIES = count(1)
@@ -244,12 +245,5 @@ class MemoryDisk:
         return bisect_right(self.records, ordinal, key=lambda record: record.ordinal)
 
 
-class _DiskConnection(sqlite3.Connection):
-    """Closes itself, since a disk outlives its stores. Python 3.13 would warn of it otherwise."""
-
-    def __del__(self) -> None:
-        self.close()
-
-
 def _database() -> sqlite3.Connection:
-    return _DiskConnection(":memory:", isolation_level=None, check_same_thread=False)
+    return SqliteConnection(":memory:", isolation_level=None, check_same_thread=False)

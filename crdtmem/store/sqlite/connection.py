@@ -35,11 +35,24 @@ class SqliteConnection(sqlite3.Connection):
     Pass the class to ``sqlite3.connect`` as ``factory``.
     """
 
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
+    _is_in_memory = False
+
+    def __init__(self, database: str | Path, *args: Any, **kwargs: Any) -> None:
         require_sqlite()
-        super().__init__(*args, **kwargs)
+        super().__init__(database, *args, **kwargs)
         self._descriptor: int | None = None
+        self._is_in_memory = database == ":memory:"
         in_children(self)
+
+    def __del__(self) -> None:
+        """Close a database in memory quietly; Python 3.13 and later warn of an unclosed file.
+
+        A simulated machine that crashes closes nothing, and its disk outlives all its stores.
+        """
+        if self._is_in_memory:
+            self.close()
+        else:
+            getattr(super(), "__del__", lambda: None)()
 
     def descriptor(self, path: Path) -> int:
         """Return a descriptor of the database file, for reading and writing. Raises ``OSError``.
