@@ -9,6 +9,7 @@ import subprocess
 import sys
 import zipfile
 import zlib
+from importlib.util import find_spec
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
@@ -39,7 +40,18 @@ def unpacked(version: str, program: Path) -> dict[str, str]:
         name = f"release-{version}-{zlib.crc32(wheel.read_bytes()):08x}"
         program.parent.mkdir(parents=True, exist_ok=True)
         with zipfile.ZipFile(wheel) as packed:
-            program.symlink_to(cached(name, packed.extractall))
+
+            def with_model(home: Path) -> None:
+                # Releases read the model from wordllama, which has no wheel for Python 3.14.
+                from crdtmem.recall.embedders.static_files import _write, model_files
+
+                packed.extractall(home)
+                _write({"__init__.py": b"", **model_files()}, home / "wordllama")
+
+            if find_spec("wordllama"):
+                program.symlink_to(cached(name, packed.extractall))
+            else:
+                program.symlink_to(cached(f"{name}-with-model", with_model))
     # A node would take the depth of the tests for a misspelled setting.
     inherited = {name: value for name, value in os.environ.items() if name != "CRDTMEM_DEEP"}
     return inherited | {"PYTHONPATH": str(program)}

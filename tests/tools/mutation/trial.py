@@ -13,7 +13,6 @@ import gc
 import mmap
 import os
 import re
-import select
 import signal
 import time
 from collections.abc import Iterator, Sequence
@@ -28,7 +27,7 @@ from _pytest.runner import runtestprotocol
 _BUSY_S: Final = 5
 """A test hangs after so much processor time: ten times what a default test may take."""
 _IDLE_S: Final = 4
-_POLL_S: Final = 0.1
+_POLL_S: Final = 0.02
 
 
 class Mutant(NamedTuple):
@@ -129,11 +128,13 @@ class Trials:
     def _wait(self, child: int) -> None:
         """Wait until the fork has ended, or has slept for too long in one test."""
         idle_s, index = 0.0, 0
-        with os.fdopen(os.pidfd_open(child)) as ended:
-            while idle_s < _IDLE_S and not select.select([ended], [], [], _POLL_S)[0]:
-                if index != self._running[0]:
-                    idle_s, index = 0.0, self._running[0]
-                idle_s += _POLL_S * _is_asleep(child)
+        # Not ``pidfd_open``, which conda-forge's Python lacks.
+        has_ended = os.WEXITED | os.WNOHANG | os.WNOWAIT
+        while idle_s < _IDLE_S and not os.waitid(os.P_PID, child, has_ended):
+            time.sleep(_POLL_S)
+            if index != self._running[0]:
+                idle_s, index = 0.0, self._running[0]
+            idle_s += _POLL_S * _is_asleep(child)
 
 
 def _place(code: CodeType) -> tuple[str, int, str]:
