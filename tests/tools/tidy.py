@@ -296,14 +296,14 @@ def missing_documentation(module: ModuleType) -> list[str]:
 
 
 def _undocumented_class(module: str, cls: type[Any]) -> list[str]:
-    own = vars(cls).get("__doc__") or ""
+    own = cls.__doc__ or ""
     # Dataclasses and named tuples write their signature there when nobody wrote anything.
     written = own and not own.startswith(f"{cls.__name__}(")
     offences = [] if written else [f"{module}.{cls.__name__}: no docstring"]
     for name, member in vars(cls).items():
         method = inspect.isroutine(member) or isinstance(member, _COMPUTED)
         public = not name.startswith("_") and getattr(member, "__module__", module) == module
-        explained = any(getattr(vars(base).get(name), "__doc__", None) for base in cls.__mro__)
+        explained = any(vars(base)[name].__doc__ for base in cls.__mro__ if name in vars(base))
         if method and public and not explained:
             offences.append(f"{module}.{cls.__name__}.{name}: no docstring")
     return offences
