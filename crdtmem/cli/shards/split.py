@@ -114,12 +114,13 @@ class SplitRun:
         after = split.after
 
         def has_begun(states: Sequence[NodeState]) -> str:
-            serving = [one for one in states if not one.problem]
+            # A node that has just joined may be ready before it has the record of the split.
+            serving = [one for one in states if not one.problem and one.status["shard"]["split"]]
             if not serving:
                 return f"start the first node of shard {split.target}, with this file"
             if not any(one.status["shard"]["split"]["dropped"] for one in serving):
                 return f"shard {split.target} serves, and erases the tenants that stay"
-            late = [one for one in states if one.problem]
+            late = [one for one in states if one not in serving]
             return "".join(f"let the node at {one.address} join it" for one in late[:1])
 
         def has_dropped(states: Sequence[NodeState]) -> str:

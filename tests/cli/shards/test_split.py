@@ -1,10 +1,11 @@
-"""A split that would move nothing does not begin, unless it prepares for later tenants."""
+"""A split that would move nothing does not begin, and one that has begun waits for its nodes."""
 
 from __future__ import annotations
 
 import pytest
 
 from crdtmem import ConditionFailed
+from crdtmem.cli.shards.survey import survey
 from crdtmem.node.shards.shard_file import Split, read_shard_file, write_shard_file
 from tests.support.inside import run
 from tests.support.shard_fleet import Fleet, fleet_of
@@ -44,3 +45,24 @@ def test_split_is_refused_only_if_the_source_has_data_and_all_would_stay() -> No
             assert await refusal(fleet) == ""
 
     run(scene)
+
+
+@pytest.mark.slow
+def test_split_waits_for_a_ready_node_that_lacks_the_record_of_the_split(monkeypatch) -> None:
+    lacking = 2
+
+    async def without_record(*arguments):
+        nonlocal lacking
+        states = await survey(*arguments)
+        if lacking and states[0].shard == 1 and not states[0].problem:
+            lacking -= 1
+            states[0].status["shard"]["split"] = None
+        return states
+
+    async def scene() -> None:
+        async with fleet_of({"": [0]}) as fleet:
+            assert (await fleet.split(0, 1))["to"] == 1
+
+    monkeypatch.setattr("crdtmem.cli.shards.split.survey", without_record)
+    run(scene)
+    assert not lacking
