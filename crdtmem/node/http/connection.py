@@ -171,13 +171,14 @@ class HttpConnection(RequestHandler):
         Idempotent.
         """
         self._held = True
-        if self.transport is not None:
+        if self.transport is not None and not self.transport.is_closing():
             self.transport.pause_reading()
 
     def release_reading(self) -> None:
         """Resume reading, unless the library has paused it. Idempotent."""
         self._held = False
-        if self.transport is not None and not self._reading_paused:
+        # asyncio's TLS transport raises an ``AttributeError`` once it has been closed twice.
+        if self.transport is not None and not (self._reading_paused or self.transport.is_closing()):
             self.transport.resume_reading()
 
     def resume_reading(self, resume_parser: bool = True) -> None:
