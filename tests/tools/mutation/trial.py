@@ -24,10 +24,12 @@ from typing import Final, NamedTuple
 import pytest
 from _pytest.runner import runtestprotocol
 
+from tests.support.waiting import wait_until
+
 _BUSY_S: Final = 5
 """A test hangs after so much processor time: ten times what a default test may take."""
 _IDLE_S: Final = 4
-_POLL_S: Final = 0.02
+_POLL_S: Final = 0.1
 
 
 class Mutant(NamedTuple):
@@ -127,14 +129,19 @@ class Trials:
 
     def _wait(self, child: int) -> None:
         """Wait until the fork has ended, or has slept for too long in one test."""
-        idle_s, index = 0.0, 0
-        # Not ``pidfd_open``, which conda-forge's Python lacks.
-        has_ended = os.WEXITED | os.WNOHANG | os.WNOWAIT
-        while idle_s < _IDLE_S and not os.waitid(os.P_PID, child, has_ended):
-            time.sleep(_POLL_S)
+        idle_s, index, looked_s = 0.0, 0, time.monotonic()
+
+        def is_over() -> bool:
+            nonlocal idle_s, index, looked_s
             if index != self._running[0]:
                 idle_s, index = 0.0, self._running[0]
-            idle_s += _POLL_S * _is_asleep(child)
+            before_s, looked_s = looked_s, time.monotonic()
+            idle_s += min(looked_s - before_s, _POLL_S) * _is_asleep(child)
+            # Not ``pidfd_open``, which conda-forge's Python lacks.
+            ended = os.waitid(os.P_PID, child, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+            return idle_s >= _IDLE_S or ended is not None
+
+        wait_until(is_over, "end of the fork", timeout_s=float("inf"))
 
 
 def _place(code: CodeType) -> tuple[str, int, str]:
