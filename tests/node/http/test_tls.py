@@ -21,6 +21,7 @@ from crdtmem.client.tls import client_tls
 from crdtmem.errors import ConfigError, CrdtmemError, Unauthenticated, Unreachable
 from crdtmem.node.access.tokens import draw_token, write_key_file
 from crdtmem.node.health.machine import read_lifetime
+from crdtmem.node.http.connection import HttpConnection
 from crdtmem.node.http.tls import Certificate, missing_extension
 from crdtmem.node.settings import HttpTlsSettings
 from crdtmem.node.settings_loader import load_settings
@@ -29,7 +30,7 @@ from tests.support.certificates import documented_certificates, write_certificat
 from tests.support.keyed import make_key
 from tests.support.processes import NodeFailed, NodeProcess, crdtmem
 from tests.support.serving import Served, run, serving
-from tests.support.waiting import eventually_answered
+from tests.support.waiting import eventually, eventually_answered
 
 
 def test_http_beyond_loopback_needs_a_certificate(tmp_path: Path) -> None:
@@ -152,6 +153,36 @@ def test_renewed_certificate_is_shown_to_the_next_client(tmp_path: Path) -> None
             # The alarm is about the certificate that clients are shown.
             assert served.node.health.certificate == lifetime
 
+    run(tmp_path, scene, http__tls__certificate=str(certificate), http__tls__key=str(key))
+
+
+def test_reading_may_be_held_and_released_after_tls_was_closed_twice(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    certificate, key = write_certificate(tmp_path, "node")
+    accepted, connection_made = [], HttpConnection.connection_made
+
+    def note(connection: HttpConnection, transport: Any) -> None:
+        connection_made(connection, transport)
+        accepted.append((connection, transport))
+
+    async def scene(served: Served) -> None:
+        port = int(served.base.rpartition(":")[2])
+        trust = ssl.create_default_context(cafile=certificate)
+        trust.check_hostname = False
+        reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=trust)
+        await eventually(lambda: accepted, "the accepted connection")
+        connection, transport = accepted[0]
+        # A WebSocket's own closing and the node's stop can meet in one turn of the loop.
+        transport.close()
+        transport.close()
+        connection.hold_reading()
+        connection.release_reading()
+        assert await reader.read() == b""
+        writer.close()
+        await writer.wait_closed()
+
+    monkeypatch.setattr(HttpConnection, "connection_made", note)
     run(tmp_path, scene, http__tls__certificate=str(certificate), http__tls__key=str(key))
 
 
