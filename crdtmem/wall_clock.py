@@ -17,3 +17,8 @@ def now_us() -> int:
 def elapsed_us() -> int:
     """Return the monotonic clock in microseconds: unlike ``now_us``, it never goes back."""
     return time.monotonic_ns() // 1_000
+
+
+def thread_cpu_us() -> int:
+    """Return the CPU time of the calling thread, which stands still while the thread waits."""
+    return time.thread_time_ns() // 1_000

@@ -22,7 +22,7 @@ from threading import RLock
 from typing import TYPE_CHECKING, Final
 
 from crdtmem.system.open_files import raise_open_files_limit
-from crdtmem.wall_clock import elapsed_us
+from crdtmem.wall_clock import elapsed_us, thread_cpu_us
 
 if TYPE_CHECKING:
     from crdtmem.crdt.table import State
@@ -46,7 +46,11 @@ COLLECT_EVERY_US: Final = 120_000_000
 """The least time between two full collections."""
 
 _REST: Final = 2_000
-"""The pause after a full collection, as a multiple of its duration."""
+"""The pause after a full collection, as a multiple of the CPU time that it took.
+
+Elapsed time would not do: one suspension of 40 s during a collection would leave all later garbage
+uncollected for a day.
+"""
 
 _GROWTH: Final = 1.02
 """The least growth of the heap since the last full collection, as a factor."""
@@ -157,10 +161,10 @@ class CollectorTuning:
 
 def _collect_all() -> None:
     """Collect the garbage, and freeze what is left."""
-    began_us = elapsed_us()
+    began_us = thread_cpu_us()
     gc.collect()
     gc.freeze()
-    _Process.rests_until_us = began_us + _REST * (elapsed_us() - began_us)
+    _Process.rests_until_us = elapsed_us() + _REST * (thread_cpu_us() - began_us)
     _Process.collected_blocks = sys.getallocatedblocks()
 
 

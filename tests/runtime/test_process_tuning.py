@@ -121,3 +121,20 @@ def test_tuned_collector_frees_cycle_that_became_garbage_after_freeze(tmp_path: 
         assert not changed(), changed()
     """
     _run(program, tmp_path)
+
+
+def test_suspension_during_full_collection_does_not_delay_the_next(tmp_path: Path) -> None:
+    program = """
+        HOUR_US, clock_us = 3_600_000_000, [0]
+        process_tuning.elapsed_us = lambda: clock_us[0]
+
+        def suspend(phase, collection):
+            if phase == "start" and collection["generation"] == 2:
+                clock_us[0] += HOUR_US
+
+        gc.callbacks.append(suspend)
+        process_tuning._collect_all()
+        assert clock_us[0] >= HOUR_US
+        assert process_tuning._Process.rests_until_us < 2 * clock_us[0]
+    """
+    _run(program, tmp_path)
