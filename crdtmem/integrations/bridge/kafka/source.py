@@ -11,7 +11,7 @@ import asyncio
 import heapq
 import json
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from typing import Any, Final, NamedTuple
 
@@ -240,6 +240,21 @@ class KafkaSource:
         lost, self._lost = self._lost, []
         position = {**_with_text_keys(page.behind), "marks": _with_text_keys(self._marks)}
         return SourcePage(items, json.dumps(position, sort_keys=True), lost)
+
+    async def note_backlog(self) -> Callable[[], Awaitable[bool]]:
+        """Note the end of each partition: see ``BusySource``."""
+        with self._cluster.translated_errors():
+            extent = await self._refresh_offsets()
+
+        async def is_taken() -> bool:
+            # A partition that has disappeared since has no offset, and holds nothing up.
+            return not self._lost and all(
+                at >= extent[number].stop
+                for number, at in self._offsets.items()
+                if number in extent
+            )
+
+        return is_taken
 
     async def _next_messages(self, *, wait: bool) -> _PageOfMessages | None:
         """Return the next page of messages, renewing the lease while waiting for it.

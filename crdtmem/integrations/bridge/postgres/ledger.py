@@ -39,17 +39,24 @@ _MENDS: Final = "('row', 'changed', 'gone')"
 _KEPT: Final = f"CASE WHEN %(keeps)s AND octet_length(value::text) > {_KEPT_BYTES} THEN value END"
 
 _FOUND: Final = """
+fetched AS (SELECT * FROM {schema}.crdtmem_rows(%(query)s, %(bytes)s) WITH ORDINALITY),
 found AS MATERIALIZED (
     SELECT *, {schema}.crdtmem_checksum(value) AS checksum, (
         SELECT checksum FROM {schema}.crdtmem_ledger
         WHERE take = %(take)s AND hash = named.hash) AS handed
     FROM (
         SELECT DISTINCT ON (key) *, {schema}.crdtmem_hash(key) AS hash
-        FROM {schema}.crdtmem_rows(%(query)s, %(bytes)s) WITH ORDINALITY
-        ORDER BY key, ordinality) AS named)
+        FROM fetched ORDER BY key, ordinality) AS named)
 """
 
 _LAST: Final = "(SELECT place FROM found ORDER BY ordinality DESC LIMIT 1)"
+
+_IS_TABLE_END: Final = """
+CASE WHEN (SELECT count(*) FROM fetched) < %(most)s
+    THEN (SELECT coalesce(sum(octet_length(value::text)), 0) FROM fetched) < %(bytes)s
+    ELSE false END
+"""
+"""Whether neither limit of a step has cut off rows."""
 
 _HAS_NO_PENDING_CHANGE: Final = f"""
 NOT EXISTS (
@@ -79,7 +86,8 @@ mended AS (
     INSERT INTO {{schema}}.crdtmem_outbox(take, key, kind, value)
     SELECT %(take)s, key, CASE WHEN handed IS NULL THEN 'row' ELSE 'changed' END, value
     FROM differing WHERE NOT is_adopted ORDER BY ordinality RETURNING id)
-SELECT count(*), {_LAST}, (SELECT min(id) - 1 FROM mended), pg_current_snapshot()::text FROM found
+SELECT count(*), {_LAST}, (SELECT min(id) - 1 FROM mended), pg_current_snapshot()::text,
+    {_IS_TABLE_END} FROM found
 """
 
 _LEDGER: Final = f"""
@@ -91,7 +99,7 @@ mended AS (
     SELECT %(take)s, key, 'gone' FROM found WHERE round < %(round)s AND {_HAS_NO_PENDING_CHANGE}
     RETURNING id)
 SELECT 0, (SELECT ARRAY[encode(hash, 'hex')] FROM found ORDER BY hash DESC LIMIT 1),
-    (SELECT min(id) - 1 FROM mended), pg_current_snapshot()::text
+    (SELECT min(id) - 1 FROM mended), pg_current_snapshot()::text, false
 """
 
 _CONFIRM: Final = f"""
@@ -169,6 +177,12 @@ async def begin_round(work: TakeTransaction, *, drain: bool) -> None:
         await work.set("stage = 'rows', copied = NULL, round = round + 1")
 
 
+async def has_waiting(work: TakeTransaction, *, up_to: int) -> bool:
+    """Return whether the outbox still has an entry whose id is at most ``up_to``."""
+    older = "SELECT 1 FROM {schema}.crdtmem_outbox WHERE take = %(take)s AND id <= %(id)s LIMIT 1"
+    return bool(await work.all(older, id=up_to))
+
+
 async def is_draining(work: TakeTransaction) -> bool:
     """Return whether the comparison is still waiting for older changes to leave the outbox.
 
@@ -176,38 +190,44 @@ async def is_draining(work: TakeTransaction) -> bool:
     """
     if work.state.stage != "drain":
         return False
-    older = (
-        "SELECT 1 FROM {schema}.crdtmem_outbox WHERE take = %(take)s AND id <= %(after)s LIMIT 1"
-    )
-    if await work.all(older, after=work.state.round_after):
+    if await has_waiting(work, up_to=work.state.round_after):
         return True
     await begin_round(work, drain=False)
     return False
 
 
-async def step(work: TakeTransaction, shape: TableShape) -> int:
-    """Compare the next range of a round, and return how many rows of the table it had."""
+async def step(work: TakeTransaction, shape: TableShape) -> tuple[int, bool]:
+    """Compare the next range of a round.
+
+    Returns how many rows of the table the range had, and whether the table's last row was among
+    them. If so, the caller may call ``end_stage`` once the step is confirmed, since rows that are
+    appended later arrive as changes. Further steps would never end on a busy table.
+    """
     state = work.state
-    given: dict[str, Any] = {"ids": state.ids, "copies": state.is_copying, "round": state.round}
+    given: dict[str, Any] = {
+        "ids": state.ids, "copies": state.is_copying, "round": state.round, "most": STEP_ROWS,
+    }  # fmt: skip
     if state.stage == "rows":
         query = shape.query_rows_after(state.copied, STEP_ROWS, work.schema)
         # The memory has the rows that 0.3.0 took: they only enter the ledger.
         adopts = not (state.has_ledger or state.is_copying)
         row = await work.one(_ROWS, query=query, bytes=_STEP_BYTES, adopts=adopts, **given)
     else:
-        row = await work.one(_LEDGER, after=(state.copied or [""])[0], most=STEP_ROWS, **given)
-    count, place, after, snapshot = row
+        row = await work.one(_LEDGER, after=(state.copied or [""])[0], **given)
+    count, place, after, snapshot, is_table_end = row
     await work.set(
         "copied = %(place)s, step_after = %(after)s, step_snapshot = %(snapshot)s, "
         "mends_after = least(mends_after, %(after)s)",
         place=place, after=after, snapshot=snapshot,
     )  # fmt: skip
     if place is None:
-        await _end_stage(work, shape)
-    return int(count)
+        await end_stage(work, shape)
+    return int(count), is_table_end and place is not None
 
 
-async def _end_stage(work: TakeTransaction, shape: TableShape) -> None:
+async def end_stage(work: TakeTransaction, shape: TableShape) -> None:
+    """Advance a round past the stage ``rows`` or ``ledger``."""
+    await work.set("copied = NULL")
     state = work.state
     if state.is_copying:
         # The ledger of a first copy has nothing else, and rows of an unfinished one of 0.3.0 only.

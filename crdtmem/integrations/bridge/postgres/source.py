@@ -41,6 +41,9 @@ _PAGE: Final = 500
 _PAGE_BYTES: Final = 2 << 20
 """The most rows of a page, and the size after which it ends."""
 
+_BYTES_PER_CHARACTER: Final = 4
+"""The most in any encoding of a database."""
+
 _MENDS_BYTES: Final = 128 << 20
 """A verification pauses when mends of this size wait to be taken; each counts at least 1 KiB."""
 
@@ -69,9 +72,6 @@ WHERE %(name)s || ' ' || candidate IN (SELECT name FROM {schema}.crdtmem_takes) 
 
 _GAP: Final = "SELECT 1 FROM {schema}.crdtmem_gaps WHERE take = %(take)s LIMIT 1"
 _LAST: Final = "SELECT coalesce(max(id), 0) FROM {schema}.crdtmem_outbox WHERE take = %(take)s"
-_UP_TO: Final = (
-    "SELECT 1 FROM {schema}.crdtmem_outbox WHERE take = %(take)s AND id <= %(last)s LIMIT 1"
-)
 _ITEMS: Final = """
 SELECT id, key, kind, value::text, (extract(epoch FROM changed_at) * 1e6)::bigint, refusal
 FROM {schema}.crdtmem_outbox WHERE take = %(take)s AND id = ANY(%(ids)s::bigint[]) ORDER BY id
@@ -112,6 +112,8 @@ class PostgresSource:
         self._shape: TableShape | None = None
         # What rounds have mended since the last verification, and the size of mends that wait.
         self._found, self._mends_bytes = VerificationReport(), 0
+        # The round and key at which a step has read the table's last row.
+        self._table_end: tuple[int, list[str] | None] | None = None
 
     @property
     def held_bytes(self) -> int:
@@ -122,6 +124,7 @@ class PostgresSource:
         """Take the lease; return the context of what was taken: see ``Source``."""
         # A server that shuts down waits for its slots' readers, and another taker needs the slot.
         await self._recording.reader.close()
+        self._table_end = None
         if not self._take.name:
             self._table = await self._find_table()
             self._take.name = f"{self._name} {self._table}"
@@ -229,7 +232,7 @@ class PostgresSource:
                 # A round finds older changes, and puts them at the end of the outbox.
                 if state.stage or state.step_after is not None or state.mends_after is not None:
                     return False
-                return not (await work.all(_GAP) or await work.all(_UP_TO, last=last))
+                return not (await work.all(_GAP) or await ledger.has_waiting(work, up_to=last))
 
         return is_taken
 
@@ -300,7 +303,14 @@ class PostgresSource:
         shape = await locked_shape(work, self._table)
         if shape is None or shape.fingerprint != work.state.fingerprint:
             return 0
-        return await ledger.step(work, shape)
+        table_end, self._table_end = self._table_end, None
+        if table_end == (work.state.round, work.state.copied):
+            await ledger.end_stage(work, shape)
+            return 0
+        count, is_table_end = await ledger.step(work, shape)
+        if is_table_end:
+            self._table_end = work.state.round, work.state.copied
+        return count
 
     async def _confirm(self, shape: TableShape) -> None:
         """Confirm the latest step, if it has made mends, and note them."""
@@ -383,11 +393,13 @@ class PostgresSource:
                 names = shape.names, shape.types
                 query = shape.query_rows_after(place, _PAGE, work.schema)
                 found = await work.all(_ROWS, query=query, bytes=_PAGE_BYTES)
-            if not found:
-                return
-            place = found[-1][2]
             for key, text, _ in found:
                 yield self._item(0, key, "row", text, 0)
+            # A page that no limit has cut is the last; a busy table never yields an empty one.
+            most_bytes = _BYTES_PER_CHARACTER * sum(len(text or "") for _, text, _ in found)
+            if len(found) < _PAGE and most_bytes < _PAGE_BYTES:
+                return
+            place = found[-1][2]
 
     async def again(self, origin: str) -> SourceItem | None:
         """Return a rejected row, unless it has changed since: see ``CheckedSource``."""

@@ -314,3 +314,26 @@ def test_bridge_waits_at_its_start_only_for_a_failover_of_brokers_that_answer(
     with pytest.raises(Unreachable) as raised, cluster.translated_errors():
         raise error
     assert raised.value.details["answered"] == waits
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize("option", ["once", "verify"])
+def test_taker_ends_after_its_backlog_although_the_topic_never_rests(
+    server: Kafka, monkeypatch: pytest.MonkeyPatch, option: str
+) -> None:
+    monkeypatch.setattr(kafka_source, "_PAGE", 4)
+    topic, acknowledge, later = f"busy-{option}", KafkaSource.taken, iter(range(100, 130))
+
+    async def write_meanwhile(source: KafkaSource, *arguments: str) -> None:
+        await acknowledge(source, *arguments)
+        await send(server, topic, numbers([next(later)], partition=0))
+
+    async def body(memory: Memory) -> None:
+        await create(server, topic, 2)
+        await send(server, topic, numbers(range(9), partition=0))
+        await send(server, topic, numbers(range(9, 18), partition=1))
+        await taker_of(memory, server, topic).run(**{option: True})
+        assert set(await taken(memory)) >= set(range(18))
+
+    monkeypatch.setattr(KafkaSource, "taken", write_meanwhile)
+    with_memory(fresh_url(), body)

@@ -239,3 +239,54 @@ def test_taker_ends_after_its_backlog_although_the_table_never_rests(
             assert keys >= set(range(1, first + 7))
 
     taken(server, body)
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize(("step_rows", "step_bytes"), [(3, 1 << 20), (100, 60)])
+def test_first_copy_ends_and_updates_arrive_although_rows_keep_being_appended(
+    server: Postgres, tables: Any, monkeypatch: pytest.MonkeyPatch, step_rows: int, step_bytes: int
+) -> None:
+    monkeypatch.setattr(postgres_ledger, "STEP_ROWS", step_rows)
+    monkeypatch.setattr(postgres_ledger, "_STEP_BYTES", step_bytes)
+    tables.execute("INSERT INTO tickets SELECT i, 'old' FROM generate_series(1, 7) AS i")
+    acknowledge, later = PostgresSource.taken, iter(range(8, 40))
+
+    async def write_meanwhile(source: PostgresSource, *arguments: str) -> None:
+        await acknowledge(source, *arguments)
+        tables.execute("INSERT INTO tickets VALUES (%s, 'later')", [next(later)])
+        tables.execute("UPDATE tickets SET title = 'changed' WHERE id = 1")
+
+    async def body(memory: Memory, take: Take) -> None:
+        with monkeypatch.context() as patch:
+            patch.setattr(PostgresSource, "taken", write_meanwhile)
+            await take()
+            assert {int(key) for _, key, _ in await events(memory)} >= set(range(1, 8))
+            await take()
+            assert ("update", "1", "changed") in await events(memory)
+        await take()
+        inserted = [int(key) for kind, key, _ in await events(memory) if kind == "insert"]
+        assert inserted == rows(tables, "SELECT id FROM tickets ORDER BY id")
+
+    taken(server, body)
+
+
+@pytest.mark.smoke
+def test_listing_of_rows_ends_although_rows_keep_being_appended(
+    server: Postgres, tables: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("crdtmem.integrations.bridge.postgres.source._PAGE", 4)
+    tables.execute("INSERT INTO tickets SELECT generate_series(1, 3)")
+
+    async def body(memory: Memory, take: Take) -> None:
+        await take()
+        source, keys, later = PostgresSource(server.url, "tickets"), [], iter(range(4, 40))
+        try:
+            await source.begin()
+            async for item in source.rows():
+                keys.append(item.key)
+                tables.execute("INSERT INTO tickets VALUES (%s)", [next(later)])
+        finally:
+            await source.close()
+        assert keys == ["1", "2", "3"]
+
+    taken(server, body)
