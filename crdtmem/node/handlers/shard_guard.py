@@ -24,7 +24,7 @@ _LONG_POLLS: Final = frozenset(
     [name for name, verb in VERBS.items() if verb.timeout_at is not None and not verb.awaits]
 )
 """The verbs that wait for something else than a context, such as the next event."""
-_LEAST_SWEPT: Final = 1_000
+_LEAST_SWEPT: Final = 64
 
 
 def require_owned(memory: Memory, labels: Any) -> None:

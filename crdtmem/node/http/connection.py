@@ -103,8 +103,9 @@ class HttpConnection(RequestHandler):
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """Release all that the connection holds."""
-        super().connection_lost(exc)
+        # aiohttp forgets the manager in its own method.
         manager = self._manager
+        super().connection_lost(exc)
         if isinstance(manager, HttpConnections):
             manager.idle.pop(self, None)
         self._taken_bytes = -1
