@@ -123,6 +123,11 @@ class TimelineBase:
 class PastState(ReadSide):
     """A read-only view of some places as they were at one context in the past."""
 
+    def __del__(self) -> None:
+        # These callbacks tie the state and its indexes into a reference cycle. A node's collector
+        # is tuned to run rarely, so the cycle would keep the whole state for many minutes.
+        self.state.packing.on_pack.clear()
+
     def settle(self, vector: Mapping[int, int]) -> None:
         """Set the vector and load the policies, after everything has been joined."""
         self.state.vector = VersionVector(vector)

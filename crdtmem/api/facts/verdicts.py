@@ -42,6 +42,12 @@ class _Unread(Exception):
     """A rule needs a fact that has not been read yet; the argument is its id."""
 
 
+def _read_value(values: Mapping[str, Value | None], key: str) -> Value | None:
+    if key not in values:
+        raise _Unread(key)
+    return values[key]
+
+
 class StoredFacts:
     """The facts of a scope with their stored verdicts; each is read once, when a rule needs it."""
 
@@ -52,12 +58,8 @@ class StoredFacts:
         self._scopes = scopes
         self._values: dict[str, Value | None] = {}
         self._reads: dict[str, asyncio.Lock] = {}
-        self._rulings = Rulings(self._find, claim_digest)
-
-    def _find(self, key: str) -> Value | None:
-        if key not in self._values:
-            raise _Unread(key)
-        return self._values[key]
+        # A bound method here would be a reference cycle, which keeps all values after their use.
+        self._rulings = Rulings(partial(_read_value, self._values), claim_digest)
 
     async def ruled(self, rule: Callable[[Rulings], T]) -> T:
         """Return the result of a pure function, which is run again after each fact it lacked."""
