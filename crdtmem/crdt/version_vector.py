@@ -14,8 +14,6 @@ Almeida et al., "Scalable and Accurate Causality Tracking".
 
 from __future__ import annotations
 
-import base64
-import binascii
 from array import array
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from itertools import chain
@@ -27,6 +25,7 @@ import msgpack
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, shard_of_replica
 from crdtmem.crdt.fold_index import FIRST_CUTS, KNOWN_FOLDS, marks_in
 from crdtmem.crdt.slices import finish, sliced
+from crdtmem.crdt.text import base64url
 from crdtmem.errors import InvalidToken, NotCovered
 
 _TOKEN_LIMIT_BYTES: Final = 64 * 1024
@@ -37,9 +36,6 @@ _TEXT_SLICE_BYTES: Final = 3 * 65_536
 """The bytes that become text in one slice: a multiple of three, which needs no padding."""
 
 _FEW_REPLICAS: Final = 16
-
-_URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
-_STANDARD: Final = bytes.maketrans(b"-_", b"+/")
 
 _PACKER: Final = msgpack.Packer()
 """Shared, since each new packer allocates a buffer, and every answer has a token."""
@@ -156,13 +152,7 @@ def _unknown_fold() -> NotCovered:
 
 
 def _encode(prefix: str, body: object) -> str:
-    return _as_text(prefix, _PACKER.pack(body))
-
-
-def _as_text(prefix: str, packed: bytes) -> str:
-    # As ``base64.urlsafe_b64encode``, in half the time: every answer has a token.
-    encoded = binascii.b2a_base64(packed, newline=False).translate(_URL_SAFE)
-    return prefix + encoded.rstrip(b"=").decode("ascii")
+    return prefix + base64url.encode(_PACKER.pack(body))
 
 
 def _decode(prefix: str, token: object, what: str, limit_bytes: int = _TOKEN_LIMIT_BYTES) -> Any:
@@ -171,11 +161,9 @@ def _decode(prefix: str, token: object, what: str, limit_bytes: int = _TOKEN_LIM
         raise InvalidToken(f"this is not a {what} token", hint=hint)
     if len(token) > limit_bytes:
         raise InvalidToken(f"a {what} token of over {limit_bytes} characters", hint=hint)
-    text = token[len(prefix) :]
     try:
-        packed = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
-        return msgpack.unpackb(packed)
-    except (ValueError, binascii.Error, msgpack.UnpackException) as error:
+        return msgpack.unpackb(base64url.decode(token[len(prefix) :], strict=False))
+    except (ValueError, msgpack.UnpackException) as error:
         raise InvalidToken(f"a {what} token that does not decode: {error}", hint=hint) from error
 
 
@@ -312,8 +300,7 @@ class Context(_Token):
 
     def _packed(self) -> bytes:
         """Return the flat vector as MessagePack, from the text that the context was made with."""
-        text = self.encode()[len(self._PREFIX) :].translate(_STANDARD)
-        return binascii.a2b_base64(text + b"==")
+        return base64url.decode(self[len(self._PREFIX) :], strict=False)
 
     def concurrent_with(self, other: Context) -> bool:
         """Return whether each context includes a dot that the other lacks."""
@@ -518,7 +505,7 @@ class Observed(_Token):
             yield
         body, texts = b"".join(packed), [cls._PREFIX]
         for start in range(0, len(body), _TEXT_SLICE_BYTES):
-            texts.append(_as_text("", body[start : start + _TEXT_SLICE_BYTES]))
+            texts.append(base64url.encode(body[start : start + _TEXT_SLICE_BYTES]))
             yield
         return "".join(texts)
 

@@ -4,6 +4,7 @@
 * ``look_alikes``: unifies characters that look alike, for searches.
 * ``written_forms``: finds a name in escaped text.
 * ``timestamps``: converts between text, ``datetime`` and microseconds.
+* ``base64url``: encodes and decodes tokens and cursors.
 * ``counted``: formats amounts, such as "2 entries" and "1.5 MiB".
 """
 

@@ -7,13 +7,12 @@ is written between two of its pages may move others to the next one, or back.
 
 from __future__ import annotations
 
-import base64
-import binascii
 from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.entries import SEQUENCE_MASK, pack_dot, unpack_dot
+from crdtmem.crdt.text import base64url
 from crdtmem.errors import InvalidToken, MalformedFrame
 
 KeyPosition = tuple[SpaceName, str]
@@ -67,7 +66,7 @@ def rank_position(cursor: str) -> int:
 
 
 def _text(*parts: Any) -> str:
-    return _HEAD + base64.urlsafe_b64encode(pack(parts)).decode().rstrip("=")
+    return _HEAD + base64url.encode(pack(parts))
 
 
 def _parts(cursor: Any, kind: int, types: tuple[type, ...]) -> tuple[Any, ...]:
@@ -75,8 +74,8 @@ def _parts(cursor: Any, kind: int, types: tuple[type, ...]) -> tuple[Any, ...]:
         raise _foreign()
     text = cursor.removeprefix(_HEAD)
     try:
-        found = unpack(base64.b64decode(text + "=" * (-len(text) % 4), b"-_", validate=True))
-    except (binascii.Error, ValueError, MalformedFrame) as error:
+        found = unpack(base64url.decode(text, strict=True))
+    except (ValueError, MalformedFrame) as error:
         raise _foreign() from error
     if type(found) is not tuple or tuple(map(type, found)) != (int, *types) or found[0] != kind:
         raise _foreign()

@@ -5,8 +5,6 @@ Each datatype has its own paths, so the description names its operations with th
 
 from __future__ import annotations
 
-import base64
-import binascii
 from collections.abc import Awaitable, Sequence
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
@@ -22,6 +20,7 @@ from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import REGISTERS
 from crdtmem.crdt.entries import unpack_dot
 from crdtmem.crdt.policy import SYSTEM_SPACE
+from crdtmem.crdt.text import base64url
 from crdtmem.errors import InvalidToken, MalformedFrame
 from crdtmem.node.http.backend import RequestBackend
 from crdtmem.node.http.exchange import HttpExchange
@@ -133,7 +132,7 @@ class KeysQuery(PageQuery):
 
 def cursor_of(position: Any) -> str:
     """Return the cursor of a position in a list."""
-    return base64.urlsafe_b64encode(encode_body(position)).decode("ascii").rstrip("=")
+    return base64url.encode(encode_body(position))
 
 
 def position_of(cursor: str | None, *kinds: type) -> Any:
@@ -141,10 +140,8 @@ def position_of(cursor: str | None, *kinds: type) -> Any:
     if cursor is None:
         return None
     try:
-        data = base64.b64decode(
-            cursor.encode("ascii") + b"=" * (-len(cursor) % 4), altchars=b"-_", validate=True
-        )
-    except (ValueError, binascii.Error) as error:
+        data = base64url.decode(cursor, strict=True)
+    except ValueError as error:
         raise InvalidToken("not a cursor of this API", hint="pass it unchanged") from error
     try:
         position = decode_body(data)
