@@ -68,7 +68,7 @@ def without_passwords(text: str) -> str:
 
 
 class CrdtmemError(Exception):
-    """The base of all errors. If it is raised itself, the node's log says more."""
+    """The base of all errors. If no subclass is raised, the node's log says more."""
 
     code = "error"
     """The name of the error in JSON, over HTTP and on the command line."""
@@ -96,8 +96,8 @@ class CrdtmemError(Exception):
 class LocalError(CrdtmemError):
     """The call cannot work as it was made, and nothing was changed.
 
-    It is raised itself for a memory that is used from another event loop or after a fork, for a
-    blocking call on a memory's event loop, and for a write to a transaction that has ended.
+    This class is raised directly when a program uses a memory from another event loop or after a
+    fork, makes a blocking call on a memory's event loop, or writes to a transaction that has ended.
     """
 
     code = "local"
@@ -111,7 +111,7 @@ class InvalidValue(LocalError):
 
 
 class InvalidToken(LocalError):
-    """A context, an observation or a cursor does not parse. Pass tokens on unchanged."""
+    """A context, a cursor or a read's ``observed`` does not parse. Pass tokens on unchanged."""
 
     code = "invalid_token"
 
@@ -149,8 +149,9 @@ class ConditionFailed(LocalError):
     """A condition of the write does not hold, so nothing was written.
 
     Most often the key has changed since the read that ``expect=`` names: decide again with
-    ``details["siblings"]``, and write with ``details["observed"]``. It is also raised for a value
-    of higher trust, a task that another worker has, and a file that exists.
+    ``details["siblings"]``, and write with ``details["observed"]``. It is also raised when a call
+    would overwrite a value of higher trust, finish another worker's task, or create an existing
+    file.
     """
 
     code = "condition_failed"
@@ -383,8 +384,8 @@ class HistoryGap(StoreError):
 class ReplicaHalted(CrdtmemError):
     """The node was evicted, or its store is a copy. It serves reads, and refuses writes.
 
-    It takes writes again once it has a new replica id, unless it was excluded. Then check for
-    quarantined writes: see ``docs/recovery.md#rescue``.
+    It takes writes again once it has a new replica id, unless it was evicted with ``--exclude``.
+    Then check for quarantined writes: see ``docs/recovery.md#rescue``.
     """
 
     code = "replica_halted"
