@@ -2,8 +2,8 @@
 
 The index holds *marks*: for each subject the places that were written with its name. A write
 without subjects adds nothing, and a removal takes nothing away, so a mark is a hint that a search
-checks against the state. Whenever the number of marks has doubled, the next marked writes each
-check a few marks, and drop those that are outdated.
+checks against the state. Once writes since the last sweep have added half of all marks, the next
+marked writes each check a few marks, and drop those that are outdated.
 
 A packed table has no marks of places. It has one mark as a whole for each subject in its summary,
 until a search finds it unpacked. A table with many subjects is *crowded*: it has no mark, and every
@@ -92,7 +92,8 @@ class SubjectIndex:
         # Generators that complete the marks, and then the hashes: see ``catch_up``.
         self._building: list[Iterator[None]] = []
         self._sweep: Iterator[None] | None = None
-        self._sweep_at = _LEAST_SWEPT
+        # The number of marks that writes have added since the last sweep began.
+        self._unswept = 0
         self._size = 0
         state.packing.on_pack.append(self._mark_anew)
 
@@ -113,8 +114,9 @@ class SubjectIndex:
         before = self._size
         for name in _names_of(segment.stamp.metadata):
             self._add(name, table, marks, segment.stamp)
-        if self._sweep is None and self._size >= self._sweep_at:
-            self._sweep = self._sweep_all()
+        self._unswept += self._size - before
+        if self._sweep is None and _LEAST_SWEPT <= self._size <= 2 * self._unswept:
+            self._sweep, self._unswept = self._sweep_all(), 0
         if self._sweep is not None:
             for _ in islice(self._sweep, _CHECKS_PER_MARK * (self._size - before)):
                 continue
@@ -177,7 +179,7 @@ class SubjectIndex:
         self._marks, self._hashed, self._size = {}, {}, 0
         self._by_place, self._as_whole, self._crowded, self._with_blocks = {}, {}, {}, {}
         self._unmarked = dict.fromkeys(self._state.tables.values())
-        self._building, self._sweep = [], None
+        self._building, self._sweep, self._unswept = [], None, 0
 
     def catch_up(self) -> Generator[None, None, None]:
         """Complete the index, a slice at a time. Several callers share the work."""
@@ -198,7 +200,6 @@ class SubjectIndex:
                 self._mark_by_summary(table, table.packed)
                 if len(self._unmarked) % TABLES_PER_SLICE == 0:
                     yield
-        self._sweep_at = max(_LEAST_SWEPT, 2 * self._size)
 
     def _mark_places(self, table: Table) -> Iterator[None]:
         for places in place_slices(table):
@@ -229,7 +230,7 @@ class SubjectIndex:
                     if table.packed is None:
                         self._check(name, table, table.view(), mark)
                     yield
-        self._sweep, self._sweep_at = None, max(_LEAST_SWEPT, 2 * self._size)
+        self._sweep = None
 
     def _check(self, name: str, table: Table, content: Table, mark: _Mark) -> bool:
         """Return whether a marked place holds an entry about a subject; if not, drop the mark."""

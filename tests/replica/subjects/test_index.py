@@ -118,6 +118,32 @@ def test_index_has_no_marks_of_unmarked_writes_and_drops_those_of_deleted_keys()
     with_memory(fresh_url(), scene)
 
 
+def test_index_drops_outdated_marks_although_searches_keep_marking_packed_tables(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(subject_index, "_LEAST_SWEPT", 8)
+    node = KernelNode()
+    index = node.replica.subjects
+    for number in range(100):
+        node.put(f"k{number}", 1, space=("busy",), metadata={SUBJECTS: ("ann",)})
+        node.put(f"k{number}", 2, space=("busy",))
+        node.put("k", number, space=("idle",))
+        assert pack_table(node.replica.state.table(("idle",), REGISTER))
+        finish(index.about("bob"))
+    assert len(index) < 16
+
+
+def test_index_stays_within_a_multiple_of_the_live_marks_after_many_sweeps(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(subject_index, "_LEAST_SWEPT", 8)
+    node, live = KernelNode(), 10
+    for number in range(600):
+        node.put(f"k{number}", 1, metadata={SUBJECTS: ("ann",)})
+        node.put(f"k{number - live}", 2)
+        assert len(node.replica.subjects) <= 4 * live
+
+
 def test_sweep_skips_a_table_that_is_packed_meanwhile() -> None:
     node = KernelNode()
     for label in "ab":
