@@ -40,12 +40,11 @@ from crdtmem.crdt.codec import freeze, make_fields_plain, pack, thaw
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM, SCOPES
 from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, Slot, is_moved
-from crdtmem.crdt.moves import without_pending
+from crdtmem.crdt.moves import MOVING, without_pending
 from crdtmem.crdt.slices import finish, sliced
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.text.spelling import composed, held_form, other_forms
 from crdtmem.crdt.text.timestamps import microseconds
-from crdtmem.crdt.turns import LEARNED_FIELD
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.verdicts import may_conflict
 from crdtmem.errors import InvalidValue, LimitExceeded
@@ -376,8 +375,8 @@ class FactIndex:
         runs = _fact_runs(segments)
         for run in runs:
             self.users.before_publishing(run)
-        # The learner's mark moves no turn in a listing, and would keep each turn's text in RAM.
-        for run in runs and _fact_runs([one for one in segments if not _is_learned_mark(one)]):
+        # Verdicts and labels move no fact in a listing, and would keep each fact's text in RAM.
+        for run in runs and _fact_runs(filter(_may_change_claims, segments)):
             self._updates.note(run, self.users, sum(vector.values()))
 
     def note(self, segments: Iterable[Segment]) -> None:
@@ -847,8 +846,10 @@ def _count_scopes(found: dict[Row, HeldScope], claims: tuple[Entry, ...]) -> Non
             counted.add(row)
 
 
-def _is_learned_mark(segment: Segment) -> bool:
-    return all(name == LEARNED_FIELD for name in segment.fields or (None,))
+def _may_change_claims(segment: Segment) -> bool:
+    """Return whether a segment writes a claim, or the marker that hides a moving claim's copy."""
+    fields = segment.fields or ()
+    return CLAIM in fields or MOVING in fields
 
 
 def _fact_runs(segments: Iterable[Segment]) -> list[Segment]:

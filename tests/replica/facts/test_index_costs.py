@@ -15,11 +15,12 @@ from crdtmem.runtime.process_tuning import without_collections
 from tests.support.memories import fresh_url, with_memory
 
 
-def test_learned_mark_keeps_no_claim_in_memory() -> None:
+def test_changed_labels_keep_no_claim_in_memory() -> None:
     async def body(memory: Memory) -> None:
         facts, updates = memory.space("s").facts.of(user="u"), memory.engine.replica.facts._updates
         turn = await facts.add("I keep bees.")
         await facts.update(turn.id, metadata={LEARNED: {"facts": []}})
+        await facts.update(turn.id, metadata={"checked": True})
         assert not updates._latest
         await facts.update(turn.id, text="I keep hens.", metadata={LEARNED: {}})
         assert len(updates._latest) == 1
