@@ -20,26 +20,35 @@ from types import FunctionType, MethodType, ModuleType
 from typing import Any, Final
 from weakref import WeakSet
 
+from crdtmem.api.facts.model_calls import CallBudget
 from crdtmem.cli.demo import child
+from crdtmem.coordination.task_index import _SpaceIndex
 from crdtmem.history.log_index import LogIndex
 from crdtmem.node.footprint import Footprint
 from crdtmem.recall import terms
+from crdtmem.recall.answer_cache import AnswerCache
 from crdtmem.recall.embedders.static import StaticEmbedder
 from crdtmem.replica.facts.index import _Updates
 from crdtmem.replica.id_window import IdWindow
 from crdtmem.replica.superseded_dots import SupersededDots
 from crdtmem.runtime import allocator
 from crdtmem.runtime.shared_changes import SharedChanges
+from crdtmem.store.sql.checkpoint import SqlCheckpointWriter
 from crdtmem.store.streams.archive import Archive
 from simulations.desk.memory_trend import BOUNDED_BYTES
 
 BOUNDED: Final[dict[type, tuple[str, ...]]] = {
+    AnswerCache: ("_ghosts",),
     Archive: ("_cached_slice", "_cached_outline"),
+    CallBudget: ("_calls_s",),
     IdWindow: ("_records", "_hashes", "_previous", "_latest"),
     LogIndex: ("_write_counts",),
     SharedChanges: ("_batches", "_pieces"),
+    # The header of the latest checkpoint has a copy of the window of operation ids.
+    SqlCheckpointWriter: ("_header",),
     StaticEmbedder: ("_tokens",),
     SupersededDots: ("_segments", "_successors", "_replaced"),
+    _SpaceIndex: ("_expiring",),
     _Updates: ("_latest",),
 }
 """Each class with the attributes that have a bound."""
