@@ -33,6 +33,9 @@ os.environ["PYTHONPATH"] = os.pathsep.join(
     [str(ROOT), *filter(None, [os.environ.get("PYTHONPATH")])]
 )
 
+# Without wordllama, each test that changes HOME would download the default model again.
+os.environ.setdefault("XDG_CACHE_HOME", str(Path.home() / ".cache"))
+
 # Tests bind sockets of their own in `tmp_path`, for which the TMPDIR of macOS is too long.
 if len(os.path.realpath(tempfile.gettempdir())) > len("/private/tmp"):
     os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", "/tmp")
