@@ -51,6 +51,7 @@ from crdtmem.integrations.reach import (
 )
 from crdtmem.integrations.team_state import TeamState, no_team
 from crdtmem.integrations.team_tools import SETTLE, TEAM_TOOLS
+from crdtmem.recall.embedders.static_files import download_hint
 
 T = TypeVar("T")
 
@@ -292,7 +293,7 @@ class AgentMemory(BackgroundLearning):
         except TimeoutError:
             error: CrdtmemError = Unreachable(
                 f"the memory has not answered within {self._timeout_s:g} s",
-                hint='check its node, or pass if_unreachable="continue"',
+                hint=download_hint() or 'check its node, or pass if_unreachable="continue"',
             )
         except CrdtmemError as failure:
             error = failure

@@ -26,6 +26,7 @@ from collections.abc import Iterator
 from importlib.util import find_spec
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from threading import get_ident
 from typing import Final
 
 from crdtmem.errors import UnknownName
@@ -54,6 +55,17 @@ _HINT: Final = (
 _log = logging.getLogger("crdtmem.models")
 _last_failure: tuple[float, str] | None = None
 """The time and message of a failed download, so that not every search waits for another."""
+_downloading_threads: Final[set[int]] = set()
+
+
+def download_hint() -> str | None:
+    """Return the hint for a call that has timed out, if this process is downloading the model."""
+    if not _downloading_threads:
+        return None
+    return (
+        "the default model is still being downloaded; "
+        f"try again, or run `python -m {__name__}` first"
+    )
 
 
 def model_files() -> dict[str, bytes]:
@@ -135,6 +147,7 @@ def _download() -> dict[str, bytes]:
         raise UnknownName(_last_failure[1], hint=_HINT)
     # Only warnings are shown by a program that has not configured logging.
     _log.warning("downloading the default model of recall (18 MB) with pip")
+    _downloading_threads.add(get_ident())
     try:
         with TemporaryDirectory() as folder, zipfile.ZipFile(_download_wheel(folder)) as wheel:
             files = _read(zipfile.Path(wheel, "wordllama/"))
@@ -142,6 +155,8 @@ def _download() -> dict[str, bytes]:
         message = f"the default model is not installed, and its download failed: {error}"
         _last_failure = time.monotonic(), message
         raise UnknownName(message, hint=_HINT) from error
+    finally:
+        _downloading_threads.remove(get_ident())
     _log.warning("downloaded the model in %.0f s", time.monotonic() - started)
     return files
 
