@@ -17,6 +17,7 @@ from crdtmem.replica.changes import Lagging, Part
 from crdtmem.runtime import change_feed
 from tests.support.feed_worlds import World, small_feeds
 from tests.support.relays import serve, service_of
+from tests.support.waiting import Scenario
 
 Body = Callable[[World, Client], Awaitable[None]]
 On = Callable[[Body], None]
@@ -32,7 +33,7 @@ def on(request: pytest.FixtureRequest, tmp_path: Path) -> On:
             async with (
                 serve(service_of(world.memory), request.param, tmp_path) as url,
                 await connect(url) as client,
-                asyncio.timeout(30),
+                asyncio.timeout(Scenario.limit_s),
             ):
                 await body(world, client)
         finally:

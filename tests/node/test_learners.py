@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+from functools import partial
 
 import pytest
 
@@ -14,7 +15,10 @@ from tests.support.cluster import make_cluster
 from tests.support.processes import NodeProcess
 from tests.support.scripted_model import ScriptedModel
 from tests.support.serving import run
-from tests.support.waiting import wait_until
+from tests.support.waiting import PATIENCE_S, wait_until
+
+# The first search loads the embedding model, which can outlast the default on a busy machine.
+patient_agent = partial(AgentMemory, timeout_ms=int(PATIENCE_S * 1_000))
 
 
 @pytest.fixture
@@ -31,9 +35,9 @@ def learn_settings(url):
 def test_agent_in_america_answers_with_what_europe_has_learned(tmp_path, model):
     europe, america = make_cluster(tmp_path, ["eu", "us"])
     europe.arguments += learn_settings(model.url)
-    with europe, america, AgentMemory(europe.url, learn=True) as told:
+    with europe, america, patient_agent(europe.url, learn=True) as told:
         told.of("alice", "may").before("I moved to Oslo.")
-        with AgentMemory(america.url) as asked, connect_sync(america.url) as memory:
+        with patient_agent(america.url) as asked, connect_sync(america.url) as memory:
             chat = asked.of("alice", "june")
 
             def recalled():
@@ -49,7 +53,7 @@ def test_agent_in_america_answers_with_what_europe_has_learned(tmp_path, model):
 def test_node_raises_an_alarm_while_its_model_fails_and_learns_afterwards(tmp_path, model):
     working, model.reply = model.reply, lambda _: (401, {}, {})
     node = NodeProcess(tmp_path, *learn_settings(model.url))
-    with node, AgentMemory(node.url, learn=True) as agent, connect_sync(node.url) as memory:
+    with node, patient_agent(node.url, learn=True) as agent, connect_sync(node.url) as memory:
         agent.of("alice").before("I have a cat.")
         wait_until(lambda: "learning" in str(memory.call("health", ())["alarms"]), "the alarm")
         model.reply = working
@@ -66,7 +70,7 @@ def test_operator_sees_a_refused_turn_and_has_it_learned_again(tmp_path, model):
     refusal = 400, {"error": {"code": "content_filter", "message": "The prompt was filtered."}}, {}
     working, model.reply = model.reply, lambda _: refusal
     node = NodeProcess(tmp_path, *learn_settings(model.url))
-    with node, AgentMemory(node.url, learn=True) as agent, connect_sync(node.url) as memory:
+    with node, patient_agent(node.url, learn=True) as agent, connect_sync(node.url) as memory:
         agent.of("alice").before("I have a cat.")
         assert not agent.wait_for_learning()
         assert "1 turn could not be learned in memories" in command("doctor")
@@ -80,7 +84,7 @@ def test_operator_sees_a_refused_turn_and_has_it_learned_again(tmp_path, model):
 @pytest.mark.slow
 def test_command_learns_the_waiting_turns_and_ends_at_sigterm(tmp_path, model):
     store = f"sqlite:///{tmp_path}/agents.db"
-    with AgentMemory(store, learn=True) as agent:
+    with patient_agent(store, learn=True) as agent:
         agent.of("alice").before("I have a cat.")
         learn = "learn", "--url", model.url, "--model", "tiny", "--node", store, "--json"
         command = [sys.executable, "-m", "crdtmem", *learn]
@@ -99,7 +103,7 @@ def test_agent_and_extractor_write_as_the_author_of_an_api_key(tmp_path, model):
         wanted = {"name": "bot", "author": "bot", "role": "write", "spaces": (("memories",),)}
         key = memory.call("create_api_key", (wanted,))["key"]
         extractor = ModelExtractor(model.url, "tiny")
-        with Shared(node.url, key=key) as shared, AgentMemory(shared, extractor) as agent:
+        with Shared(node.url, key=key) as shared, patient_agent(shared, extractor) as agent:
             chat = agent.of("alice", "may")
             chat.after("Purr.", chat.before("I have a cat."))
             assert agent.wait_for_learning()
