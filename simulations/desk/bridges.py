@@ -34,7 +34,7 @@ _TAKE: Final = (
 )  # fmt: skip
 
 _FOLLOWER_LAG_US: Final = 20_000_000
-"""How much older than its last page the changes may be that a follower has not applied."""
+"""How much older than its newest fact the changes may be that a follower has not applied."""
 
 
 class Bridge:
@@ -206,7 +206,7 @@ class Bridges:
         database = self._database
         await self._stop(signal.SIGTERM)
         # The verification first applies the changes that the follower still lacks.
-        since_us = await database.last_page_us() - _FOLLOWER_LAG_US
+        since_us = await database.followed_until_us() - _FOLLOWER_LAG_US
         # The application must leave the row alone: its next change would mend it.
         key = database.frozen_key = database.draw(self._staff.customers)
         await database.migrate(key)

@@ -132,10 +132,15 @@ class Database:
         changed = f"visits + CASE id WHEN {key} THEN 1000 ELSE 0 END"
         await self._statement(f"ALTER TABLE {TABLE} ALTER visits TYPE int USING {changed}")
 
-    async def last_page_us(self) -> int:
-        """Return the time at which the follower last wrote a page of changes."""
+    async def followed_until_us(self) -> int:
+        """Return the time of the follower's newest fact, or of its last page if it has no fact.
+
+        A follower that catches up writes pages of changes that are minutes old.
+        """
         ((at_us,),) = await self.query(
-            f"SELECT extract(epoch FROM min(written_at)) * 1e6 FROM {SCHEMA}.crdtmem_bridges"
+            "SELECT extract(epoch FROM coalesce("
+            f"(SELECT max(written_at) FROM {SCHEMA}.crdtmem_facts), "
+            f"(SELECT min(written_at) FROM {SCHEMA}.crdtmem_bridges))) * 1e6"
         )
         return int(at_us)
 
