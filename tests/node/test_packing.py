@@ -30,7 +30,8 @@ def test_node_packs_under_pressure_before_it_refuses_writes_or_pauses_replicatio
     bounds = {"admission__memory_bytes": LIMIT, "admission__in_flight_bytes": LIMIT // 8}
 
     async def play() -> None:
-        settings = settings_of(tmp_path, "n0", **bounds)
+        # Only pressure may pack here; by default, a new table is also packed after an idle second.
+        settings = settings_of(tmp_path, "n0", memory__idle_ms=0, **bounds)
         async with asyncio.timeout(Scenario.limit_s), started(settings) as node:
             packing = node.memory.engine.state.packing
 

@@ -15,6 +15,8 @@ from tests.support.memories import fresh_url, with_memory
 async def _garbage_of(read: Callable[[], Awaitable[None]]) -> Counter[type]:
     """Return the types of the objects that only the collector can free after a read."""
     gc.collect()
+    # Memories of earlier tests may become garbage at any time, and must not be counted.
+    _kept_alive = gc.get_objects()
     gc.set_debug(gc.DEBUG_SAVEALL)
     try:
         await read()
