@@ -51,8 +51,10 @@ def test_kinds_of_a_sqlite_store_are_near_the_pages_of_its_tables(tmp_path: Path
             await _fill(memory)
             runtime = memory.runtime
             await runtime.perform(runtime.checkpointer.checkpoint_when_free())
-            found = await runtime.in_store(runtime.store.sizes)
-            assert sum(found.values()) == await runtime.in_store(runtime.store.size_bytes)
+            # In one call, since the files grow when an idle store moves its WAL into the database.
+            store = runtime.store
+            found, total = await runtime.in_store(lambda: (store.sizes(), store.size_bytes()))
+            assert sum(found.values()) == total
             return found
 
     found = asyncio.run(measured())
