@@ -269,6 +269,15 @@ class Regions(Cluster):
                 return False
         return True
 
+    async def histories_are_whole(self) -> bool:
+        """Return whether all nodes report that they have no history left to fetch."""
+        for node in self.nodes.values():
+            history = (await node.status())["history"]
+            if history is None or history["lacking_changes"]:
+                await asyncio.sleep(1)
+                return False
+        return True
+
     def search_files(self, region: str, texts: Iterable[str]) -> dict[str, list[str]]:
         """Return, for each text, the files of a node and of the archive that contain it."""
         found: dict[str, list[str]] = {}

@@ -357,6 +357,10 @@ class DeskRun:
             self._regions.erasures_are_complete, "end of erasures", timeout_s=patience_s
         )
         await self._bounded("erasing the bytes", erasing, patience_s + PATIENCE_S)
+        self._say("waiting until all nodes have fetched the history")
+        # A replaced node fetches the whole run in a sixth of its time, once no erasure is left.
+        fetching = until(self._regions.histories_are_whole, "whole history", timeout_s=patience_s)
+        await self._bounded("fetching the history", fetching, patience_s + PATIENCE_S)
         for region in REGIONS:
             self._say(f"reading {region}")
             await self._bounded(f"reading {region}", self._read(region), READING_S)
