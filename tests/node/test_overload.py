@@ -9,7 +9,6 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from dataclasses import replace
-from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -104,8 +103,8 @@ def test_overloaded_node_stays_below_memory_limit_and_serves_reads(
     with a_node(tmp_path, *bounds) as node:
         plan = Plan(seconds=3.0, value_bytes=value_bytes, puts=puts)
         seen, acknowledged = Outcome(), dict[str, int]()
-        # A node that never refuses passes the ceiling, however many rounds that takes.
-        for number in count():
+        # A node that never refuses passes the ceiling. A busy machine needs many rounds.
+        for number in range(250):
             # New keys every time: what is overwritten takes no more memory.
             plan = replace(plan, name=f"flood-{number}")
             seen = asyncio.run(flood(node.socket, node.pid, plan))
