@@ -16,6 +16,7 @@ from tests.node.http.pages.crawler import crawl, fetcher, searches
 from tests.node.http.pages.furnished import furnish
 from tests.support.keyed import bearer, make_key
 from tests.support.serving import Served, run
+from tests.support.waiting import eventually_answered
 
 _EVIL = "<i>\"'><script>alert(1)</script>&{{7*7}}"
 _ROUTER = Router(PAGE_ROUTES)
@@ -74,6 +75,11 @@ def test_key_sees_the_same_pages_whatever_other_spaces_hold(role: str, tmp_path:
                 if not re.search("as_of=|^/activity|^/cluster", path)
             }
 
+        async def is_task_overdue() -> bool:
+            return bool(re.search(b"has waited for|No live worker", await fetch("/tasks/team")))
+
+        # Pages gain notices once a task has waited for ten seconds.
+        await eventually_answered(is_task_overdue, "notice about the waiting task")
         before = await texts()
         await furnish(served.node.memory, "theirs", "teamwork")
         await furnish(served.node.memory, "ours", "other", "team")
