@@ -114,6 +114,8 @@ DEEP: Final = (
     _deep("recall", "recall/ integrations/", "llama npm"),
     _deep("node", "node/", "llama postgres"),
     _deep("http", "node/http/", "browser haproxy"),
+    # Each worker would run a support desk of its own, and a desk keeps a core busy.
+    _deep("console", "node/http/pages/test_desk_in_browser.py", "browser", 0),
     _deep("clients", "cli/ client/", "haproxy"),
     *_split(2, _deep("networks", "end_to_end/", "typescript")),
     _deep("compatibility", "compatibility/ product_model/", "postgres"),
