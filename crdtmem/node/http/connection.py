@@ -177,6 +177,8 @@ class HttpConnection(RequestHandler):
 
     def release_reading(self) -> None:
         """Resume reading, unless the library has paused it. Idempotent."""
+        if not self._held:
+            return
         self._held = False
         # asyncio's TLS transport raises an ``AttributeError`` once it has been closed twice.
         if self.transport is not None and not (self._reading_paused or self.transport.is_closing()):

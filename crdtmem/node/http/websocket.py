@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from itertools import count
 from typing import Final, cast
 
 from aiohttp import ClientError, WSCloseCode, WSMsgType, web
@@ -69,6 +68,7 @@ class _WebSocketCarrier:
         self._client = client
         self._socket = socket
         self._received: list[bytes] = []
+        self._taken = 0
         self._has_text = False
         self._readable = asyncio.Event()
         self._readable.set()
@@ -111,7 +111,7 @@ class _WebSocketCarrier:
 
     async def _read_all(self) -> None:
         """Pass messages to the connection while there is room; return when the client leaves."""
-        for taken in count(1):
+        while True:
             message = await self._socket.receive()
             if message.type is WSMsgType.BINARY:
                 if self._has_text or self._closing:
@@ -119,11 +119,14 @@ class _WebSocketCarrier:
                 # One message is received beyond the available room: it may be the closing one.
                 await self._readable.wait()
                 self._received.append(message.data)
+                self._taken += 1
                 is_small = len(message.data) <= _SMALL_BYTES
                 del message  # Frees its memory during the wait for the next one.
-                if taken < self._client.messages and is_small and len(self._received) < _TOGETHER:
+                if self._is_behind and is_small and len(self._received) < _TOGETHER:
                     continue  # Small messages that arrived together are answered together.
                 self._connection.received()
+                if self._readable.is_set() and not self._is_behind:
+                    self._client.release_reading()
                 continue
             self._has_text = self._has_text or message.type is WSMsgType.TEXT
             if self._received or self._has_text:
@@ -131,9 +134,22 @@ class _WebSocketCarrier:
             if message.type is not WSMsgType.TEXT:
                 return
 
+    @property
+    def _is_behind(self) -> bool:
+        """Whether a complete message has yet to be taken from aiohttp."""
+        return self._taken < self._client.messages
+
     def _on_message_bytes(self) -> None:
-        """Make the connection request room, as soon as a message turns out to be large."""
-        if self._client.awaited_bytes > SMALL_BYTES:
+        """Make the connection request room, as soon as a message turns out to be large.
+
+        Complete messages before it are passed on first, and the socket is not read meanwhile.
+        Otherwise the connection could wait for room that only their answers would free.
+        """
+        if self._client.awaited_bytes <= SMALL_BYTES or self._closing:
+            return
+        if self._is_behind:
+            self._client.hold_reading()
+        else:
             self._connection.received()
 
     async def _write_all(self) -> None:
@@ -159,8 +175,8 @@ class _WebSocketCarrier:
 
     @property
     def awaited_bytes(self) -> int:
-        """The greatest possible size of the message that is arriving; 0 if none is."""
-        return self._client.awaited_bytes
+        """The greatest possible size of the next message, if it is still arriving; else 0."""
+        return 0 if self._is_behind else self._client.awaited_bytes
 
     @property
     def arrived_bytes(self) -> int:

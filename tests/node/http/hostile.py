@@ -139,3 +139,15 @@ def refused(node: NodeProcess, sent: bytes) -> tuple[int, str]:
     with Wire(node) as wire:
         wire.send(sent)
         return wire.refusal()
+
+
+def masked_frame(kind: int, payload: bytes, *, last: bool = True, flags: int = 0) -> bytes:
+    """Return a client's WebSocket frame, masked by zeros."""
+    size = len(payload)
+    if size < 126:
+        length = bytes([0x80 | size])
+    elif size < 1 << 16:
+        length = bytes([0x80 | 126]) + size.to_bytes(2)
+    else:
+        length = bytes([0x80 | 127]) + size.to_bytes(8)
+    return bytes([(0x80 if last else 0) | flags | kind]) + length + bytes(4) + payload

@@ -27,6 +27,7 @@ from crdtmem.node.handlers.memory import memory_verbs, quick_verbs
 from crdtmem.node.http import websocket
 from crdtmem.node.rpc.connection import UNREAD_BYTES, ControlService
 from crdtmem.node.rpc.flow_control import IN_FLIGHT_REQUESTS
+from tests.node.http.hostile import masked_frame
 from tests.support.processes import NodeProcess
 from tests.support.relays import serve
 from tests.support.waiting import eventually
@@ -79,7 +80,9 @@ class Raw:
         return True
 
 
-def scenario(play: Callable[[Served], Coroutine[Any, Any, None]]) -> None:
+def scenario(
+    play: Callable[[Served], Coroutine[Any, Any, None]], frame_bytes: int = _FRAME_BYTES
+) -> None:
     """Play a scenario against a memory that is served on this machine."""
 
     async def run() -> None:
@@ -87,7 +90,7 @@ def scenario(play: Callable[[Served], Coroutine[Any, Any, None]]) -> None:
             service = ControlService(
                 memory_verbs(memory),
                 greeting=lambda: {"region": "here"},
-                frame_bytes=_FRAME_BYTES,
+                frame_bytes=frame_bytes,
                 quick=quick_verbs(memory),
             )
             async with serve(service, "websocket", Path()) as url:
@@ -220,6 +223,32 @@ def test_more_pipelined_requests_than_may_be_in_flight_are_answered() -> None:
             assert (await raw.answer())[2][0] == count
 
     scenario(play)
+
+
+@pytest.mark.parametrize(
+    ("sizes", "cut"),
+    [((100_000, 100_100), 99_000), ((600_000, 600_100), 599_000), ((60_000, 90_000, 80_000), 0)],
+)
+def test_message_is_answered_if_the_next_has_begun_to_arrive_and_has_no_room(
+    sizes: tuple[int, ...], cut: int
+) -> None:
+    async def play(served: Served) -> None:
+        requests = [(size, "commit", _commit("k", bytes(size))) for size in sizes]
+        payloads = [payload_of_messages([encode_body(one)]) for one in requests]
+        data = b"".join(masked_frame(WSMsgType.BINARY, bytes(one)) for one in payloads)
+        admission = served.service.admission
+        async with served.connected() as raw:
+            admission.bytes_budget = 128 * 1024
+            write = raw.socket._writer.transport.write
+            write(data[:cut])
+            await eventually(lambda: admission.size_bytes >= cut, "room for the first message")
+            write(data[cut:-1])
+            answers = [await raw.answer() for _ in sizes[:-1]]
+            write(data[-1:])
+            answers.append(await raw.answer())
+        assert [one[:2] for one in answers] == [(size, RESULT) for size in sizes]
+
+    scenario(play, frame_bytes=1 << 20)
 
 
 def test_node_stops_reading_from_client_that_does_not_read() -> None:

@@ -11,6 +11,7 @@ from tests.node.http.hostile import (
     MIB,
     Wire,
     get,
+    masked_frame,
     serves,
 )
 from tests.support.processes import NodeProcess
@@ -18,18 +19,6 @@ from tests.support.processes import NodeProcess
 _KEY: Final = b"Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n"
 _UPGRADE: Final = b"Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n"
 _OFFER: Final = b"Sec-WebSocket-Extensions: permessage-deflate; client_max_window_bits\r\n"
-
-
-def _frame(kind: int, payload: bytes, *, last: bool = True, flags: int = 0) -> bytes:
-    """Return a frame of a client, masked by zeros."""
-    size = len(payload)
-    if size < 126:
-        length = bytes([0x80 | size])
-    elif size < 1 << 16:
-        length = bytes([0x80 | 126]) + size.to_bytes(2)
-    else:
-        length = bytes([0x80 | 127]) + size.to_bytes(8)
-    return bytes([(0x80 if last else 0) | flags | kind]) + length + bytes(4) + payload
 
 
 def _upgraded(node: NodeProcess, more: bytes = b"") -> Wire:
@@ -54,19 +43,19 @@ def _close_code(wire: Wire) -> int:
 @pytest.mark.parametrize(
     ("sent", "code"),
     [
-        ([_frame(1, b"text")], 1001),
-        ([_frame(1, b"\xff\xfe")], 1007),
-        ([_frame(3, b"a kind that is none")], 1002),
-        ([_frame(0, b"goes on with nothing")], 1002),
-        ([_frame(2, b"a", last=False), _frame(2, b"b")], 1002),
-        ([_frame(2, b"compressed", flags=0x40)], 1002),
-        ([_frame(2, b"reserved", flags=0x10)], 1002),
-        ([_frame(9, b"a" * 126)], 1002),
-        ([_frame(9, b"in pieces", last=False)], 1002),
-        ([_frame(8, b"\x00")], 1002),
+        ([masked_frame(1, b"text")], 1001),
+        ([masked_frame(1, b"\xff\xfe")], 1007),
+        ([masked_frame(3, b"a kind that is none")], 1002),
+        ([masked_frame(0, b"goes on with nothing")], 1002),
+        ([masked_frame(2, b"a", last=False), masked_frame(2, b"b")], 1002),
+        ([masked_frame(2, b"compressed", flags=0x40)], 1002),
+        ([masked_frame(2, b"reserved", flags=0x10)], 1002),
+        ([masked_frame(9, b"a" * 126)], 1002),
+        ([masked_frame(9, b"in pieces", last=False)], 1002),
+        ([masked_frame(8, b"\x00")], 1002),
         ([b"\x82\xff" + b"\x7f" + b"\xff" * 7 + bytes(4)], 1009),
         ([b"\x82\xff" + b"\xff" * 8 + bytes(4)], 1009),
-        ([_frame(2, b"no message")], 1001),
+        ([masked_frame(2, b"no message")], 1001),
     ],
 )
 def test_websocket_protocol_error_closes_connection_with_reason(
@@ -75,14 +64,14 @@ def test_websocket_protocol_error_closes_connection_with_reason(
     with _upgraded(node, _OFFER) as wire:
         wire.send(*sent)
         assert _close_code(wire) == code
-        wire.send(_frame(8, code.to_bytes(2)))
+        wire.send(masked_frame(8, code.to_bytes(2)))
         assert wire.is_closed()
 
 
 @pytest.mark.slow
 def test_websocket_is_closed_without_the_clients_close_frame(node: NodeProcess) -> None:
     with _upgraded(node) as wire:
-        wire.send(_frame(1, b"text"))
+        wire.send(masked_frame(1, b"text"))
         assert _close_code(wire) == 1001
         assert wire.is_closed()
 
@@ -90,9 +79,9 @@ def test_websocket_is_closed_without_the_clients_close_frame(node: NodeProcess) 
 def test_endless_fragmented_message_closes_connection(node: NodeProcess) -> None:
     with _upgraded(node) as wire:
         piece = bytes(MIB)
-        sent = wire.send(_frame(2, piece, last=False))
+        sent = wire.send(masked_frame(2, piece, last=False))
         for _ in range(63):
-            sent = sent and wire.send(_frame(0, piece, last=False))
+            sent = sent and wire.send(masked_frame(0, piece, last=False))
         assert not sent or _close_code(wire) == 1009
         assert wire.is_closed()
 
@@ -101,8 +90,8 @@ def test_endless_tiny_fragments_use_bounded_memory_and_delay_no_other_client(
     node: NodeProcess,
 ) -> None:
     with _upgraded(node) as wire:
-        flood = _frame(0, b"", last=False) * 20_000
-        wire.send(_frame(2, b"", last=False))
+        flood = masked_frame(0, b"", last=False) * 20_000
+        wire.send(masked_frame(2, b"", last=False))
         for _ in range(5):
             serves(node)
             if not wire.send(flood):
@@ -112,7 +101,7 @@ def test_endless_tiny_fragments_use_bounded_memory_and_delay_no_other_client(
 def test_pongs_wait_for_client_to_read(node: NodeProcess) -> None:
     with _upgraded(node) as wire:
         wire.socket.settimeout(0.5)
-        pings = _frame(9, b"p" * 125) * 1_000
+        pings = masked_frame(9, b"p" * 125) * 1_000
         sent = 0
         with contextlib.suppress(TimeoutError, ConnectionError):
             while sent < 64 * MIB:
