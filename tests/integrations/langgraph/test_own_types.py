@@ -58,7 +58,9 @@ def graph_of(saver: CrdtSaver, value: Any = None) -> Any:
 
 def function_call(path: Path) -> Any:
     """Return a value that names ``os.mkdir`` as its class, with a path as the argument."""
-    return make_dataclass("mkdir", ["path"], namespace={"__module__": "os"})(str(path))
+    named = make_dataclass("mkdir", ["path"])
+    named.__module__ = "os"
+    return named(str(path))
 
 
 class Plain(CipherProtocol):
