@@ -5,7 +5,6 @@ Only deep tests need them. Quix Streams has its own environment, since it pins c
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 from typing import Final
 
@@ -29,7 +28,8 @@ def quix_streams(address: str, state: Path) -> list[str]:
     """Return the command of ``quix_counter.py``."""
 
     def install(home: Path) -> None:
-        output_of([uv(), "venv", "-q", "--python", sys.executable, str(home)])
+        # Its library rocksdict has no wheel for Python 3.15.
+        output_of([uv(), "venv", "-q", "--no-python-downloads", "--python=>=3.11,<3.15", str(home)])
         wanted = "--python", str(home), f"quixstreams=={_QUIX}"
         output_of([uv(), "pip", "install", "-q", "--compile-bytecode", *wanted], limit_s=600)
 
