@@ -114,8 +114,11 @@ def test_librdkafka_administers_topics_and_groups(address: str) -> None:
     result(admin.create_topics([NewTopic(topic, 4, config={"min.insync.replicas": "2"})]))
     with pytest.raises(KafkaException, match="TOPIC_ALREADY_EXISTS"):
         result(admin.create_topics([NewTopic(topic, 4)]))
-    with pytest.raises(KafkaException, match="compact"):
-        result(admin.create_topics([NewTopic("table", 4, config={"cleanup.policy": "compact"})]))
+    with pytest.raises(KafkaException, match="INVALID_CONFIG"):
+        result(admin.create_topics([NewTopic("table", 4, config={"cleanup.policy": "shred"})]))
+    result(admin.create_topics([NewTopic("table", 4, config={"cleanup.policy": "compact"})]))
+    compacted = result(admin.describe_configs([ConfigResource("topic", "table")]))
+    assert compacted["cleanup.policy"].value == "compact"
     assert len(admin.list_topics(timeout=PATIENCE_S).topics[topic].partitions) == 4
     described = result(admin.describe_configs([ConfigResource("topic", topic)]))
     assert described["min.insync.replicas"].value == "2"
