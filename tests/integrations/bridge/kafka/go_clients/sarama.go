@@ -141,6 +141,13 @@ func (s ibm) administer(brokers []string, topic, group string) {
 	}
 	check(admin.IncrementalAlterConfig(sarama.TopicResource, made, removal, false))
 	seen["retentions"] = append(retentions, awaited(described, "-1"))
+	// The controller deletes only the settings that it has seen; a concurrent change keeps the topic.
+	awaited(func() string {
+		asked := sarama.DescribeConfigsRequest{Version: 1, Resources: []*sarama.ConfigResource{
+			{Type: sarama.TopicResource, Name: made, ConfigNames: []string{"retention.ms"}},
+		}}
+		return must(must(admin.Controller()).DescribeConfigs(&asked)).Resources[0].Configs[0].Value
+	}, "-1")
 	check(admin.DeleteTopic(made))
 	say("seen", fields{"seen": seen})
 }
