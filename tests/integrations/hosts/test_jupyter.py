@@ -87,7 +87,7 @@ def test_page_runs_in_a_kernel_and_its_cells_run_again(page: Path, notebook: Not
         return printed
 
     text = page.read_text(encoding="utf-8")
-    if page.stem in ("openai", "pydantic-ai"):  # These frameworks refuse run_sync in a notebook.
+    if page.stem == "frameworks":  # Two frameworks refuse run_sync in a notebook.
         text = re.sub(r"(\w+)\.run_sync(\((?:[^()]|\([^()]*\))*\))", r"(await \1.run\2)", text)
     # A command of this page replaces a rule, so its first version is rightly refused afterwards.
     again = "" if page.stem == "audit" else "\n```python\n# again\n```\n"
