@@ -10,11 +10,15 @@ loop gets such a thread. The threads that a loop starts in turn are greenlets be
 from __future__ import annotations
 
 import asyncio
+import math
 import sys
 import threading
+import time
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from functools import partial
+from contextlib import suppress
+from functools import cache, partial
+from importlib import import_module
 from typing import Any, Final, TypeVar
 from weakref import WeakSet
 
@@ -27,6 +31,7 @@ OWN_LOOPS: Final[WeakSet[asyncio.AbstractEventLoop]] = WeakSet()
 """The loops on which blocking calls are refused."""
 
 _WAKE_S: Final = 0.2
+_POLL_S: Final = 0.005
 _END_S: Final = 5.0
 
 
@@ -75,9 +80,34 @@ def on_system_thread(name: str, call: Callable[[], T]) -> Future[T]:
         ended.set_result(None)
         hub.destroy(destroy_loop=True)
 
+    _poll_joins_at_exit()
     _keep_awake(gevent.get_hub(), ended)
     gevent.monkey.get_original("_thread", "start_new_thread")(run, ())
     return outcome
+
+
+@cache
+def _poll_joins_at_exit() -> None:
+    """Make ``Thread.join`` poll once the program ends, before the executors join their workers.
+
+    From Python 3.13 on, gevent raises when it joins a greenlet of another thread of the system.
+    """
+    join = threading.Thread.join
+
+    def poll(thread: threading.Thread, timeout: float | None = None) -> None:
+        end_s = math.inf if timeout is None else time.monotonic() + timeout
+        while thread.is_alive() and thread is not threading.current_thread():
+            if time.monotonic() >= end_s:
+                return
+            sys.modules["gevent"].sleep(_POLL_S)
+        join(thread, timeout)
+
+    register = getattr(threading, "_register_atexit", None)
+    if register is not None and sys.version_info >= (3, 13):
+        with suppress(RuntimeError):  # The program is ending already.
+            # This module registers the executors' call, and the last one registered comes first.
+            import_module("concurrent.futures.thread")
+            register(setattr, threading.Thread, "join", poll)
 
 
 def _keep_awake(hub: Any, until: Future[Any]) -> None:

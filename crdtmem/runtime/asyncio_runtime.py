@@ -20,7 +20,7 @@ import threading
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from concurrent import futures
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from random import Random, SystemRandom
 from threading import RLock
@@ -312,7 +312,8 @@ class Runtime(Executor):
         return futures.ThreadPoolExecutor(1, thread_name_prefix=name)
 
     def _trim_heap(self, trim: Callable[[], object]) -> None:
-        self._loop.run_in_executor(None, trim)
+        with suppress(RuntimeError):  # The program is ending, which frees all its memory.
+            self._loop.run_in_executor(None, trim)
 
     def log(self, alarm: Alarm, fault: BaseException | None = None) -> None:
         """Write an alarm to the log."""

@@ -51,5 +51,26 @@ def test_greenlets_write_time_out_learn_fork_and_exit(start: str, short_folder: 
         command, cwd=short_folder, capture_output=True, text=True, timeout=90, check=False
     )
     assert done.stdout.split() == ["50", "100", "True", "True", "True", "0"], done.stderr
-    assert "Traceback" not in done.stderr
+    assert "Traceback" not in done.stderr, done.stderr
     assert done.returncode == 0
+
+
+_BUSY_AT_EXIT = """
+import asyncio, time
+
+def work():
+    time.sleep(1)
+    print("finished")
+
+def start(_):
+    asyncio.get_running_loop().run_in_executor(None, work)
+
+shared = Shared("memory:")
+shared.run(start)
+"""
+
+
+def test_exit_waits_for_a_busy_executor_of_an_open_memory() -> None:
+    command = [sys.executable, "-c", _PATCH + _IMPORTS + _BUSY_AT_EXIT]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=50, check=False)
+    assert (done.stdout, done.stderr, done.returncode) == ("finished\n", "", 0)
