@@ -153,6 +153,11 @@ class Cluster:
             return f"sqlite:///{self.store(region)}"
         return f"{self._server.url}&schema={self.schemas[region]}"
 
+    def agent_url(self, region: str) -> str:
+        """Return what an agent attaches to: a node shares a file, but not a store on PostgreSQL."""
+        is_shared = region not in self.schemas
+        return self.url(region) if is_shared else self.nodes[region].readiness()["control"]
+
     def start(self, region: str, **changed: Any) -> None:
         """Start a node, at its former address, and wait until all have the same writes."""
         node = self._start_node(

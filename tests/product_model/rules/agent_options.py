@@ -16,7 +16,7 @@ def store_a_durable_turn(step: Step) -> None:
     told = f"I visited {step.text('turn', step.user)}"
     talk = f"talk {len(step.model.tags)}"
     options = {"space": CHATS, "durability": "majority", "timeout_ms": PATIENCE_MS}
-    with AgentMemory(step.cluster.url(step.region), **options) as agent:
+    with AgentMemory(step.cluster.agent_url(step.region), **options) as agent:
         agent.of(step.user, talk).before(told)
         spaces = [node.memory.space(*CHATS) for node in step.cluster.nodes.values()]
         lists = [one.facts.of(user=step.user, session=talk).get_all for one in spaces]

@@ -42,7 +42,7 @@ def compare_concurrent_facts(step: Step) -> None:
     step.key, step.labels = None, CHATS
     towns = [step.text("turn", step.user) for _ in range(2)]
     scopes = {"user": step.user, "session": f"talk {len(step.model.tags)}"}
-    url, extractor = step.cluster.url(step.region), _Racing()
+    url, extractor = step.cluster.agent_url(step.region), _Racing()
 
     async def race() -> None:
         async with attach(url) as memory:

@@ -16,7 +16,7 @@ def edit_a_message(step: Step) -> None:
     step.key, step.labels, step.author = None, CHATS, "agent"
     talk, earlier = f"edited talk {len(step.model.tags)}", None
     facts = MEMORY.space(*CHATS).facts.of(user=step.user, session=talk)
-    with AgentMemory(step.cluster.url(step.region), space=CHATS) as agent:
+    with AgentMemory(step.cluster.agent_url(step.region), space=CHATS) as agent:
         for _ in range(2):
             text = step.text("turn", step.user)
             agent.of(step.user, talk).before([{"role": "user", "content": text, "id": "1"}])

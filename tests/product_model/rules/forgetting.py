@@ -17,7 +17,7 @@ def delete_a_turn_or_its_fact(step: Step) -> None:
     step.key, step.labels = None, CHATS
     town, talk = step.text("turn", step.user), f"talk {len(step.model.tags)}"
     extractor = ModelExtractor.using(_rule_model, "rule")
-    with AgentMemory(step.cluster.url(step.region), extractor, space=CHATS) as agent:
+    with AgentMemory(step.cluster.agent_url(step.region), extractor, space=CHATS) as agent:
         said = [("user", f"I moved to {town}"), ("assistant", f"Enjoy {town}")]
         agent.of(step.user, talk).store(said)
         assert agent.wait_for_learning()

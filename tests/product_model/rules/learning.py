@@ -34,7 +34,7 @@ def learn_from_a_turn(step: Step) -> None:
         f"talk {len(step.model.tags)}",
     )
     extractor = ModelExtractor.using(_rule_model, "rule")
-    with AgentMemory(step.cluster.url(step.region), extractor, space=CHATS) as agent:
+    with AgentMemory(step.cluster.agent_url(step.region), extractor, space=CHATS) as agent:
         agent.of(step.user, talk).before(told)
         assert agent.wait_for_learning()
         step.cluster.settle()

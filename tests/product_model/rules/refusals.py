@@ -29,7 +29,7 @@ def learn_after_a_filtered_message(step: Step) -> None:
     first, pet = (step.text("turn", step.user) for _ in range(2))
     talk = f"talk {len(step.model.tags)}"
     extractor = ModelExtractor.using(_refuse, "rule")
-    with AgentMemory(step.cluster.url(step.region), extractor, space=CHATS) as agent:
+    with AgentMemory(step.cluster.agent_url(step.region), extractor, space=CHATS) as agent:
         for told in (first, f"I keep {pet}"):
             agent.of(step.user, talk).before(told)
             assert agent.wait_for_learning()

@@ -18,7 +18,7 @@ def learn_a_failed_turn_again(step: Step) -> None:
     pet, talk = step.text("turn", step.user), f"talk {len(step.model.tags)}"
     told, learned, answers = f"I keep {pet}", f"The user keeps {pet}", ["nonsense"]
     extractor = ModelExtractor.using(lambda *_: answers[-1], "rule")
-    with AgentMemory(step.cluster.url(step.region), extractor, space=CHATS) as agent:
+    with AgentMemory(step.cluster.agent_url(step.region), extractor, space=CHATS) as agent:
         agent.of(step.user, talk).before(told)
         assert not agent.wait_for_learning()
         (failed,) = agent.failed_turns()

@@ -15,7 +15,7 @@ def contest_and_undo_a_finding(step: Step) -> None:
     step.key, step.labels = None, team.space
     facts = MEMORY.space(*team.space).facts.of(agent=team.name)
     texts = {scout: step.text("fact", "") for scout in ("first scout", "second scout")}
-    with AgentMemory(step.cluster.url(step.region), team=team) as agent:
+    with AgentMemory(step.cluster.agent_url(step.region), team=team) as agent:
         for scout, text in texts.items():
             agent.of(author=scout).share("not looked at yet", topic=run)
             agent.of(author=scout).share(text, topic=run)
