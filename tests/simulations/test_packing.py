@@ -25,15 +25,17 @@ def test_checkers_change_nothing_in_a_world_that_packs() -> None:
 
 @pytest.mark.slow
 def test_tables_are_packed_during_every_long_procedure() -> None:
-    transfers = WORLDS["packed_transfers"](1)
-    losses = [Injection(0, "lost_entry", {"machine": "eu-west", "which": 1})]
-    plans = replace(transfers, injections=(*losses, *transfers.injections)), WORLDS["shelves"](1)
-    reached: set[str] = set()
-    for plan in (*plans, WORLDS["packed_transfers"](4), WORLDS["packed_persons"](1)):
+    """Which seeds reach the rarest paths changes with the protocol, so seeds are tried in turn."""
+    loss = Injection(0, "lost_entry", {"machine": "eu-west", "which": 1})
+    transfers = map(WORLDS["packed_transfers"], range(1, 21))
+    with_losses = [replace(one, injections=(loss, *one.injections)) for one in transfers]
+    unreached = {name for name in SOMETIMES if "packed" in name or "shelf" in name}
+    for plan in (WORLDS["shelves"](1), WORLDS["packed_persons"](1), *with_losses):
         outcome = run(plan)
         assert outcome.passed, outcome.message
-        reached |= outcome.reached.keys()
-    assert {name for name in SOMETIMES if "packed" in name or "shelf" in name} <= reached
+        if not (unreached := unreached - outcome.reached.keys()):
+            break
+    assert not unreached
 
 
 @pytest.mark.slow
