@@ -99,7 +99,9 @@ def test_virtual_executor_adds_only_crashes_before_effects() -> None:
 
 
 def test_devices_only_add_faults() -> None:
-    assert own_methods(DeviceFaults) - {"__init__", "__repr__", "__eq__"} == {"next_sync"}
+    assert own_methods(DeviceFaults) - {"__init__", "__repr__", "__eq__", "__replace__"} == {
+        "next_sync"
+    }
     assert "FaultPlan.next_sync(self)" in inspect.getsource(DeviceFaults.next_sync)
 
 
