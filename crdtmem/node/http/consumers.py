@@ -53,6 +53,7 @@ class HttpConsumer:
         """The last batch that was committed."""
         self.lock = asyncio.Lock()
         self.requests = 0
+        self.is_removed = False
         self.expiry: asyncio.TimerHandle | None = None
 
     def held(self) -> list[str]:
@@ -132,6 +133,7 @@ class HttpConsumers:
         await asyncio.gather(*self._leaving)
 
     def _end(self, consumer: HttpConsumer, *, died: bool) -> asyncio.Task[None]:
+        consumer.is_removed = True
         self._gate.unwatch_key(consumer)
         if consumer.expiry is not None:
             consumer.expiry.cancel()

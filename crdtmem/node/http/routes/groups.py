@@ -19,7 +19,7 @@ from crdtmem.api.streams.lags import groups_with_lag
 from crdtmem.api.streams.shared import SharedSubscription
 from crdtmem.api.streams.stream import Stream
 from crdtmem.crdt.streams.groups import LEASE_MS
-from crdtmem.errors import ConditionFailed, UnknownName
+from crdtmem.errors import Closed, ConditionFailed, UnknownName
 from crdtmem.node.http.backend import RequestBackend
 from crdtmem.node.http.consumers import ConsumerName, HttpConsumer, end_subscription
 from crdtmem.node.http.exchange import HttpExchange
@@ -225,6 +225,13 @@ async def _take(exchange: HttpExchange) -> web.StreamResponse:
     exchange.release_admission()
     async with exchange.face.consumers.use(_name(exchange), exchange.credential) as consumer:
         subscription = await _subscription(exchange, consumer, body, options)
+        if consumer.is_removed:
+            consumer.subscription = None
+            await end_subscription(subscription, died=False)
+            raise Closed(
+                "this consumer was removed while it joined its group",
+                hint="take again, at another node if this one is stopping",
+            )
         if body.seek is not None:
             subscription.seek(await exchange.unfolded(body.seek))
         try:

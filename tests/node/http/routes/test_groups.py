@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from crdtmem.node.http import consumers
+from crdtmem.node.http.routes import groups
 from tests.node.http.description import fits_description
 from tests.support.serving import Answer, Served, run
 from tests.support.waiting import every
@@ -215,6 +216,25 @@ def test_consumer_with_max_lag_skips_ahead_and_is_told_once(tmp_path: Path) -> N
         )
         await one.ask("commit", batch=taken["batch"])
         assert "skipped" not in (await one.ask("take", max_lag=2)).value
+
+    run(tmp_path, scene)
+
+
+def test_take_ends_at_once_if_its_consumer_is_removed_while_it_joins(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scene(served: Served) -> None:
+        join = groups._subscription
+
+        async def join_after_removal(*arguments: Any) -> Any:
+            await served.face.consumers.close()
+            return await join(*arguments)
+
+        monkeypatch.setattr(groups, "_subscription", join_after_removal)
+        await published(served, 1)
+        assert (await Caller(served).ask("take")).code == "closed"
+        group = await served.node.memory.space("shop").stream("orders").group("billing")
+        assert group.consumers == ()
 
     run(tmp_path, scene)
 
