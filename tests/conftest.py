@@ -144,7 +144,9 @@ def _mark(item: pytest.Item) -> None:
         item.add_marker("slow" if item.get_closest_marker("smoke") else "deep")
         if item.path.name not in _IN_REAL_TIME and set(_SIMULATED) & set(item.path.parents):
             item.add_marker(pytest.mark.simulated)
-            item.add_marker(pytest.mark.timeout(_SIMULATED_TIMEOUT_S * deep(1)), append=False)
+            own = item.get_closest_marker("timeout")
+            limit_s = max(_SIMULATED_TIMEOUT_S * deep(1), own.args[0] if own else 0)
+            item.add_marker(pytest.mark.timeout(limit_s), append=False)
     if item.get_closest_marker("containers"):
         item.add_marker(pytest.mark.deep)
         item.add_marker(pytest.mark.timeout(_CONTAINERS_TIMEOUT_S))
