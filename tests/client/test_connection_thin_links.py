@@ -203,10 +203,15 @@ def test_bodies_and_answers_of_http_cross(tmp_path: Path) -> None:
         text = LARGE[:450_000].hex()
         await way.stored.blob("stored").write(LARGE)
         await way.served.node.memory.space("other").put("text", text)
+
+        async def upload() -> None:
+            # One at a time: an idle node's budget may admit only one body of this size.
+            await ask("PUT", "spaces/team/register/sent", json={"value": text})
+            await ask("PUT", "spaces/team/blob/upload", data=LARGE)
+
         async with way.session() as session:
-            *_, stored, value, export = await asyncio.gather(
-                ask("PUT", "spaces/team/register/sent", json={"value": text}),
-                ask("PUT", "spaces/team/blob/upload", data=LARGE),
+            _, stored, value, export = await asyncio.gather(
+                upload(),
                 ask("GET", "spaces/team/blob/stored"),
                 ask("GET", "spaces/other/register/text", headers={"Connection": "close"}),
                 ask("GET", "export?space=other"),
