@@ -39,6 +39,7 @@ from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.errors import Closed, CrdtmemError, HistoryGap, StoreCorrupt
 from crdtmem.history.batch_excerpt import places_hashed
 from crdtmem.history.log_index import LogIndex
+from crdtmem.history.shared_slices import SLICE_BYTES, SLICE_RECORDS, SharedSlices
 from crdtmem.history.timeline import Excerpt, excerpt_of
 from crdtmem.replica.effects import Alarm
 from crdtmem.replica.group_commit import Flight
@@ -59,8 +60,6 @@ _BEHIND_DELTAS: Final = 1 << 16
 _BEHIND_BYTES: Final = 2 << 20
 """A busy memory does so at either of these limits; catching up then takes a tenth of a second."""
 
-_SLICE_RECORDS: Final = 100
-_SLICE_BYTES: Final = 1 << 20
 _READ_AT_ONCE: Final = 16
 _RECENT_BYTES: Final = 16 << 20
 _SLICE_DELTAS: Final = 10_000
@@ -96,6 +95,7 @@ class LogIndexer:
         self._index: LogIndex | None = None
         self._owner = 0
         self._reading = asyncio.Lock()
+        self._slices = SharedSlices(self.in_store)
         # The number of passes over the log that have begun, and that of the last complete one.
         self._passes = self._complete_pass = 0
         self._unread = 0
@@ -278,7 +278,7 @@ class LogIndexer:
         """Return a slice of the group commits that follow an ordinal, if they are in memory."""
         commits: list[_Commit] = []
         deltas = 0
-        while self._recent and len(commits) < _SLICE_RECORDS and deltas < _SLICE_DELTAS:
+        while self._recent and len(commits) < SLICE_RECORDS and deltas < _SLICE_DELTAS:
             commit = self._recent[0]
             before = commit.last_ordinal - len(commit.batches)
             if before > position:
@@ -406,8 +406,12 @@ class LogIndexer:
 
     async def batch_at(self, replica: int, sequence: int) -> LogRecord | None:
         """Return the batch that contains a sequence of a replica, or ``None``."""
-        record, _ = await self.in_store(lambda store: batch_holding(store, replica, sequence))
-        return record
+
+        def read(store: Store) -> list[LogRecord]:
+            record, _ = batch_holding(store, replica, sequence)
+            return [] if record is None else [record]
+
+        return next(iter(await self._slices.read(read)), None)
 
     async def following(self, ordinal: int) -> AsyncGenerator[list[LogRecord], None]:
         """Yield the records after an ordinal, a slice at a time."""
@@ -418,9 +422,14 @@ class LogIndexer:
     async def records(self, ordinals: Sequence[int]) -> AsyncIterator[list[LogRecord]]:
         """Yield the records with some ordinals, a slice at a time."""
         at = 0
+
+        def read(store: Store) -> list[LogRecord]:
+            nonlocal at
+            records, at = _read_some(ordinals, at, store)
+            return records
+
         while at < len(ordinals):
-            records, at = await self.in_store(partial(_read_some, ordinals, at))
-            yield records
+            yield await self._slices.read(read)
 
     # ------------------------------------------------------------------ anchors
 
@@ -507,8 +516,8 @@ def _holds_any(spans: Mapping[int, tuple[int, int]], store: Store) -> bool:
 def _read_some(ordinals: Sequence[int], at: int, store: Store) -> tuple[list[LogRecord], int]:
     """Read records by their ordinals from index ``at`` on; return them and the next index."""
     records: list[LogRecord] = []
-    size, end = 0, min(len(ordinals), at + _SLICE_RECORDS)
-    while at < end and size < _SLICE_BYTES:
+    size, end = 0, min(len(ordinals), at + SLICE_RECORDS)
+    while at < end and size < SLICE_BYTES:
         page = store.read_ordinals(ordinals[at : min(end, at + _READ_AT_ONCE)])
         records += page
         size += sum(len(record.data) for record in page)
