@@ -283,8 +283,7 @@ class Archive:
             return not cursor.dominates(self._outline(name).through.meet(end))
 
         for names in self._listings(extent):
-            for name in names[bisect_left(names, True, key=is_new) :]:
-                part = self._outline(name)
+            for name, part in self._outlines(names[bisect_left(names, True, key=is_new) :], key):
                 if not cursor.dominates(part.after.meet(end)) or self._is_gone(name, key):
                     break
                 rows = self._slice(name).between(cursor, end, key) if part.may_hold(key) else []
@@ -305,8 +304,8 @@ class Archive:
         # ``None`` repeats the last listing, and now skips the missing slices as lost.
         for listed in chain(self._listings(extent), [None]):
             names = self._names(extent) if listed is None else listed
-            for name in reversed(names[: bisect_left(names, passed)]):
-                part = self._outline(name)
+            earlier = names[: bisect_left(names, passed)]
+            for name, part in self._outlines(earlier, key, backwards=True):
                 follows = part.through.dominates(end) and not self._is_gone(name, key)
                 if listed is not None and not follows:
                     break
@@ -319,6 +318,31 @@ class Archive:
             if extent.begin.dominates(end):
                 break
         return rows
+
+    def _outlines(
+        self, names: Sequence[str], key: str, *, backwards: bool = False
+    ) -> Iterator[tuple[str, Outline]]:
+        """Yield the name and outline of each slice, but merge adjoining slices that lack ``key``.
+
+        A merged outline comes with the name that was passed last. Merging spares a read by key the
+        comparison of vectors for each slice, whose cost grows with the number of replicas.
+        """
+        merged: Outline | None = None
+        last = ""
+        for name in reversed(names) if backwards else names:
+            part = self._outline(name)
+            lacks_key = bool(part.flat_through) and not part.may_hold(key)
+            if merged is not None:
+                older, newer = (part, merged) if backwards else (merged, part)
+                if lacks_key and older.flat_through == newer.flat_after:
+                    part = Outline(older.flat_after, newer.flat_through)
+                else:
+                    yield last, merged
+            merged, last = part if lacks_key else None, name
+            if not lacks_key:
+                yield name, part
+        if merged is not None:
+            yield last, merged
 
     def _listings(self, extent: Extent) -> Iterator[list[str]]:
         """Yield the list of a stream's slices, then a fresh list for as long as it changes.
