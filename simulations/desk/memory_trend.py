@@ -32,7 +32,7 @@ class Sample(NamedTuple):
     """One measurement of a node, ``at_s`` into the run, after ``writes`` acknowledged writes.
 
     ``keys`` counts the desk's data, and ``records`` the keys in crdtmem's own spaces.
-    ``bounded_bytes`` is the part of the memory that its bounded tables and caches take.
+    ``bounded_bytes`` is the part of the memory that bounded tables, caches and mapped files take.
     """
 
     at_s: float

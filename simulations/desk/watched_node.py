@@ -11,11 +11,13 @@ from __future__ import annotations
 import _sqlite3
 import ctypes
 import gc
+import mmap
 import sys
 import threading
 import time
 from collections.abc import Callable
 from functools import lru_cache, wraps
+from pathlib import Path
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, Final
 from weakref import WeakSet
@@ -82,6 +84,15 @@ def _sqlite_bytes() -> int:
     return int(used())
 
 
+def mapped_file_bytes() -> int:
+    """Return the resident size of libraries and other mapped files; 0 outside Linux.
+
+    The kernel may drop tens of megabytes of these pages at any time, which would hide a leak.
+    """
+    sizes = Path("/proc/self/statm")
+    return int(sizes.read_text().split()[2]) * mmap.PAGESIZE if sizes.exists() else 0
+
+
 def _note_instances(kind: Any, instances: WeakSet[Any]) -> None:
     initialize = kind.__init__
 
@@ -129,7 +140,8 @@ def main() -> int:
     weight_in = lru_cache(maxsize=1)(lambda _period: weigh())
 
     def with_weight(self: Footprint) -> dict[str, Any]:
-        return {**as_value(self), BOUNDED_BYTES: weight_in(time.monotonic() // _WEIGH_S)}
+        bounded = weight_in(time.monotonic() // _WEIGH_S) + mapped_file_bytes()
+        return {**as_value(self), BOUNDED_BYTES: bounded}
 
     Footprint.as_value = with_weight  # type: ignore[method-assign]
     return child.main(sys.argv[1:])
