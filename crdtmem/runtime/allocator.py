@@ -7,6 +7,7 @@ values keeps its size. Memory of small objects is managed by Python and not retu
 from __future__ import annotations
 
 import ctypes
+import os
 from functools import lru_cache
 from typing import Any, Final
 
@@ -17,7 +18,7 @@ _WORTH_GIVING_BACK: Final = 16 << 20
 _FREE: Final = 8
 """The index of the free bytes among the fields of ``mallinfo2``."""
 
-_TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3
+_TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8
 """Parameters of ``mallopt``."""
 
 _Information: Final = ctypes.c_size_t * 10
@@ -54,11 +55,17 @@ def keep_pages_of_answers() -> None:
 
     By default it returns them after each answer of some megabytes, and the page faults of the next
     one take a fifth of a replay. Up to 32 MiB at the top of a heap now stay until ``give_back``.
+
+    ``malloc_trim`` returns the top of only the main heap, so a thread with a heap of its own would
+    keep those 32 MiB for good. New threads therefore share the main heap, unless the environment
+    sets the number of heaps, for example with ``MALLOC_ARENA_MAX``.
     """
     if _functions()[0] is not None:
         set_option = c_function("mallopt")
         set_option(_MMAP_THRESHOLD, _WORTH_GIVING_BACK // 2)
         set_option(_TRIM_THRESHOLD, 2 * _WORTH_GIVING_BACK)
+        if not (os.getenv("MALLOC_ARENA_MAX") or "arena_max" in os.getenv("GLIBC_TUNABLES", "")):
+            set_option(_ARENA_MAX, 1)
 
 
 def give_back() -> None:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import subprocess
 import threading
-from sys import getsizeof
+from sys import executable, getsizeof
 
 import pytest
 
@@ -11,6 +12,7 @@ from crdtmem import Memory
 from crdtmem.crdt import table
 from crdtmem.runtime import allocator, asyncio_runtime
 from crdtmem.runtime.allocator import resident_bytes
+from tests.support.capabilities import ROOT
 from tests.support.memories import fresh_url, with_memory
 from tests.support.waiting import eventually
 
@@ -44,6 +46,26 @@ def test_heap_returns_free_pages_between_used_ones() -> None:
     allocator.give_back_much()
     assert full_bytes is not None
     assert (resident_bytes() or 0) < full_bytes - 30_000_000
+
+
+_FREEING_THREAD = """
+import threading
+from crdtmem.runtime import allocator
+
+allocator.keep_pages_of_answers()
+before = allocator.resident_bytes()
+thread = threading.Thread(target=lambda: [b"x" * (n + (1 << 20)) for n in range(24)])
+thread.start()
+thread.join()
+allocator.give_back()
+print(allocator.resident_bytes() - before)
+"""
+
+
+@pytest.mark.skipif(not allocator.freed_bytes(), reason="needs glibc 2.33")
+def test_node_returns_the_pages_that_a_thread_has_freed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("MALLOC_ARENA_MAX", raising=False)
+    assert int(subprocess.check_output([executable, "-c", _FREEING_THREAD], cwd=ROOT)) < 8 << 20
 
 
 def test_idle_runtime_measures_free_memory(monkeypatch: pytest.MonkeyPatch) -> None:
