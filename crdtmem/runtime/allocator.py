@@ -58,7 +58,8 @@ def keep_pages_of_answers() -> None:
 
     ``malloc_trim`` returns the top of only the main heap, so a thread with a heap of its own would
     keep those 32 MiB for good. New threads therefore share the main heap, unless the environment
-    sets the number of heaps, for example with ``MALLOC_ARENA_MAX``.
+    sets the number of heaps, for example with ``MALLOC_ARENA_MAX``. Call this before starting any
+    thread, because later threads would use that thread's heap too.
     """
     if _functions()[0] is not None:
         set_option = c_function("mallopt")

@@ -35,7 +35,6 @@ from crdtmem.replica.id_window import IdWindow
 from crdtmem.replica.superseded_dots import SupersededDots
 from crdtmem.runtime import allocator
 from crdtmem.runtime.shared_changes import SharedChanges
-from crdtmem.store.sql.checkpoint import SqlCheckpointWriter
 from crdtmem.store.streams.archive import Archive
 from simulations.desk.memory_trend import BOUNDED_BYTES
 
@@ -46,8 +45,6 @@ BOUNDED: Final[dict[type, tuple[str, ...]]] = {
     IdWindow: ("_records", "_hashes", "_previous", "_latest"),
     LogIndex: ("_write_counts",),
     SharedChanges: ("_batches", "_pieces"),
-    # The header of the latest checkpoint has a copy of the window of operation ids.
-    SqlCheckpointWriter: ("_header",),
     StaticEmbedder: ("_tokens",),
     SupersededDots: ("_segments", "_successors", "_replaced"),
     _SpaceIndex: ("_expiring",),
@@ -135,6 +132,7 @@ def _give_back() -> None:
 
 def main() -> int:
     """Run the node, with ``BOUNDED_BYTES`` in the footprint of its status."""
+    allocator.keep_pages_of_answers()
     threading.Thread(target=_give_back, daemon=True).start()
     weigh, as_value = watch_bounded(), Footprint.as_value
     weight_in = lru_cache(maxsize=1)(lambda _period: weigh())

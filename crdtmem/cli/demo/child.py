@@ -17,6 +17,7 @@ import threading
 from crdtmem.cli.node import serve
 from crdtmem.errors import CrdtmemError
 from crdtmem.node.settings_loader import load_settings
+from crdtmem.runtime.allocator import keep_pages_of_answers
 from crdtmem.system.process import prepare_stdin_thread
 
 
@@ -29,6 +30,7 @@ def _stop_with_parent() -> None:
 
 def main(arguments: list[str]) -> int:
     """Run a node with the settings in ``arguments[0]``; return the process's exit code."""
+    keep_pages_of_answers()
     prepare_stdin_thread()
     threading.Thread(target=_stop_with_parent, daemon=True).start()
     try:

@@ -442,7 +442,8 @@ class SqlCheckpointWriter:
             last = self._checkpoints.last_ordinal()
             exact = exact_position(self.after_ordinal, after_ordinal, last)
             self._checkpoints.finish(self._identity, self._header, exact, self._count)
-        self.open = False
+        # The store keeps its latest writer, and a header has megabytes of operation ids.
+        self.open, self._header = False, b""
 
     def abort(self) -> None:
         """Discard the checkpoint, unless it was committed or aborted before."""
