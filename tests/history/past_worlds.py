@@ -52,7 +52,7 @@ def small_index() -> Iterator[None]:
         sorted_runs: {"_PAGE_ENTRIES": 2, "_RUNS_PER_TIER": 2},
         time_travel: {"_MANY": 3},
         log_indexer: {
-            "_SLICE_RECORDS": 2,
+            "SLICE_RECORDS": 2,
             "_READ_AT_ONCE": 1,
             "_UNREAD_DELTAS": 3,
             "_BEHIND_DELTAS": 3,
