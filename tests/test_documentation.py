@@ -109,7 +109,7 @@ def test_resolver_example_returns_longest_value() -> None:
 
 def test_benchmark_page_lists_every_suite() -> None:
     listed = re.findall(r"^\| \[?`(\w+)`", PAGES["benchmarks.md"], re.MULTILINE)
-    assert sorted(listed) == sorted(bench.SUITES)
+    assert set(listed) == set(bench.SUITES)
 
 
 # ------------------------------------------------------------------ the reference

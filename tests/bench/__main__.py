@@ -31,6 +31,7 @@ SUITES = (
     "service",
     "streams",
     "kafka",
+    "bridges",
     "tasks",
     "agent",
     "turns",

@@ -6,6 +6,9 @@ installed packages, which are as uneven as real texts, and on a mixture of rando
 engine runs on one thread of one process and gets the same questions, which are not among the stored
 texts. Limits are longer on slow machines: see ``yardstick``.
 
+``--only models`` measures the optional models instead: the embedders in six languages, and a
+reranker. It needs the extra ``semantic``.
+
 LoCoMo is read from ``../shared/data/locomo``, beside the clone. Its turns are stored with their
 dates, which adds about 0.03 to the share found in the top ten. Boosting a turn by the question
 before it adds 0.015.
@@ -80,12 +83,12 @@ class Plan:
 
     sentences: int = 100_000
     synthetic: int = 1_000_000
-    reranks: bool = True
+    only: str = ""
 
     @classmethod
     def quick(cls) -> Plan:
         """Return a small plan that ends in seconds, to try the benchmark itself."""
-        return cls(5_000, 20_000, reranks=False)
+        return cls(5_000, 20_000)
 
 
 # ------------------------------------------------------------------ what is searched
@@ -397,12 +400,14 @@ def run(plan: Plan) -> tuple[list[Row], dict[str, Any]]:
         "load": round(os.getloadavg()[0], 2),
         **{name: version(name) for name in ("numpy", "scikit-learn", "tokenizers")},
     }
+    if plan.only not in ("", "models"):
+        raise SystemExit(f"the suite recall has no part {plan.only}; it has models")
     with threadpool_limits(1):
+        if plan.only:
+            show_progress("what is found in other languages, and with a reranker")
+            return [*languages(), *reranking()], about
         show_progress("what is found in conversations")
         rows = retrieval()
-        if plan.reranks:
-            show_progress("the same with a reranker")
-            rows += reranking()
         show_progress("what is found in dialogues with changes")
         rows += dialogues()
         show_progress("what is found in other languages")

@@ -76,12 +76,14 @@ def _suites() -> Lines:
         run = saved(path.stem)
         suite, about = run["options"]["suite"], run["about"]
         judged = [row["pass"] for row in run["rows"] if row["pass"] is not None]
+        part = f" (`{only}`)" if (only := run["options"].get("only")) else ""
+        met = f"{sum(judged)} of {len(judged)}" if judged else "no targets"
         yield (
-            f"[`{suite}`](../tests/bench/{suite}.py)",
+            f"[`{suite}`](../tests/bench/{suite}.py){part}",
             about["run"]["version"],
             f"{about['run']['seconds'] / 60:.1f}",
             about["a million steps of a loop"],
-            f"[{sum(judged)} of {len(judged)}](../tests/bench/results/{path.name})",
+            f"[{met}](../tests/bench/results/{path.name})",
         )
 
 
@@ -99,8 +101,9 @@ def _locomo() -> Lines:
         "all with static": "**all, with `static`: the default**",
         "all with hashed": "all, with `hashed`",
         "all with sentences": "all, with `sentences`",
+        "all with static, reranked": "the default, [reranked](#other-models)",
     }.items():
-        row = row_of("recall", f"not found: {name}")
+        row = row_of("recall-models" if "reranked" in name else "recall", f"not found: {name}")
         yield label, *(f"{row[f'recall@{top}']:.2f}" for top in tops)
 
 
@@ -117,7 +120,7 @@ def _changing() -> Lines:
         yield label, *(f"{found(name)} ({found(name, 'peer_value')})" for name in names)
 
 
-def _languages() -> Lines:
+def _languages(run: str, model: str) -> Lines:
     yield "share of questions", "English", "German", "French", "Russian", "Chinese", "Japanese"
     for kind, label in {
         "other words, first three": "paraphrased: answer in the top 3 (chance: 0.19)",
@@ -126,7 +129,7 @@ def _languages() -> Lines:
         "unanswerable, only weak hits": "unanswerable: all hits are weak",
     }.items():
         codes = "en", "de", "fr", "ru", "zh", "ja"
-        yield label, *(_found("recall", f"missed, static, {code}: {kind}") for code in codes)
+        yield label, *(_found(run, f"missed, {model}, {code}: {kind}") for code in codes)
 
 
 def _verdicts() -> Lines:
@@ -170,6 +173,37 @@ def _shards() -> Lines:
         yield f"{kind}s a second", *(figure(row["a second"]) for row in rows)
         times = (figure(one["value"], "µs") + ": **missed**" * (not one["pass"]) for one in rows)
         yield f"node CPU time per {kind}", *times
+
+
+def _bridges() -> Lines:
+    systems = {"postgres": "PostgreSQL", "redis": "Redis", "kafka": "Kafka"}
+    yield "measure", *systems.values()
+    for name, label in {
+        "alone": "changes a second: the destination's client, without a bridge",
+        "copied": "a bridge's initial copy",
+        "followed": "ongoing changes",
+        "lag p50": "milliseconds of lag for one change: median",
+        "lag p99": "p99",
+    }.items():
+        yield label, *(figure(row_of("bridges", f"{one}: {name}")["value"]) for one in systems)
+
+
+def _walks() -> Lines:
+    users = saved("tenants-walks")["about"]["users of the walks"]
+    yield "milliseconds per user", "packed", "unpacked"
+    for name, label in {
+        "select all facts": "selecting all facts",
+        "select facts by a range": "selecting facts [with a filter](users.md#what-questions-cost)",
+        "select facts by a text": "the same for equality with an ASCII string",
+        "select all registers": "selecting all registers",
+        "select registers by a range": "selecting registers with a filter that few match",
+        "mentions of words": "a text search with `mentions`",
+        "export": "an export",
+        "read the first copy of a bridge": "reading for a bridge's initial copy",
+        "erase a user, bytes included": "erasing one user, until the bytes are gone",
+    }.items():
+        row = row_of("tenants-walks", name)
+        yield label, figure(row["value"] / users), figure(row["peer_value"] / users)
 
 
 def _prompts() -> Lines:
@@ -225,7 +259,10 @@ FIGURES: Final[dict[str, Callable[[], Lines]]] = {
     "suites": _suites,
     "locomo": _locomo,
     "changing": _changing,
-    "languages": _languages,
+    "languages": partial(_languages, "recall", "static"),
+    "multilingual": partial(_languages, "recall-models", "multilingual"),
+    "bridges": _bridges,
+    "walks": _walks,
     "verdicts": _verdicts,
     "console": _console,
     "shards": _shards,

@@ -95,16 +95,17 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.integrations.bridge.measure")
     parser.add_argument("system", choices=_SYSTEMS)
     parser.add_argument("count", nargs="?", type=int, default=100_000)
+    parser.add_argument("--json", action="store_true", help="print [name, value, unit] for each")
     chosen = parser.parse_args()
     system = import_module(f"tests.integrations.bridge.{chosen.system}.measure")
     with tempfile.TemporaryDirectory() as folder, system.server(Path(folder)) as server:
         alone_s = asyncio.run(write_alone(system, server.url, chosen.count))
         copied_s, followed_s, lags_s = asyncio.run(write_by_bridge(server.url, chosen.count))
     speeds = {"alone": alone_s, "copied": copied_s, "followed": followed_s}
-    for name, seconds in speeds.items():
-        print(f"{name:<9}{chosen.count / seconds:>9,.0f} changes/s")
-    for part in (50, 99):
-        print(f"lag p{part:<4}{lags_s[len(lags_s) * part // 100] * 1e3:>9,.1f} ms")
+    figures = [(name, chosen.count / seconds, "changes/s") for name, seconds in speeds.items()]
+    figures += [(f"lag p{n}", lags_s[len(lags_s) * n // 100] * 1e3, "ms") for n in (50, 99)]
+    lines = (f"{name:<9}{value:>9,.1f} {unit}" for name, value, unit in figures)
+    print(json.dumps(figures) if chosen.json else "\n".join(lines))
 
 
 if __name__ == "__main__":
