@@ -148,7 +148,7 @@ class LocalReads:
         name = None if space is None else self._runtime.engine.replica.names.space(space)
         found = await find_mentions(self._runtime, self._turns, query, name, among)
         if with_events:
-            found += await find_events(self._runtime, query, name, among)
+            found += await find_events(self._runtime, self._turns, query, name, among)
         return found
 
     async def recall_plain(

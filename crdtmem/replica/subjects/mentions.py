@@ -17,6 +17,7 @@ import re
 from collections.abc import Callable, Generator, Iterable, Iterator
 from dataclasses import asdict, dataclass, field, replace
 from functools import partial
+from itertools import islice
 from operator import attrgetter
 from typing import Any, Final
 
@@ -44,7 +45,7 @@ from crdtmem.crdt.fact_ids import citation
 from crdtmem.crdt.moves import as_original, without_pending
 from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.policy import HIDDEN_SPACES
-from crdtmem.crdt.slices import sliced, sorted_in_slices
+from crdtmem.crdt.slices import SLICE, finish, sliced, sorted_in_slices
 from crdtmem.crdt.streams.event import (
     PART_OF,
     REJECTED_KIND,
@@ -57,16 +58,17 @@ from crdtmem.crdt.streams.event import (
 from crdtmem.crdt.streams.publication import given_parts
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.table_walks import TABLES_PER_SLICE, pausing, walk
-from crdtmem.crdt.text.written_forms import folded, unescaped_forms
+from crdtmem.crdt.text.written_forms import (
+    folded,
+    folded_in_slices,
+    rewritten_in_slices,
+    unescaped_forms,
+)
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.verdicts import other_of
 from crdtmem.errors import InvalidValue
 
-_KEYS_AT_ONCE: Final = 1_000
-_BYTES_PER_SLICE: Final = 32 << 10
 _KEYS_PER_SLICE: Final = 100
-"""Looking for words in so many small documents takes a few milliseconds."""
-
 _SHOWN_CHARACTERS: Final = 300
 _SHORT_LETTERS: Final = 4
 _ESCAPED_BYTES: Final = 32
@@ -74,6 +76,8 @@ _ESCAPED_BYTES: Final = 32
 
 _CAPITAL: Final = re.compile(r"(?<=[a-z0-9])(?=[A-Z])|(?=[A-Z][a-z])")
 """Where a word begins within a name such as ``userAnna``."""
+
+_CAPITAL_CUT: Final = re.compile("[^A-Za-z]")
 
 _Stamp = tuple[str, str, int, str, tuple[str, ...]]
 """Author, region, time, dot and subjects of an entry."""
@@ -105,6 +109,10 @@ class Mention:
         """Return the mention as a plain dict."""
         lists = {"space": list(self.space), "about": list(self.about), "matched": [*self.matched]}
         return asdict(self) | lists
+
+
+_Finding = Generator[None, None, Mention | None]
+"""The search of one entry, in slices."""
 
 
 def sources_of(found: Iterable[Mention]) -> frozenset[str]:
@@ -145,23 +153,22 @@ class MentionQuery:
 
     def is_in(self, text: str) -> bool:
         """Return whether a text has the words, as it is or with its escapes resolved."""
-        return any(map(self._occurs_in, unescaped_forms(text)))
+        return finish(self.search(text))
 
-    def may_be_in(self, texts: str) -> bool:
-        """Return whether ``is_in`` may be true of one of several texts, joined by spaces.
+    def search(self, text: str, *, is_joined: bool = False) -> Generator[None, None, bool]:
+        """Return the same as ``is_in``, in slices.
 
-        No escape contains a space, so each form of a text is a part of a form of the whole.
+        With ``is_joined``, return whether that may be true of one of several texts, joined by
+        spaces. No escape contains a space, so each form of a text is a part of a form of the whole.
         """
-        sought = self.folded.strip()
-        return any(sought in folded(form) for form in unescaped_forms(texts))
-
-    def _occurs_in(self, text: str) -> bool:
-        sought, plain = self.folded, folded(text)
-        if sought not in plain:
-            return False
-        if len(sought) > _SHORT_LETTERS or not all(map(_is_in_word, sought)):
-            return True
-        return _has_word(plain, sought) or _has_word(folded(_CAPITAL.sub(" ", text)), sought)
+        sought = self.folded.strip() if is_joined else self.folded
+        for form in unescaped_forms(text):
+            if form is None:
+                yield
+            elif sought in (plain := (yield from folded_in_slices(form))):
+                if is_joined or (yield from _is_match(sought, form, plain)):
+                    return True
+        return False
 
     def admits(self, author: str, subjects: Iterable[str], evidence: Iterable[str] = ()) -> bool:
         """Return whether an entry matches all but the words."""
@@ -177,12 +184,25 @@ def _is_in_word(letter: str) -> bool:
     return letter.isdigit() or letter.lower() != letter.upper()
 
 
-def _has_word(text: str, word: str) -> bool:
+def _is_match(sought: str, text: str, plain: str) -> Generator[None, None, bool]:
+    """Return whether a name that occurs in ``plain``, the folded text, is long or a whole word."""
+    if len(sought) > _SHORT_LETTERS or not all(map(_is_in_word, sought)):
+        return True
+    if (yield from _has_word(plain, sought)):
+        return True
+    spaced = yield from rewritten_in_slices(text, partial(_CAPITAL.sub, " "), _CAPITAL_CUT)
+    plain = yield from folded_in_slices(spaced)
+    return (yield from _has_word(plain, sought))
+
+
+def _has_word(text: str, word: str) -> Generator[None, None, bool]:
     """Return whether a word stands alone in a text, or with an ``s`` behind it."""
-    return any(
-        not (_is_in_word(text[found.start() - 1 : found.start()]) or _is_in_word(found[1]))
-        for found in re.finditer(f"{re.escape(word)}s?(?=(.?))", text, re.DOTALL)
-    )
+    for number, found in enumerate(re.finditer(f"{re.escape(word)}s?(?=(.?))", text, re.DOTALL), 1):
+        if not (_is_in_word(text[found.start() - 1 : found.start()]) or _is_in_word(found[1])):
+            return True
+        if number % SLICE == 0:
+            yield
+    return False
 
 
 def mentions(
@@ -205,11 +225,11 @@ def mentions(
     tables = yield from pausing(sorted_in_slices(tables, attrgetter("space", "datatype")), none)
     sieve = partial(_sieve, query)
     for table, keys in walk(state, tables, sieve, in_order=True, keys_per_slice=_KEYS_PER_SLICE):
-        if table.datatype == DocumentType.code:
-            for key in keys:
-                yield from _document_mentions(table, key, query)
-        else:
-            yield from _mentions_in_slices(table, keys, query)
+        of_key = _document_mentions if table.datatype == DocumentType.code else _key_mentions
+        for key in keys:
+            for found in of_key(table, key, query):
+                yield [found] if found else none
+        yield none
 
 
 def _sieve(query: MentionQuery, table: Table, packed: Packed) -> Iterator[bool]:
@@ -224,7 +244,8 @@ def _sieve(query: MentionQuery, table: Table, packed: Packed) -> Iterator[bool]:
             yield False
         elif query.words and (fields is None or table.datatype == FactType.code):
             authors = [origin[2] for origin in origins]
-            yield query.may_be_in(_joined_texts([*keys, *set(fields or ()), *values, *authors]))
+            texts = _joined_texts([*keys, *set(fields or ()), *values, *authors])
+            yield (yield from pausing(query.search(texts, is_joined=True), pause=False))
         else:
             # Fields are encoded, and words may span the parts of a blob or a document's updates.
             yield True
@@ -279,7 +300,7 @@ def original_of(event: Event) -> str:
 
 def event_mention(row: EventRow, event: Event) -> Mention:
     """Return the mention of an event that holds data of another event that was found."""
-    found = _event_mention(row, event, MentionQuery(sources=frozenset([event.dot])))
+    found = finish(_event_mention(row, event, MentionQuery(sources=frozenset([event.dot]))))
     assert found is not None
     return replace(found, matched=("value",))
 
@@ -299,14 +320,15 @@ class EventSearch:
         # By stream: the last bare events in which a match may begin, each with its last bytes.
         self._tails: dict[tuple[SpaceName, str], list[tuple[EventRow, bytes]]] = {}
 
-    def add(self, rows: Iterable[EventRow]) -> None:
+    def add_in_slices(self, rows: Iterable[EventRow]) -> Generator[None, None, None]:
         """Search the next events; the field of each mention is the event's key."""
         query = self._query
         for row in rows:
+            yield
             event = event_of(row)
             if event.order < query.since_us or not query.admits(event.author, event.about):
                 continue
-            if found := _event_mention(row, event, query):
+            if found := (yield from _event_mention(row, event, query)):
                 self.found[event.dot] = found
             if not query.words:
                 continue
@@ -342,7 +364,7 @@ class EventSearch:
         self.found.setdefault(event.dot, event_mention(row, event))
 
 
-def _event_mention(row: EventRow, event: Event, query: MentionQuery) -> Mention | None:
+def _event_mention(row: EventRow, event: Event, query: MentionQuery) -> _Finding:
     place = row.space, StreamType.name, row.stream, event.key or None
     stamp = event.author, event.region, event.at_us, event.dot, event.about
     content = event.value, *given_parts(event.key, event.headers)
@@ -377,29 +399,14 @@ def _is_admitted(entry: Entry, query: MentionQuery) -> bool:
     return stamp.physical_us >= query.since_us and query.admits(stamp.author, *named)
 
 
-def _mentions_in_slices(
-    table: Table, keys: Iterable[str], query: MentionQuery
-) -> Iterator[list[Mention]]:
-    """Yield the mentions in some keys; a slice also ends within a key, such as a large blob."""
-    name, found, size_bytes = DATATYPES_BY_CODE[table.datatype].name, list[Mention](), 0
-    for key in keys:
-        for name_of_field, entry in _entries(table, key):
-            if not _is_admitted(entry, query):
-                continue
-            place = (
-                main_space_of(table.space),
-                name,
-                key,
-                shown_field(table.datatype, name_of_field),
-            )
-            value = _with_next_part(table, key, name_of_field, entry[1], query)
-            if mention := _mention_if_words_match(query, place, value, _stamp_of(entry)):
-                found.append(mention)
-            size_bytes += len(value) if query.words and type(value) in (str, bytes) else 0
-            if size_bytes >= _BYTES_PER_SLICE:
-                yield found
-                found, size_bytes = [], 0
-    yield found
+def _key_mentions(table: Table, key: str, query: MentionQuery) -> Iterator[Mention | None]:
+    """Yield the mentions in a key, and ``None`` after each slice that has found nothing."""
+    for name, entry in _entries(table, key):
+        if _is_admitted(entry, query):
+            datatype = DATATYPES_BY_CODE[table.datatype].name
+            place = main_space_of(table.space), datatype, key, shown_field(table.datatype, name)
+            value = _with_next_part(table, key, name, entry[1], query)
+            yield (yield from _mention_if_words_match(query, place, value, _stamp_of(entry)))
 
 
 def _with_next_part(
@@ -416,34 +423,29 @@ def _with_next_part(
     return value + parts[0][: _ESCAPED_BYTES * len(query.words)] if parts else value
 
 
-def _document_mentions(table: Table, key: str, query: MentionQuery) -> Iterator[list[Mention]]:
-    """Yield the mentions in a document's updates, one list for each slice of the work.
+def _document_mentions(table: Table, key: str, query: MentionQuery) -> Iterator[Mention | None]:
+    """Yield the same as ``_key_mentions`` for a document's updates.
 
     The ``text`` of each mention is the start of the document's current content.
     """
     entries = [entry for _, entry in _entries(table, key)]
     admitted = [entry for entry in entries if _is_admitted(entry, query)]
     if not admitted:
-        yield []
+        yield None
         return
     # Imported here, so that programs without documents do not load pycrdt.
     from crdtmem.crdt.datatypes.yjs_updates import materialise_in_slices, plain_value
 
     work = materialise_in_slices([update_of(entry) for entry in visible(entries)])
-    content = _text(list(plain_value((yield from pausing(work, list[Mention]()))).values()))
+    content = yield from _text_in_slices(list(plain_value((yield from work)).values()))
     place = table.space, DocumentType.name, key, None
     is_found = False
-    for some in sliced(admitted, _KEYS_AT_ONCE):
-        found = [
-            _mention_if_words_match(query, place, update_of(one), _stamp_of(one)) for one in some
-        ]
-        shown = [replace(one, text=content[:_SHOWN_CHARACTERS]) for one in found if one]
-        is_found = is_found or bool(shown)
-        yield shown
-    if not is_found and (
-        last := _mention_if_words_match(query, place, content, _stamp_of(admitted[-1]))
-    ):
-        yield [last]
+    for one in admitted:
+        found = yield from _mention_if_words_match(query, place, update_of(one), _stamp_of(one))
+        is_found = is_found or found is not None
+        yield replace(found, text=content[:_SHOWN_CHARACTERS]) if found else None
+    if not is_found:
+        yield (yield from _mention_if_words_match(query, place, content, _stamp_of(admitted[-1])))
 
 
 def _stamp_of(entry: Entry) -> _Stamp:
@@ -454,19 +456,22 @@ def _stamp_of(entry: Entry) -> _Stamp:
 
 def _mention_if_words_match(
     query: MentionQuery, place: tuple[SpaceName, str, str, Any], value: Any, stamp: _Stamp
-) -> Mention | None:
+) -> _Finding:
     """Return a ``Mention`` for an entry, or ``None`` if it does not contain the query's words.
 
     The caller has applied the query's other filters.
     """
     author, region, time_us, dot, subjects = stamp
     space, datatype, key, field = place
-    text = _text(value)
+    text = value if type(value) is str else (yield from _text_in_slices(value))
     matched = [name for name in ("about", "author") if getattr(query, name)]
     matched += ["evidence"] if query.sources else []
     if query.words:
         parts = {"key": key, "field": _text(field), "value": text, "author": author}
-        named = [name for name, part in parts.items() if query.is_in(part)]
+        named = []
+        for name, part in parts.items():
+            if part and (yield from query.search(part)):
+                named.append(name)
         if not named:
             return None
         matched += [name for name in named if name not in matched]
@@ -496,6 +501,14 @@ def shown_field(datatype: int, field: Field | None) -> Any:
 
 def _text(value: Any) -> str:
     return value if type(value) is str else " ".join(texts_of(value))
+
+
+def _text_in_slices(value: Any) -> Generator[None, None, str]:
+    texts, parts = texts_of(value), list[str]()
+    while len(some := list(islice(texts, SLICE))) == SLICE:
+        parts.append(" ".join(some))
+        yield
+    return " ".join(parts + some)
 
 
 def texts_of(value: Any) -> Iterator[str]:

@@ -128,6 +128,7 @@ async def find_mentions(
 
 async def find_events(
     runtime: Runtime,
+    turns: Turns,
     query: MentionQuery,
     space: SpaceName | None,
     among: Callable[[SpaceName], bool] | None,
@@ -143,7 +144,7 @@ async def find_events(
 
     async def look(rows: Iterable[EventRow]) -> None:
         for some in sliced(rows, _EVENTS_AT_ONCE):
-            search.add(filter(None, map(erased.shown_event, some)))
+            await turns.run(search.add_in_slices(filter(None, map(erased.shown_event, some))))
             await asyncio.sleep(0)
 
     erased = runtime.engine.replica.erased
@@ -485,10 +486,10 @@ async def _own_entries(runtime: Runtime, turns: Turns, subject: str) -> list[Men
     query = MentionQuery(about=subject)
     marked = await find_mentions(runtime, turns, query)
     try:
-        return marked + await find_events(runtime, query, None, None)
+        return marked + await find_events(runtime, turns, query, None, None)
     except (HistoryGap, NotCaughtUp) as error:
         _log.warning("an erasure with derived leaves the facts that cite unread events: %s", error)
-        return marked + await find_events(runtime, query, None, None, only_stored=True)
+        return marked + await find_events(runtime, turns, query, None, None, only_stored=True)
 
 
 async def _derived_from(runtime: Runtime, turns: Turns, sources: frozenset[str]) -> list[Mention]:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from itertools import chain
+from random import Random
+
 import pycrdt
 import pytest
 
@@ -10,6 +13,7 @@ from crdtmem.crdt.pack_tables import pack_table
 from crdtmem.crdt.shelved_entries import BLOCK_ENTRIES, blocks_in
 from crdtmem.crdt.slices import finish
 from crdtmem.crdt.streams.event import event_rows
+from crdtmem.crdt.text import written_forms
 from crdtmem.crdt.user_spaces import user_space
 from crdtmem.replica.subjects.erased import search
 from crdtmem.replica.subjects.mentions import EventSearch, MentionQuery, mentions
@@ -147,12 +151,37 @@ def test_labels_in_the_other_space_of_a_fact_are_found_with_its_claim(step):
     ]
 
 
-@pytest.mark.parametrize(("size", "keys", "slices"), [(16_384, 5, [2, 2, 1]), (5, 101, [100, 1])])
-def test_search_pauses_after_32_kib_or_a_hundred_keys(size, keys, slices):
+def test_search_pauses_after_each_entry():
     node = KernelNode()
-    node.commit(*[operation("register", str(key), "set", "x" * size) for key in range(keys)])
+    node.commit(*[operation("set", key, "add", f"xxxxx{n}") for key in "ab" for n in range(3)])
     parts = mentions(node.replica.state, MentionQuery(words="xxxxx"))
-    assert [len(part) for part in parts if part] == slices
+    assert [len(part) for part in parts if part] == [1] * 6
+
+
+@pytest.mark.parametrize("place", ["unpacked", "packed", "event"])
+@pytest.mark.parametrize(
+    "value",
+    [Random(1).randbytes(60_000), "是的" * 30_000, "created\n" * 8_000, [{"ü": 1}] * 15_000],
+    ids=["binary", "without spaces", "near misses", "rows"],
+)
+def test_search_pauses_within_a_large_value(place, value, monkeypatch):
+    node, query, events = KernelNode(), MentionQuery(words="ted"), []
+    value = [value, "userT%65d"]
+    node.commit(operation("register", "k", "set", value))
+    work = mentions(node.replica.state, query)
+    if place == "packed":
+        pack_all(node.replica.state)
+    elif place == "event":
+        node.commit(operation("stream", "k", "publish", value))
+        searching = EventSearch(query)
+        work, events = searching.add_in_slices(event_rows(node.log)), searching.found.values()
+    sizes, folded, hits = [], written_forms.folded, []
+    monkeypatch.setattr(written_forms, "folded", lambda of: sizes.append(len(of)) or folded(of))
+    for part in chain(work, [events]):
+        assert sum(sizes) < 20_000
+        sizes.clear()
+        hits += part or ()
+    assert [(one.key, one.matched) for one in hits] == [("k", ("value",))]
 
 
 @pytest.mark.parametrize(
@@ -219,7 +248,7 @@ def test_document_is_found_by_an_update_or_else_by_its_present_text():
 def test_name_that_spans_bare_events_finds_exactly_these(values, kind, texts):
     node, events = KernelNode(), EventSearch(MentionQuery(words="zanzibar"))
     node.commit(*[operation("stream", key, "publish", one, kind) for one in values for key in "ef"])
-    events.add(event_rows(node.log))
+    finish(events.add_in_slices(event_rows(node.log)))
     assert [(one.text, one.matched) for one in events.found.values() if one.key == "e"] == [
         (one, ("value",)) for one in texts
     ]

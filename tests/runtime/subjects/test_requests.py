@@ -15,6 +15,7 @@ from crdtmem.replica.subjects.mentions import MentionQuery
 from crdtmem.runtime.subjects import export, requests
 from crdtmem.runtime.subjects.copied_erasures import copy_erasures
 from crdtmem.runtime.subjects.requests import erase_subject, erasure_sources, find_events
+from crdtmem.runtime.turns import Turns
 from tests.api.erasures import is_erasure_complete
 from tests.membership.text_updates import UPDATES
 from tests.support.away import send_snapshot, two_memories
@@ -32,7 +33,7 @@ def test_missing_events_hold_back_only_searches_and_exports_of_their_space():
                 await source.space("s").stream("e").publish(value)
             await send_snapshot(source, memory)
             await eventually(lambda: len(memory.engine.sync.events), "the gap")
-            asked = memory.runtime, MentionQuery(words="ann")
+            asked = memory.runtime, Turns(), MentionQuery(words="ann")
             with pytest.raises(NotCaughtUp):
                 await find_events(*asked, None, None)
             with pytest.raises(NotCaughtUp):

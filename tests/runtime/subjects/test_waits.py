@@ -29,6 +29,7 @@ from crdtmem.runtime.subjects import scrub as subject_scrub
 from crdtmem.runtime.subjects.copied_erasures import copy_erasures
 from crdtmem.runtime.subjects.receipts import faults_of
 from crdtmem.runtime.subjects.requests import find_events
+from crdtmem.runtime.turns import Turns
 from crdtmem.store.streams.archive import Archive, open_archive
 from tests.product_model.doors.command import run_command
 from tests.support.inside import cluster, run
@@ -298,8 +299,11 @@ def test_archived_events_are_searched_by_space_and_hold_back_an_older_copy(tmp_p
         assert _is_kept(tmp_path / "old")
         query = MentionQuery(about="alice")
         for label, count in ("a", 6), ("b", 0):
-            assert len(await find_events(memory.runtime, query, (label,), None)) == count
-            assert len(await find_events(memory.runtime, query, None, (label,).__eq__)) == count
+            assert len(await find_events(memory.runtime, Turns(), query, (label,), None)) == count
+            assert (
+                len(await find_events(memory.runtime, Turns(), query, None, (label,).__eq__))
+                == count
+            )
             assert len([one async for one in memory.export(label, about="alice")]) == count
         older = erasure_of(ERASURE + "e", 1, record_value(b"secret", "alice", (), "", "", 1))
         assert await copy_erasures(memory.runtime, memory.turns, [older]) == {"e"}
