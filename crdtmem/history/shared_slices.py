@@ -1,7 +1,8 @@
 """Serves concurrent reads of a few log records in one slice of work on the store's thread.
 
 A busy node runs one slice per commit. If each read took a slice, an audit that reads a hundred past
-facts would wait for hundreds of commits.
+facts would wait for hundreds of commits. All reads together get as many slices as one other
+background job, such as a feed that replays the log.
 """
 
 from __future__ import annotations

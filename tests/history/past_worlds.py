@@ -23,7 +23,7 @@ from crdtmem.crdt.snapshot import load_chunk
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import HistoryGap, LocalError
-from crdtmem.history import log_index, log_indexer, sorted_runs, time_travel
+from crdtmem.history import log_index, log_indexer, shared_slices, sorted_runs, time_travel
 from crdtmem.memory import Memory
 from crdtmem.replica.install_snapshot import Installation, Kind
 from crdtmem.replica.read_results import Reading
@@ -50,6 +50,7 @@ def small_index() -> Iterator[None]:
             "_WARM_FROM": 1,
         },
         sorted_runs: {"_PAGE_ENTRIES": 2, "_RUNS_PER_TIER": 2},
+        shared_slices: {"SLICE_RECORDS": 2},
         time_travel: {"_MANY": 3},
         log_indexer: {
             "SLICE_RECORDS": 2,

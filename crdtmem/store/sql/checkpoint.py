@@ -449,7 +449,7 @@ class SqlCheckpointWriter:
         """Discard the checkpoint, unless it was committed or aborted before."""
         if not self.open:
             return
-        self.open = False
+        self.open, self._header = False, b""
         # A broken store refuses this; the next open discards incomplete checkpoints anyway.
         with suppress(StoreError), self._checkpoints.guard("dropping a checkpoint"):
             self._checkpoints.retire(self._identity)

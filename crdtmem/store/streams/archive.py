@@ -335,12 +335,12 @@ class Archive:
             if merged is not None:
                 older, newer = (part, merged) if backwards else (merged, part)
                 if lacks_key and older.flat_through == newer.flat_after:
-                    part = Outline(older.flat_after, newer.flat_through)
-                else:
-                    yield last, merged
+                    merged, last = Outline(older.flat_after, newer.flat_through), name
+                    continue
+                yield last, merged
+            # The first slice of a run also comes alone, so that a gap before it ends the loading.
+            yield name, part
             merged, last = part if lacks_key else None, name
-            if not lacks_key:
-                yield name, part
         if merged is not None:
             yield last, merged
 

@@ -64,3 +64,12 @@ def test_read_by_key_compares_no_vectors_for_each_slice_without_the_key(monkeypa
     monkeypatch.setattr(VersionVector, "meet", lambda *both: calls.append(1) or meet(*both))
     assert read_all(archive, extent, "a") == archive.latest(extent, "a", 9) == [rows[100]]
     assert len(calls) < 40
+
+
+def test_read_by_key_reports_a_lost_slice_without_loading_all_later_ones(monkeypatch):
+    archive, extent, _ = archived("a" + "b" * 100, [(n, n + 1) for n in range(1, 101)])
+    loaded, outline = set(), Archive._outline
+    monkeypatch.setattr(Archive, "_outline", lambda *of: loaded.add(of[1]) or outline(*of))
+    with pytest.raises(HistoryGap):
+        read_all(archive, extent, "a")
+    assert len(loaded) < 10
