@@ -327,7 +327,7 @@ class StoreReadOnly(StoreError):
 class StoreFull(StoreError):
     """The disk or a disk quota is full, or a file reached its largest size; the hint says which.
 
-    Make room; the node tries again by itself.
+    Free some space, and then repeat the write. The node recovers without a restart.
     """
 
     code = "store_full"
