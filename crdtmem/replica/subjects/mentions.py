@@ -17,7 +17,7 @@ import re
 from collections.abc import Callable, Generator, Iterable, Iterator
 from dataclasses import asdict, dataclass, field, replace
 from functools import partial
-from itertools import islice
+from itertools import chain
 from operator import attrgetter
 from typing import Any, Final
 
@@ -69,6 +69,9 @@ from crdtmem.crdt.verdicts import other_of
 from crdtmem.errors import InvalidValue
 
 _KEYS_PER_SLICE: Final = 100
+_JOINED_AT_ONCE_BYTES: Final = 32 << 10
+"""The texts of a smaller chunk are joined without a pause, which is three times as fast."""
+
 _SHOWN_CHARACTERS: Final = 300
 _SHORT_LETTERS: Final = 4
 _ESCAPED_BYTES: Final = 32
@@ -244,7 +247,11 @@ def _sieve(query: MentionQuery, table: Table, packed: Packed) -> Iterator[bool]:
             yield False
         elif query.words and (fields is None or table.datatype == FactType.code):
             authors = [origin[2] for origin in origins]
-            texts = _joined_texts([*keys, *set(fields or ()), *values, *authors])
+            searched = [*keys, *set(fields or ()), *values, *authors]
+            if len(chunk) <= _JOINED_AT_ONCE_BYTES:
+                texts = _joined_texts(searched)
+            else:
+                texts = yield from pausing(_text_in_slices(searched), pause=False)
             yield (yield from pausing(query.search(texts, is_joined=True), pause=False))
         else:
             # Fields are encoded, and words may span the parts of a blob or a document's updates.
@@ -504,25 +511,32 @@ def _text(value: Any) -> str:
 
 
 def _text_in_slices(value: Any) -> Generator[None, None, str]:
-    texts, parts = texts_of(value), list[str]()
-    while len(some := list(islice(texts, SLICE))) == SLICE:
-        parts.append(" ".join(some))
-        yield
-    return " ".join(parts + some)
+    return " ".join((yield from _texts_in_slices(value)))
 
 
-def texts_of(value: Any) -> Iterator[str]:
-    """Yield all texts and numbers of a plain value, names of dicts included."""
-    if isinstance(value, str):
-        yield value
-    elif isinstance(value, dict):
-        for name, item in value.items():
-            yield from texts_of(name)
-            yield from texts_of(item)
-    elif isinstance(value, list | tuple):
-        for item in value:
-            yield from texts_of(item)
-    elif isinstance(value, bytes):
-        yield value.decode("utf-8", "replace")
-    elif value is not None and not isinstance(value, bool):
-        yield str(value)
+def texts_of(value: Any) -> list[str]:
+    """Return all texts and numbers of a plain value, names of dicts included."""
+    return [] if value is None else finish(_texts_in_slices(value))
+
+
+def _texts_in_slices(value: Any) -> Generator[None, None, list[str]]:
+    texts, unfinished, visited = list[str](), [iter([value])], 0
+    while unfinished:
+        for item in unfinished[-1]:
+            if (visited := visited + 1) % SLICE == 0:
+                yield
+            if isinstance(item, str):
+                texts.append(item)
+            elif isinstance(item, dict):
+                unfinished.append(chain.from_iterable(item.items()))
+                break
+            elif isinstance(item, (list, tuple)):
+                unfinished.append(iter(item))
+                break
+            elif isinstance(item, bytes):
+                texts.append(item.decode("utf-8", "replace"))
+            elif item is not None and not isinstance(item, bool):
+                texts.append(str(item))
+        else:
+            unfinished.pop()
+    return texts

@@ -11,7 +11,7 @@ import pytest
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.pack_tables import pack_table
 from crdtmem.crdt.shelved_entries import BLOCK_ENTRIES, blocks_in
-from crdtmem.crdt.slices import finish
+from crdtmem.crdt.slices import SLICE, finish
 from crdtmem.crdt.streams.event import event_rows
 from crdtmem.crdt.text import written_forms
 from crdtmem.crdt.user_spaces import user_space
@@ -156,6 +156,16 @@ def test_search_pauses_after_each_entry():
     node.commit(*[operation("set", key, "add", f"xxxxx{n}") for key in "ab" for n in range(3)])
     parts = mentions(node.replica.state, MentionQuery(words="xxxxx"))
     assert [len(part) for part in parts if part] == [1] * 6
+
+
+@pytest.mark.parametrize("is_packed", [False, True])
+@pytest.mark.parametrize("member", [1, True, None, []])
+def test_search_pauses_among_the_members_of_a_large_value(member, is_packed):
+    node = KernelNode()
+    node.commit(operation("register", "k", "set", [member] * 20 * SLICE))
+    if is_packed:
+        pack_all(node.replica.state)
+    assert len(list(mentions(node.replica.state, MentionQuery(words="ted")))) >= 20
 
 
 @pytest.mark.parametrize("place", ["unpacked", "packed", "event"])
