@@ -53,7 +53,7 @@ class SurvivingDots:
 
     __slots__ = ("_gone", "removing")
 
-    def __init__(self, gone: DotBitmap, removing: Set[int] = frozenset()) -> None:
+    def __init__(self, gone: DotBitmap, removing: DotBitmap | Set[int] = frozenset()) -> None:
         self._gone, self.removing = gone, removing
 
     def __contains__(self, dot: int) -> bool:

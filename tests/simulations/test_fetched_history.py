@@ -341,6 +341,30 @@ def test_document_that_an_erasure_has_removed_within_the_gap_is_erased_before_it
     scene.check(gone=[100, 101])
 
 
+@pytest.mark.smoke
+def test_history_is_fetched_after_a_late_member_has_removed_an_erased_overwrite_again():
+    scene = Scene()
+    scene.put(scene.a, "k0", 100)
+    scene.do(scene.a, *write(operation("s", "register", "k0", "set", text(101)), about=["ann"]))
+    scene.settle()
+    scene.b.stop()
+    scene.do(scene.a, "erase", {"subject": "ann"})
+    scene.world.run(15)
+    scene.a.stop()
+    scene.c.stop()
+    # This node removes the entry too, after the other nodes have redacted it in their logs.
+    scene.b.start()
+    scene.world.run(2)
+    scene.do(scene.b, "erase", {"subject": "ann"})
+    scene.a.start()
+    scene.c.start()
+    scene.world.run(15)
+    scene.put(scene.a, "k1", 1)
+    scene.check(gone=[101])
+    scene.replace(scene.c)
+    scene.check(gone=[101])
+
+
 def test_gap_stays_if_its_batches_would_show_an_overwritten_value_for_ever():
     scene = Scene()
     scene.put(scene.a, "k0", 100)

@@ -114,9 +114,9 @@ class _Survey:
         self.found: set[str] = set()
         """The erasures for which the log held entries."""
         self.gone = DotBitmap()
-        # The dots in the log, and the erased entries that superseded an entry which stays there.
+        # The dots in the log, and the deltas that keep their places even if they are erased.
         self._held = DotBitmap()
-        self._superseding_kept: set[int] = set()
+        self._superseding_kept = DotBitmap()
         self.spaces: set[SpaceName] = set()
         self.removals: dict[SpaceName, VersionVector] = {}
         """By space as callers name it, a vector that covers the removals that will be redacted."""
@@ -219,11 +219,7 @@ class _Survey:
                 if segment.values is not None:
                     if self._is_erased((*place, key), field, dot, segment.stamp):
                         self._add(segment.space, (dot,))
-                        # Events are read from a table of their own, never as the past of a key.
-                        if segment.datatype != StreamType.code and any(
-                            map(self._stays_in_log, superseded)
-                        ):
-                            self._superseding_kept.add(dot)
+                        self._keep_place_if_needed(segment, dot, superseded)
                 elif erases or all(map(self.gone.__contains__, superseded)):
                     # The removal names the place too.
                     self._add(segment.space, (dot, *superseded))
@@ -231,6 +227,16 @@ class _Survey:
                     if self._erased.drop_of(place[0]) is None:
                         covered = self.removals.setdefault(place[0], VersionVector())
                         covered.join({dot >> SEQUENCE_BITS: dot & SEQUENCE_MASK})
+                else:
+                    # An earlier pass may have made this removal from an erased entry. A late
+                    # member's removal of that entry then adds it to ``gone`` again.
+                    self._keep_place_if_needed(segment, dot, superseded)
+
+    def _keep_place_if_needed(self, segment: Segment, dot: int, superseded: Iterable[int]) -> None:
+        """Keep a delta's place if reads of the past would else show a superseded entry again."""
+        # Events are read from a table of their own, never as the past of a key.
+        if segment.datatype != StreamType.code and any(map(self._stays_in_log, superseded)):
+            self._superseding_kept.update((dot,))
 
     def _stays_in_log(self, dot: int) -> bool:
         """Return whether an entry survives redaction, so that the log still shows its key."""
