@@ -214,7 +214,7 @@ def mentions(
     space: SpaceName | None = None,
     among: Callable[[SpaceName], bool] | None = None,
 ) -> Generator[list[Mention], None, None]:
-    """Yield what a query finds in one space or in all, after each slice of the work.
+    """Yield what a query finds in one space or in all, in parts; an empty part is a pause.
 
     ``among`` filters the spaces. Events are left out, since the state holds only the latest ones:
     ``EventSearch`` reads them from stores and archives. Entries that expired may be found until
@@ -229,10 +229,13 @@ def mentions(
     sieve = partial(_sieve, query)
     for table, keys in walk(state, tables, sieve, in_order=True, keys_per_slice=_KEYS_PER_SLICE):
         of_key = _document_mentions if table.datatype == DocumentType.code else _key_mentions
+        found: list[Mention] = []
         for key in keys:
-            for found in of_key(table, key, query):
-                yield [found] if found else none
-        yield none
+            for mention in of_key(table, key, query):
+                if mention is not None:
+                    found.append(mention)
+                yield none
+        yield found
 
 
 def _sieve(query: MentionQuery, table: Table, packed: Packed) -> Iterator[bool]:

@@ -153,9 +153,9 @@ def test_labels_in_the_other_space_of_a_fact_are_found_with_its_claim(step):
 
 def test_search_pauses_after_each_entry():
     node = KernelNode()
-    node.commit(*[operation("set", key, "add", f"xxxxx{n}") for key in "ab" for n in range(3)])
-    parts = mentions(node.replica.state, MentionQuery(words="xxxxx"))
-    assert [len(part) for part in parts if part] == [1] * 6
+    node.commit(*[operation("set", key, "add", f"xxxxx{n}") for key in "ab" for n in range(30)])
+    parts = list(mentions(node.replica.state, MentionQuery(words="xxxxx")))
+    assert len(parts) > sum(map(len, parts)) == 60
 
 
 @pytest.mark.parametrize("is_packed", [False, True])
