@@ -98,7 +98,9 @@ def products(questions: NDArray[Any], rows: NDArray[Any]) -> Any:
     After a large product, the threads of OpenBLAS spin on all other cores for a tenth of a second.
     """
     if questions.size * len(rows) <= _ON_ONE_THREAD:
-        return questions.dot(rows.T)
+        # For five dimensions, OpenBLAS may report stale NaNs on its stack; its result is right.
+        with np.errstate(invalid="ignore"):
+            return questions.dot(rows.T)
     return np.einsum("...k,jk->...j", questions, rows)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from random import Random
@@ -14,7 +15,7 @@ from hypothesis import strategies as st
 from crdtmem.errors import InvalidValue, StoreCorrupt, StoreFailed, StoreVersion
 from crdtmem.recall.vector_files import load_vectors, save_vectors
 from crdtmem.recall.vector_index import VectorIndex
-from crdtmem.recall.vectors import Rows, cosines, inverse_lengths, quantised
+from crdtmem.recall.vectors import Rows, cosines, inverse_lengths, products, quantised
 from tests.support.depth import examples
 
 DIMENSIONS = 128
@@ -84,6 +85,16 @@ def test_small_index_orders_vectors_exactly(count: int, data: st.DataObject) -> 
     expected = sorted(left, key=lambda slot: (-scores[slot], count - slot))
     assert index.nearest(rows[0], 7, allowed).tolist() == expected[:7]
     assert len(index) == count - len(gone)
+
+
+def test_product_warns_of_no_stale_nan_on_the_stack() -> None:
+    class Nans(ctypes.Structure):
+        _fields_ = (("bits", ctypes.c_uint32 * 8_192),)
+
+    rows = np.ones((6, 5), np.float32)
+    # An argument that is passed by value leaves its signalling NaNs on the C stack.
+    ctypes.pythonapi.Py_IsInitialized(Nans((0x7F800001,) * 8_192))
+    assert products(rows[0], rows).tolist() == [5] * 6
 
 
 def test_filter_applies_before_preselection_by_signs(many: Rows) -> None:
