@@ -232,9 +232,12 @@ def mentions(
         found: list[Mention] = []
         for key in keys:
             for mention in of_key(table, key, query):
-                if mention is not None:
+                if mention is None:
+                    yield found
+                    found = []
+                else:
                     found.append(mention)
-                yield none
+                    yield none
         yield found
 
 
