@@ -10,6 +10,17 @@ One pass serves all erasures that the replica knows. It reads each record once, 
 removals and the segments that name an erased subject or author. An erasure names places by hashes
 only, so the first pass for such an erasure hashes every key and field of the log.
 
+Unmarked labels and claims that follow an erased claim of a fact are erased with it, up to the next
+claim about other persons. If the fact still has a claim in the state, its live entries stay: the
+log has to replay to the state. A pass reads the log a second time if it would have taken such an
+entry, or if an erasure has removed a fact or document with parts that the first reading kept.
+
+An erased overwrite stays as a plain removal if the log holds the overwritten entry. If that entry
+lies in an open gap and the snapshot lacks it, because a concurrent write replaced it too, the
+overwrite is emptied instead, so that no erased key name can stay. Once the gap is filled, this
+replica shows the old entry at vectors that cover only the erased overwrite, and new members have to
+fetch that part of the history from another member.
+
 After a crash at any step the pass starts again. Its end is durable before it is reported.
 
 An erasure removes the bytes from each location as follows:
@@ -24,7 +35,7 @@ An erasure removes the bytes from each location as follows:
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence, Set
 from copy import copy
 from functools import partial
 from itertools import chain, takewhile
@@ -35,7 +46,8 @@ from crdtmem.crdt.chosen_segments import chosen_segments
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.columns import unpack_keys
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE, NESTED, SHAPES
-from crdtmem.crdt.datatypes.fact import CLAIM, FactType
+from crdtmem.crdt.datatypes.codes import DOCUMENT, FACT
+from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.datatypes.running_totals import RunningTotals
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.dot_bitmap import DotBitmap
@@ -47,6 +59,7 @@ from crdtmem.crdt.entries import (
     Field,
     Metadata,
     Stamp,
+    as_siblings,
 )
 from crdtmem.crdt.policy import ERASURES_SPACE, HIDDEN_SPACES
 from crdtmem.crdt.redaction import AuthorOf, SurvivingDots, is_redacted, redact_batch
@@ -55,6 +68,7 @@ from crdtmem.crdt.streams.event import EventRow
 from crdtmem.crdt.streams.topic import notes_of_erased
 from crdtmem.crdt.subjects import DONE, Erasure, hashed_operation_id, is_by_erasure
 from crdtmem.crdt.table import State
+from crdtmem.crdt.table_walks import TableViews
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.engine import Engine
@@ -87,6 +101,8 @@ _SLICE_BYTES: Final = 1 << 20
 _MARKS: Final = (pack(SUBJECTS), pack(ERASES))
 """What a batch contains if it may hold entries with subjects, or their removals."""
 
+_Place = tuple[SpaceName, int, str]
+
 
 class _LogRange(NamedTuple):
     """A range of log records: those after the ordinal ``after``, up to and including ``through``.
@@ -104,13 +120,25 @@ class _LogRange(NamedTuple):
 class _Survey:
     """Reads the log in order, and collects the dots that the erasures remove or rename."""
 
-    def __init__(self, erased: ErasedSubjects, joined: VersionVector, searched: int = 0) -> None:
-        """``searched`` is the ordinal up to which an earlier pass has erased all named places."""
+    def __init__(
+        self,
+        erased: ErasedSubjects,
+        joined: VersionVector,
+        searched: int = 0,
+        *,
+        live: Set[int] = frozenset(),
+        removed: Set[int] = frozenset(),
+    ) -> None:
+        """``searched`` is the ordinal up to which an earlier pass has erased all named places.
+
+        A second reading gets the first one's ``live_parts`` and ``removed_parts``.
+        """
+        self._live, self._removed = live, removed
         self._searched_through = searched
         self._erased = erased
         self._joined = joined
         self._by_place = erased.has_places
-        self._decodes = self._by_place or erased.has_authors
+        self._decodes = self._by_place or erased.has_authors or bool(removed)
         self.found: set[str] = set()
         """The erasures for which the log held entries."""
         self.gone = DotBitmap()
@@ -122,11 +150,20 @@ class _Survey:
         """By space as callers name it, a vector that covers the removals that will be redacted."""
         # The first dots of transactions whose author gets a pseudonym.
         self._renamed = DotBitmap()
-        # The keys that go as a whole, since their parts name no subject themselves.
-        self._erased_keys: dict[tuple[SpaceName, int, str], Erasure] = {}
+        # By main space and key: each fact with an erased claim, and the erasure that takes its next
+        # entries, if any. A fact with such next entries also has the spaces in which they lie.
+        self._erased_facts: dict[tuple[SpaceName, str], Erasure | None] = {}
+        self._spaces_of_parts: dict[tuple[SpaceName, str], set[SpaceName]] = {}
+        self.removed_parts: set[int] = set()
+        """Unmarked parts of facts and documents, which only a later removal showed to be erased."""
         self._position = 0
         self.stretches: list[_LogRange] = []
         """What each slice of the log held, so that few records are read again."""
+
+    def read(self, store: Store, through: int) -> Procedure[None]:
+        """Read the log up to an ordinal, a slice at a time."""
+        while not (yield InStore(partial(self.step, store, through))):
+            continue
 
     def step(self, store: Store, through: int) -> bool:
         """Read a slice of the log up to an ordinal; return whether it was the last one."""
@@ -174,20 +211,18 @@ class _Survey:
             load_chunk(state, rest[0])
             for table, key, field, (dot, _, stamp) in state.entries():
                 self._held.update((dot,))
-                if dot in self.gone:
-                    # Its fetched batch, earlier in the log, is redacted.
+                if dot in self.gone or dot in self._removed:
+                    # It is in ``gone`` if its fetched batch, earlier in the log, is redacted.
                     self._add(table.space, (dot,))
-                if not (stamp.metadata or self._by_place or self._erased_keys):
+                if not (stamp.metadata or self._by_place or self._erased_facts):
                     continue
-                if self._is_erased(
-                    (main_space_of(table.space), table.datatype, key), field, dot, stamp
-                ):
+                if self._is_erased((table.space, table.datatype, key), field, dot, stamp):
                     self._add(table.space, (dot,))
 
     def _needs_decoding(self, space: SpaceName, shared: Metadata | None, part: Any) -> bool:
         """Return whether an encoded segment has to be decoded: see ``chosen_segments``."""
         _, datatype, keys, _, values, _, own = part
-        if values is None or (self._by_place and NESTED[datatype]):
+        if values is None or ((self._by_place or self._removed) and NESTED[datatype]):
             return True
         if self._by_place and self._erased.drops and space in NAMING_SPACES:
             return True
@@ -195,12 +230,12 @@ class _Survey:
             own and self._erased.names_erased_person(own)
         ):
             return True
-        if not self._by_place and (datatype != FactType.code or not self._erased_keys):
+        if not self._by_place and (datatype != FACT or not self._erased_facts):
             return False
         names = (keys,) if type(keys) is str else unpack_keys(keys)
         if self._by_place:
             return any(self._erased.names_key(space, datatype, key) for key in names)
-        return any((main_space_of(space), datatype, key) in self._erased_keys for key in names)
+        return any((main_space_of(space), key) in self._erased_facts for key in names)
 
     def _feed_segments(self, segments: Iterable[Segment]) -> None:
         for segment in segments:
@@ -213,24 +248,37 @@ class _Survey:
                     self._add(segment.space, named)
             if segment.space in HIDDEN_SPACES or not segment.space:
                 continue
-            place = main_space_of(segment.space), segment.datatype
+            space = main_space_of(segment.space)
             erases = is_by_erasure(segment.stamp, is_removal=segment.values is None)
             for dot, key, field, _, superseded in segment.deltas():
+                place = segment.space, segment.datatype, key
                 if segment.values is not None:
-                    if self._is_erased((*place, key), field, dot, segment.stamp):
+                    if self._is_erased(place, field, dot, segment.stamp) or dot in self._removed:
                         self._add(segment.space, (dot,))
                         self._keep_place_if_needed(segment, dot, superseded)
-                elif erases or all(map(self.gone.__contains__, superseded)):
+                elif erases or self._removes_erased(place, field, dot, superseded):
+                    if segment.datatype in (DOCUMENT, FACT):
+                        self.removed_parts.update(filter(self._stays_in_log, superseded))
                     # The removal names the place too.
                     self._add(segment.space, (dot, *superseded))
                     # No feed shows a space that has gone to another shard, so none misses this.
-                    if self._erased.drop_of(place[0]) is None:
-                        covered = self.removals.setdefault(place[0], VersionVector())
+                    if self._erased.drop_of(space) is None:
+                        covered = self.removals.setdefault(space, VersionVector())
                         covered.join({dot >> SEQUENCE_BITS: dot & SEQUENCE_MASK})
                 else:
                     # An earlier pass may have made this removal from an erased entry. A late
                     # member's removal of that entry then adds it to ``gone`` again.
                     self._keep_place_if_needed(segment, dot, superseded)
+
+    def _removes_erased(
+        self, place: _Place, field: Field | None, dot: int, superseded: Sequence[int]
+    ) -> bool:
+        """Return whether a removal supersedes only erased entries, which the log need not hold."""
+        if all(map(self.gone.__contains__, superseded)):
+            return True
+        if not self._by_place or any(map(self._stays_in_log, superseded)):
+            return False
+        return self._erased.erasure_by_place(*place, field, dot) is not None
 
     def _keep_place_if_needed(self, segment: Segment, dot: int, superseded: Iterable[int]) -> None:
         """Keep a delta's place if reads of the past would else show a superseded entry again."""
@@ -249,30 +297,39 @@ class _Survey:
         erasure = self._erased.erasure_by_author(stamp.author, dot)
         self.found |= set() if erasure is None else {erasure.id}
 
-    def _is_erased(
-        self, place: tuple[SpaceName, int, str], field: Field | None, dot: int, stamp: Stamp
-    ) -> bool:
-        """Return whether an erasure removes an entry, and add that erasure to ``found``.
-
-        If the entry is a claim of a fact, the fact's key is noted, so that its other entries are
-        erased too.
-        """
-        erased, kind = self._erased, DATATYPES_BY_CODE[place[1]]
-        whole = self._erased_keys.get(place)
-        if whole is not None and erased.is_written_before(whole, dot):
-            return True
-        if self._by_place and (found := erased.erasure_by_place(*place, field, dot)) is not None:
+    def _is_erased(self, place: _Place, field: Field | None, dot: int, stamp: Stamp) -> bool:
+        """Return whether an erasure removes an entry, and add that erasure to ``found``."""
+        (space, datatype, key), erased = place, self._erased
+        main = main_space_of(space)
+        found = erased.erasure_by_place(main, datatype, key, field, dot) if self._by_place else None
+        if found is None and not isinstance(DATATYPES_BY_CODE[datatype], RunningTotals):
+            found = erased.erasure_by_subject(dot, stamp, self._joined)
+            if found is not None and datatype == FACT and field == CLAIM:
+                self._erased_facts[main, key] = found
+        if found is not None:
             self.found.add(found.id)
             return True
-        if isinstance(kind, RunningTotals):
+        if datatype != FACT or (main, key) not in self._erased_facts:
             return False
-        found = erased.erasure_by_subject(dot, stamp, self._joined)
-        if found is None:
+        self._spaces_of_parts.setdefault((main, key), set()).add(space)
+        found = self._erased_facts[main, key]
+        if found is None or not erased.is_written_before(found, dot):
             return False
-        self.found.add(found.id)
-        if field == CLAIM and isinstance(kind, FactType):
-            self._erased_keys[place] = found
-        return True
+        if field == CLAIM and stamp.metadata.get(SUBJECTS):
+            self._erased_facts[main, key] = None
+            return False
+        return dot not in self._live
+
+    def live_parts(self, state: State) -> Procedure[set[int]]:
+        """Return the dots in ``gone`` that are live entries of facts which still have a claim."""
+        views, live = TableViews(state, 0), set[int]()
+        for (_, key), spaces in self._spaces_of_parts.items():
+            places = [views.slot(space, FACT, key) or {} for space in sorted(spaces)]
+            if any(CLAIM in fields for fields in places):
+                slots = [slot for fields in places for slot in fields.values()]
+                live |= self.gone.intersection([e[0] for one in slots for e in as_siblings(one)])
+            yield Pause(0)
+        return live
 
     def _add(self, space: SpaceName, dots: Iterable[int]) -> None:
         self.gone.update(dots)
@@ -404,9 +461,13 @@ class SubjectScrub:
         finally:
             executor.release(hold)
         yield from self._erase_events(erased)
-        survey = _Survey(erased, joined, self._searched_through(erased, engine.replica_id))
-        while not (yield InStore(partial(survey.step, store, through))):
-            continue
+        searched = self._searched_through(erased, engine.replica_id)
+        survey = _Survey(erased, joined, searched)
+        yield from survey.read(store, through)
+        live = yield from survey.live_parts(engine.state)
+        if live or survey.removed_parts:
+            survey = _Survey(erased, joined, searched, live=live, removed=survey.removed_parts)
+            yield from survey.read(store, through)
         ordinals: list[int] = []
         for stretch in survey.stretches:
             ordinals += stretch.markers

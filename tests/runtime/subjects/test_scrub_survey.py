@@ -107,6 +107,16 @@ def test_erased_entry_still_supersedes_a_value_that_stays_in_the_log(form):
     ]
 
 
+def test_removal_at_an_erased_place_goes_although_its_entry_has_left_the_log():
+    node = KernelNode()
+    for step in ("set", 1), ("delete",):
+        node.commit(*[operation("register", key, *step) for key in ("erased-key", "kept-key")])
+    records = records_of(node)[1:]
+    survey = surveyed(erased_ann((REGISTER, "erased-key")), records)
+    (data,) = survey.redacted(store_with(*records), [1]).values()
+    assert (b"erased-key" in data, b"kept-key" in data) == (False, True)
+
+
 def test_later_removal_and_chunk_of_a_redacted_entry_go_too():
     node = KernelNode()
     node.put("k", 1, metadata=ANN)
