@@ -142,6 +142,7 @@ def _redact(
             is_changed |= hidden != metadata[OPERATION_ID]
             metadata = {**metadata, OPERATION_ID: hidden}
         # A transaction of which no delta stays as it was loses its metadata too.
+        is_changed |= bool(metadata) and not (keeps_all or keeps_any)
         transactions.append((order, physical_us, metadata if keeps_any else None, tuple(kept)))
     if not is_changed:
         return None

@@ -10,8 +10,7 @@ from collections.abc import Generator, Iterable, Iterator
 
 from crdtmem.api.versions import VersionRow
 from crdtmem.crdt.batch import REMOVED, SpaceName
-from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
-from crdtmem.crdt.datatypes.running_totals import RunningTotals
+from crdtmem.crdt.datatypes import is_of_counter
 from crdtmem.crdt.entries import as_siblings, as_slot
 from crdtmem.crdt.subjects import is_by_erasure
 from crdtmem.crdt.table import State
@@ -50,13 +49,13 @@ def shown_versions(
     The removals that an erasure wrote are hidden too. ``joined`` is the published vector, which
     names the replicas of this cluster.
     """
-    is_total = isinstance(DATATYPES_BY_CODE[place[1]], RunningTotals)
     for row in rows:
         dot, stamp = row.dot, row.stamp
         if is_by_erasure(stamp, is_removal=row.value is REMOVED):
             continue
         if row.value is not REMOVED:
-            if not is_total and erased.erasure_by_subject(dot, stamp, joined) is not None:
+            is_marked = erased.erasure_by_subject(dot, stamp, joined) is not None
+            if is_marked and not is_of_counter(place[1], row.field):
                 continue
             if erased.has_places and erased.erasure_by_place(*place, row.field, dot):
                 continue

@@ -71,6 +71,15 @@ def test_overwritten_claim_about_another_person_stays_in_the_history():
     scene.check_log(gone=[1, 3, 4, 5])
 
 
+def test_deleted_claim_of_the_erased_user_goes_although_it_is_about_another_person():
+    scene = FactScene()
+    for number, about in enumerate(["ann", "bob"]):
+        scene.change(scene.a, about, claim={"text": text(number), "user": "ann"})
+    scene.do(scene.a, *write(operation("s", "fact", "f", "delete")))
+    scene.erase(scene.a, "ann")
+    scene.check_log(gone=[0, 1])
+
+
 def test_overwritten_label_does_not_return_after_its_fact_is_erased():
     scene = FactScene()
     scene.claim(scene.a, 1, metadata={"note": text(100)})

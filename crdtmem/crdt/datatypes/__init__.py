@@ -30,9 +30,12 @@ from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.crdt.datatypes.flag import DisableWinsFlag, EnableWinsFlag
 from crdtmem.crdt.datatypes.log import LogType
 from crdtmem.crdt.datatypes.map import MapType
+from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.datatypes.register import MultiValue, RegisterType
+from crdtmem.crdt.datatypes.running_totals import RunningTotals
 from crdtmem.crdt.datatypes.set import AddWinsSet, RemoveWinsSet
 from crdtmem.crdt.datatypes.stream import StreamType
+from crdtmem.crdt.entries import Field
 from crdtmem.crdt.table import Shape
 
 __all__ = [
@@ -46,6 +49,7 @@ __all__ = [
     "NestedType",
     "Reader",
     "WriteView",
+    "is_of_counter",
 ]
 
 _MEMBERS: Final[dict[str, DataType]] = {
@@ -89,3 +93,10 @@ NESTED: Final[dict[int, bool]] = {
 # Two datatypes with the same code would read each other's entries.
 assert len(DATATYPES_BY_CODE) == len(DATATYPES)
 assert all(name == datatype.name for name, datatype in DATATYPES.items())
+
+
+def is_of_counter(datatype: int, field: Field | None) -> bool:
+    """Return whether an entry belongs to a counter, which may be a member of a map."""
+    member = parse_field(field) if datatype == MapType.code and field is not None else None
+    kind = DATATYPES_BY_CODE.get(datatype if member is None else member.datatype)
+    return isinstance(kind, RunningTotals)

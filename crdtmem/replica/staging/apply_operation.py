@@ -28,7 +28,7 @@ from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import Frozen, pack
-from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE, OWN_DOT, DataType
+from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE, OWN_DOT, DataType, is_of_counter
 from crdtmem.crdt.datatypes.base import most_trusted
 from crdtmem.crdt.datatypes.document import DocumentType
 from crdtmem.crdt.datatypes.fact import CLAIM, FactType
@@ -385,6 +385,9 @@ class StagedView:
         metadata = self._lasting if lasting else self._metadata
         if about:
             metadata = self._stage.interned(self._with_subjects(metadata, about))
+        if SUBJECTS in metadata and is_of_counter(self._table.datatype, field):
+            # A counter outlasts an erasure, and so would the person's name.
+            metadata = {name: item for name, item in metadata.items() if name != SUBJECTS}
         if self._records_changes:
             metadata = self._with_changes(value, dots, field, metadata)
         return self._stage.append(self._table, self.key, field, value, dots, (False, metadata))

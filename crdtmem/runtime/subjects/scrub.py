@@ -11,9 +11,11 @@ removals and the segments that name an erased subject or author. An erasure name
 only, so the first pass for such an erasure hashes every key and field of the log.
 
 Unmarked labels and claims that follow an erased claim of a fact are erased with it, up to the next
-claim about other persons. If the fact still has a claim in the state, its live entries stay: the
-log has to replay to the state. A pass reads the log a second time if it would have taken such an
-entry, or if an erasure has removed a fact or document with parts that the first reading kept.
+claim that is about other persons and not of the erased user. If the fact still has a claim in the
+state, its live entries stay: the log has to replay to the state. The labels of a deleted fact do
+not stay, so if a concurrent claim later revives the fact, only the state and checkpoints have them.
+A pass reads the log a second time if it would have taken a live entry, or if an erasure has removed
+a fact or document with parts that the first reading kept.
 
 An erased overwrite stays as a plain removal if the log holds the overwritten entry. If that entry
 lies in an open gap and the snapshot lacks it, because a concurrent write replaced it too, the
@@ -45,10 +47,9 @@ from crdtmem.crdt.batch import Batch, Segment, SpaceName, decode_batch
 from crdtmem.crdt.chosen_segments import chosen_segments
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.columns import unpack_keys
-from crdtmem.crdt.datatypes import DATATYPES_BY_CODE, NESTED, SHAPES
+from crdtmem.crdt.datatypes import NESTED, SHAPES, is_of_counter
 from crdtmem.crdt.datatypes.codes import DOCUMENT, FACT
 from crdtmem.crdt.datatypes.fact import CLAIM
-from crdtmem.crdt.datatypes.running_totals import RunningTotals
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.dot_bitmap import DotBitmap
 from crdtmem.crdt.entries import (
@@ -56,6 +57,7 @@ from crdtmem.crdt.entries import (
     SEQUENCE_BITS,
     SEQUENCE_MASK,
     SUBJECTS,
+    Entry,
     Field,
     Metadata,
     Stamp,
@@ -209,14 +211,14 @@ class _Survey:
         elif name == "chunk":
             state = State(SHAPES)
             load_chunk(state, rest[0])
-            for table, key, field, (dot, _, stamp) in state.entries():
+            for table, key, field, (dot, value, stamp) in state.entries():
                 self._held.update((dot,))
                 if dot in self.gone or dot in self._removed:
                     # It is in ``gone`` if its fetched batch, earlier in the log, is redacted.
                     self._add(table.space, (dot,))
                 if not (stamp.metadata or self._by_place or self._erased_facts):
                     continue
-                if self._is_erased((table.space, table.datatype, key), field, dot, stamp):
+                if self._is_erased((table.space, table.datatype, key), field, (dot, value, stamp)):
                     self._add(table.space, (dot,))
 
     def _needs_decoding(self, space: SpaceName, shared: Metadata | None, part: Any) -> bool:
@@ -250,10 +252,11 @@ class _Survey:
                 continue
             space = main_space_of(segment.space)
             erases = is_by_erasure(segment.stamp, is_removal=segment.values is None)
-            for dot, key, field, _, superseded in segment.deltas():
+            for dot, key, field, value, superseded in segment.deltas():
                 place = segment.space, segment.datatype, key
                 if segment.values is not None:
-                    if self._is_erased(place, field, dot, segment.stamp) or dot in self._removed:
+                    entry = dot, value, segment.stamp
+                    if self._is_erased(place, field, entry) or dot in self._removed:
                         self._add(segment.space, (dot,))
                         self._keep_place_if_needed(segment, dot, superseded)
                 elif erases or self._removes_erased(place, field, dot, superseded):
@@ -265,6 +268,11 @@ class _Survey:
                     if self._erased.drop_of(space) is None:
                         covered = self.removals.setdefault(space, VersionVector())
                         covered.join({dot >> SEQUENCE_BITS: dot & SEQUENCE_MASK})
+                elif found := self._erased.erasure_by_subject(dot, segment.stamp, self._joined):
+                    # The removed entry is not erased, but the removal's metadata names the person.
+                    self.found.add(found.id)
+                    self._add(segment.space, (dot,))
+                    self._superseding_kept.update((dot,))
                 else:
                     # An earlier pass may have made this removal from an erased entry. A late
                     # member's removal of that entry then adds it to ``gone`` again.
@@ -297,12 +305,12 @@ class _Survey:
         erasure = self._erased.erasure_by_author(stamp.author, dot)
         self.found |= set() if erasure is None else {erasure.id}
 
-    def _is_erased(self, place: _Place, field: Field | None, dot: int, stamp: Stamp) -> bool:
+    def _is_erased(self, place: _Place, field: Field | None, entry: Entry) -> bool:
         """Return whether an erasure removes an entry, and add that erasure to ``found``."""
-        (space, datatype, key), erased = place, self._erased
+        (space, datatype, key), (dot, value, stamp), erased = place, entry, self._erased
         main = main_space_of(space)
         found = erased.erasure_by_place(main, datatype, key, field, dot) if self._by_place else None
-        if found is None and not isinstance(DATATYPES_BY_CODE[datatype], RunningTotals):
+        if found is None and not is_of_counter(datatype, field):
             found = erased.erasure_by_subject(dot, stamp, self._joined)
             if found is not None and datatype == FACT and field == CLAIM:
                 self._erased_facts[main, key] = found
@@ -315,7 +323,8 @@ class _Survey:
         found = self._erased_facts[main, key]
         if found is None or not erased.is_written_before(found, dot):
             return False
-        if field == CLAIM and stamp.metadata.get(SUBJECTS):
+        is_marked_claim = field == CLAIM and stamp.metadata.get(SUBJECTS)
+        if is_marked_claim and not found.names(value.get("user", "")):
             self._erased_facts[main, key] = None
             return False
         return dot not in self._live
@@ -323,8 +332,13 @@ class _Survey:
     def live_parts(self, state: State) -> Procedure[set[int]]:
         """Return the dots in ``gone`` that are live entries of facts which still have a claim."""
         views, live = TableViews(state, 0), set[int]()
-        for (_, key), spaces in self._spaces_of_parts.items():
-            places = [views.slot(space, FACT, key) or {} for space in sorted(spaces)]
+        facts = [(sorted(spaces), key) for (_, key), spaces in self._spaces_of_parts.items()]
+        # In the order of their spaces, so that a packed table is decoded once.
+        for spaces, key in sorted(facts):
+            for space in spaces:
+                if (table := state.tables.get((space, FACT))) is not None:
+                    yield from (Pause(0) for _ in views.load(table))
+            places = [views.slot(space, FACT, key) or {} for space in spaces]
             if any(CLAIM in fields for fields in places):
                 slots = [slot for fields in places for slot in fields.values()]
                 live |= self.gone.intersection([e[0] for one in slots for e in as_siblings(one)])

@@ -117,6 +117,34 @@ def test_removal_at_an_erased_place_goes_although_its_entry_has_left_the_log():
     assert (b"erased-key" in data, b"kept-key" in data) == (False, True)
 
 
+def test_marked_reset_of_a_counter_in_a_map_stays():
+    node = KernelNode()
+    node.commit(operation("map", "m", "apply", "c", "counter", "increment", 2))
+    node.commit(operation("map", "m", "delete"), metadata=ANN)
+    node.commit(operation("map", "m", "set", "city", "Rome"), metadata=ANN)
+    assert gone(surveyed(erased_ann(), records_of(node))) == [3]
+
+
+def test_counters_do_not_store_the_subjects_of_their_operations():
+    node = KernelNode()
+    node.commit(operation("map", "m", "apply", "c", "counter", "increment", 2, metadata=ANN))
+    node.commit(operation("counter", "n", "increment", 2, metadata=ANN))
+    node.commit(operation("map", "m", "set", "city", "Rome", metadata=ANN))
+    assert [b"ann" in one.data for one in records_of(node)] == [False, False, True]
+
+
+def test_marked_removal_of_an_unmarked_entry_keeps_its_place_and_loses_the_name():
+    node = KernelNode()
+    node.put("city", "Rome")
+    node.commit(operation("register", "city", "delete"), metadata=ANN)
+    records = records_of(node)
+    assert b"ann" in records[1].data
+    changed = surveyed(erased_ann(), records).redacted(store_with(*records), [1, 2])
+    assert [(at, b"city" in data, b"ann" in data) for at, data in changed.items()] == [
+        (2, True, False)
+    ]
+
+
 def test_later_removal_and_chunk_of_a_redacted_entry_go_too():
     node = KernelNode()
     node.put("k", 1, metadata=ANN)
