@@ -28,7 +28,9 @@ Value = Any
 MAX_DEPTH: Final = 32
 SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 
-_PACKER: Final = msgpack.Packer(use_bin_type=True, autoreset=True)
+_packer = msgpack.Packer()
+_KEPT_PACKER_BYTES: Final = 1 << 20
+"""A packer keeps up to twice its largest result allocated, so it is replaced after a larger one."""
 _LEAST_INT: Final = -(1 << 63)
 _INT_END: Final = 1 << 64
 _NAN: Final = float("nan")
@@ -46,19 +48,22 @@ _PLAIN: Final[tuple[tuple[Any, Callable[[Any], Any]], ...]] = (
 
 def pack(body: object) -> bytes:
     """Encode frozen values, tuples and lists; raises ``InvalidValue`` for anything else."""
+    global _packer
     try:
-        packed: bytes = _PACKER.pack(body)
+        packed: bytes = _packer.pack(body)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise InvalidValue(
             f"cannot encode: {error}",
             hint="values are None, bool, 64-bit int, float, valid text, bytes, lists and dicts",
         ) from error
+    if len(packed) > _KEPT_PACKER_BYTES:
+        _packer = msgpack.Packer()
     return packed
 
 
 def array_header(length: int) -> bytes:
     """Return the bytes that make an array of the next ``length`` encoded values."""
-    header: bytes = _PACKER.pack_array_header(length)
+    header: bytes = _packer.pack_array_header(length)
     return header
 
 

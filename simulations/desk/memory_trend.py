@@ -5,6 +5,11 @@ facts as long. The time after this warm-up is cut into quarters. Memory keeps ri
 quarter's median is above the one before, by more than noise in all. Two shares are subtracted: the
 bounded tables and caches, which take hours to fill (see ``watched_node``), and the records of
 crdtmem's own that accidents add.
+
+*Slack*, the resident memory that is not allocated, is judged apart. Most of it is free room in the
+allocators' pages. It rises by some megabytes with each burst that is larger than any before, such
+as the batches that queue up for a slow feed, and later allocations use it again. So slack may rise,
+but only up to a share of the memory, which also limits a leak that bypasses the allocators.
 """
 
 from __future__ import annotations
@@ -17,13 +22,15 @@ from typing import Final, NamedTuple
 from simulations.desk.app import REMEMBERED_S
 
 BOUNDED_BYTES: Final = "bounded_bytes"
-"""The field that the watched node adds to the ``footprint`` of its status."""
+SLACK_BYTES: Final = "slack_bytes"
+"""The fields that the watched node adds to the ``footprint`` of its status."""
 
 _WARM_S: Final = REMEMBERED_S + 120
 _WARM_WRITES: Final = 15_000
 _BYTES_PER_RECORD: Final = 2_000
 _LEAST_S: Final = 600
 _NOISE_BYTES: Final = 4 << 20
+_MOST_SLACK: Final = 0.15
 _STEADY: Final = 1.2
 """The most by which the number of the desk's keys may grow, as a factor."""
 
@@ -41,6 +48,7 @@ class Sample(NamedTuple):
     records: int
     memory_bytes: int
     bounded_bytes: int = 0
+    slack_bytes: int = 0
 
 
 class Trend(NamedTuple):
@@ -54,7 +62,8 @@ class Trend(NamedTuple):
 
 
 def _unexplained(sample: Sample) -> int:
-    return sample.memory_bytes - sample.bounded_bytes - _BYTES_PER_RECORD * sample.records
+    explained = sample.bounded_bytes + sample.slack_bytes + _BYTES_PER_RECORD * sample.records
+    return sample.memory_bytes - explained
 
 
 def trend(samples: Sequence[Sample]) -> Trend:
@@ -72,7 +81,10 @@ def trend(samples: Sequence[Sample]) -> Trend:
         f"at {', '.join(f'{number:.0f}' for number in keys)} keys, in the quarters of "
         f"minutes {warm[0].at_s / 60:.0f} to {warm[-1].at_s / 60:.0f}"
     )
+    slack = [median(one.slack_bytes / one.memory_bytes for one in quarter) for quarter in quarters]
+    if any(slack):
+        reason += f", with {', '.join(f'{share:.1%}' for share in slack)} of slack"
     if keys[-1] > keys[0] * _STEADY:
         return Trend("data grows", f"the data has no steady size: {reason}")
     rises = all(a < b for a, b in pairwise(sizes)) and sizes[-1] - sizes[0] > _NOISE_BYTES
-    return Trend("rising" if rises else "steady", reason)
+    return Trend("rising" if rises or slack[-1] > _MOST_SLACK else "steady", reason)

@@ -44,7 +44,7 @@ from simulations.desk.holdings import (
 )
 from simulations.desk.judge import RuleModel
 from simulations.desk.ledger import Accident, Ledger
-from simulations.desk.memory_trend import BOUNDED_BYTES, Sample, trend
+from simulations.desk.memory_trend import BOUNDED_BYTES, SLACK_BYTES, Sample, trend
 from simulations.desk.regions import PATIENCE_S, READING_S, Regions
 from simulations.desk.shards import Shards
 from simulations.desk.staff import Job, Staff
@@ -315,8 +315,8 @@ class DeskRun:
             writes -= sum(step.name in _WRITES for step in ledger.failed)
             size = status["admission"]["memory_bytes"]
             keys, records = status["keys"] - status["system_keys"], status["system_keys"]
-            bounded = status["footprint"][BOUNDED_BYTES]
-            self._samples.append(Sample(round(self._now_s), writes, keys, records, size, bounded))
+            shares = status["footprint"][BOUNDED_BYTES], status["footprint"][SLACK_BYTES]
+            self._samples.append(Sample(round(self._now_s), writes, keys, records, size, *shares))
             if look % 6 == 0:
                 self._say(
                     f"{len(ledger.steps['ticket']):,} tickets, {len(ledger.open_tickets)} open, "

@@ -12,6 +12,7 @@ import _sqlite3
 import ctypes
 import gc
 import mmap
+import re
 import sys
 import threading
 import time
@@ -35,8 +36,10 @@ from crdtmem.replica.id_window import IdWindow
 from crdtmem.replica.superseded_dots import SupersededDots
 from crdtmem.runtime import allocator
 from crdtmem.runtime.shared_changes import SharedChanges
+from crdtmem.store.base import Checkpoint
+from crdtmem.store.sql.checkpoint import SqlCheckpoints
 from crdtmem.store.streams.archive import Archive
-from simulations.desk.memory_trend import BOUNDED_BYTES
+from simulations.desk.memory_trend import BOUNDED_BYTES, SLACK_BYTES
 
 BOUNDED: Final[dict[type, tuple[str, ...]]] = {
     AnswerCache: ("_ghosts",),
@@ -45,6 +48,8 @@ BOUNDED: Final[dict[type, tuple[str, ...]]] = {
     IdWindow: ("_records", "_hashes", "_previous", "_latest"),
     LogIndex: ("_write_counts",),
     SharedChanges: ("_batches", "_pieces"),
+    # The header of the current checkpoint has a copy of the ``IdWindow``.
+    SqlCheckpoints: ("current",),
     StaticEmbedder: ("_tokens",),
     SupersededDots: ("_segments", "_successors", "_replaced"),
     _SpaceIndex: ("_expiring",),
@@ -63,6 +68,9 @@ def weight(held: object, seen: set[int]) -> float:
     """Return the memory of an object with all that it holds; of many parts, by a sample."""
     if id(held) in seen or isinstance(held, _SHARED):
         return 0
+    if isinstance(held, Checkpoint):
+        # Its reader of chunks refers to the whole store.
+        return len(held.header)
     seen.add(id(held))
     parts = gc.get_referents(held)
     if type(held) is dict and len(parts) == len(held):
@@ -88,6 +96,28 @@ def mapped_file_bytes() -> int:
     """
     sizes = Path("/proc/self/statm")
     return int(sizes.read_text().split()[2]) * mmap.PAGESIZE if sizes.exists() else 0
+
+
+def allocated_bytes() -> int | None:
+    """Return the bytes in use in glibc's and Python's allocators; ``None`` without glibc."""
+    _, information = allocator._functions()
+    if information is None:
+        return None
+    # Python only prints its number, to a C stream.
+    libc, report = ctypes.PyDLL(None), ctypes.create_string_buffer(1 << 14)
+    libc.fmemopen.restype = ctypes.c_void_p
+    stream = ctypes.c_void_p(libc.fmemopen(report, ctypes.c_size_t(len(report)), b"w"))
+    ctypes.pythonapi._PyObject_DebugMallocStats(stream)
+    libc.fclose(stream)
+    small = re.search(rb"bytes in allocated blocks += +([\d,]+)", report.value)
+    *_, mapped, _, _, in_heaps, _, _ = information().numbers
+    return None if small is None else int(small[1].replace(b",", b"")) + int(mapped + in_heaps)
+
+
+def slack_bytes() -> int:
+    """Return the resident memory that is neither allocated nor a mapped file; 0 if unknown."""
+    allocated, resident = allocated_bytes(), allocator.resident_bytes()
+    return resident - mapped_file_bytes() - allocated if allocated and resident else 0
 
 
 def _note_instances(kind: Any, instances: WeakSet[Any]) -> None:
@@ -131,7 +161,7 @@ def _give_back() -> None:
 
 
 def main() -> int:
-    """Run the node, with ``BOUNDED_BYTES`` in the footprint of its status."""
+    """Run the node, with ``BOUNDED_BYTES`` and ``SLACK_BYTES`` in the footprint of its status."""
     allocator.keep_pages_of_answers()
     threading.Thread(target=_give_back, daemon=True).start()
     weigh, as_value = watch_bounded(), Footprint.as_value
@@ -139,7 +169,7 @@ def main() -> int:
 
     def with_weight(self: Footprint) -> dict[str, Any]:
         bounded = weight_in(time.monotonic() // _WEIGH_S) + mapped_file_bytes()
-        return {**as_value(self), BOUNDED_BYTES: bounded}
+        return {**as_value(self), BOUNDED_BYTES: bounded, SLACK_BYTES: slack_bytes()}
 
     Footprint.as_value = with_weight  # type: ignore[method-assign]
     return child.main(sys.argv[1:])

@@ -492,6 +492,10 @@ def bounded(given: list[Sample], mib: Callable[[int], float]) -> list[Sample]:
     return [one._replace(bounded_bytes=int(mib(at) * 2**20)) for at, one in enumerate(given)]
 
 
+def slack(given: list[Sample], mib: Callable[[int], float]) -> list[Sample]:
+    return [one._replace(slack_bytes=int(mib(at) * 2**20)) for at, one in enumerate(given)]
+
+
 @pytest.mark.parametrize(
     ("given", "verdict"),
     [
@@ -503,6 +507,10 @@ def bounded(given: list[Sample], mib: Callable[[int], float]) -> list[Sample]:
         ([], "not judged"),
         (bounded(samples(60, lambda at: 200 + at), lambda at: at), "steady"),
         (bounded(samples(60, lambda at: 200 + at), lambda at: at / 2), "rising"),
+        (slack(samples(60, lambda at: 200 + at / 4), lambda at: at / 4), "steady"),
+        (slack(samples(60, lambda at: 200 + at), lambda at: at), "rising"),
+        # A leak that only fills free room leaves the resident memory as it is.
+        (slack(samples(60, lambda at: 200), lambda at: 20 - at / 4), "rising"),
     ],
 )
 def test_trend_judges_memory_only_after_warm_up(given: list[Sample], verdict: str) -> None:

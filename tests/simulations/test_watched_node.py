@@ -1,6 +1,8 @@
-"""The desk's measure of a node's memory leaves out the pages of mapped files."""
+"""The desk's measure of a node's memory tells allocations from slack and from mapped files."""
 
 import mmap
+import platform
+import subprocess
 import sys
 
 import pytest
@@ -16,3 +18,33 @@ def test_mapped_file_bytes_count_a_mapped_file_and_not_its_copy(tmp_path):
     with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
         copy = mapped.read()
         assert mapped_file_bytes() - before == pytest.approx(len(copy), rel=0.5)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc reports its allocations")
+@pytest.mark.parametrize(
+    ("work", "allocated_mib", "slack_mib"),
+    [
+        ("held = b'x' * (8 << 20)", 8, 0),
+        ("held = [bytes(223) for _ in range(1 << 17)][::4]", 8.25, 24),
+        ("pack(bytes(40 << 20))", 0, 0),
+        ("for n in range(10_000): _model()[1].encode(f'ticket-{n}')", 0, 0),
+    ],
+    ids=["large object", "freed small objects", "large message", "many words"],
+)
+def test_work_leaves_only_its_result_allocated(work, allocated_mib, slack_mib):
+    program = f"""
+from crdtmem.crdt.codec import pack
+from crdtmem.recall.embedders.static import _model
+from simulations.desk.watched_node import allocated_bytes, allocator, slack_bytes
+_model()[1].encode("first")
+allocator.give_back()
+before = allocated_bytes(), slack_bytes()
+{work}
+allocator.give_back()
+print(allocated_bytes() - before[0], slack_bytes() - before[1])
+"""
+    printed = subprocess.check_output([sys.executable, "-c", program])
+    allocated, slack = [int(number) / 2**20 for number in printed.split()]
+    assert allocated == pytest.approx(allocated_mib, abs=1)
+    assert slack == pytest.approx(slack_mib, abs=4)

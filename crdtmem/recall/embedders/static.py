@@ -40,7 +40,11 @@ def _model() -> tuple[NDArray[np.int16], Any]:
 
     files = model_files()
     table = _as_integers(load(files.pop(WEIGHTS))["embedding.weight"])
-    return table, Tokenizer.from_buffer(files[TOKENIZER])
+    tokenizer = Tokenizer.from_buffer(files[TOKENIZER])
+    # The embedder caches words itself, and the tokenizer would hold 10,000 of them again in 5 MiB.
+    if resize_cache := getattr(tokenizer.model, "_resize_cache", None):
+        resize_cache(0)
+    return table, tokenizer
 
 
 def _as_integers(weights: NDArray[np.float16]) -> NDArray[np.int16]:
