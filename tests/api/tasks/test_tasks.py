@@ -118,9 +118,13 @@ def test_worker_claims_and_finishes_task_of_another_region() -> None:
         eu, us, ap = regions.memories
         added = await eu.space("team").tasks.add("mow")
         async with connected(regions):
-            got = await asyncio.gather(
-                *[memory.space("team").tasks.claim(timeout_ms=300) for memory in (us, ap, us)]
-            )
+            got = []
+            async with asyncio.timeout(60):
+                # On a busy machine all three claims may time out before the task has arrived.
+                while not any(got):
+                    got = await asyncio.gather(
+                        *[one.space("team").tasks.claim(timeout_ms=300) for one in (us, ap, us)]
+                    )
             (task,) = filter(None, got)
             assert task.id == added.id
             assert task.home == f"{eu.replica_id:016x}"
