@@ -82,15 +82,16 @@ Each check holds if:
 - ``health``: each node is ready, has no critical alarm, and has logged no error but the alarms
   ``member_dead`` and ``not_admitted`` of a node that is disturbed or starts for the first time.
 - ``digests``: all nodes have the same context and digest, and read the first moments alike.
-- ``memory``: the resident memory of one node, which is never restarted, does not keep rising.
+- ``memory``: the allocated memory of one node, which is never restarted, does not keep rising.
 
 Memory is judged after a warm-up of 12 minutes and 15,000 writes. The watched node has the usual
 bounds, which take hours to fill, so what its bounded tables and caches hold is subtracted. It
 returns free pages to the system every two seconds. The rest of the run, at least ten minutes, is
 cut into quarters, and 2 KB are subtracted for each record that crdtmem keeps for itself, such as
 those of the audit log, since accidents add to them. Memory keeps rising if each quarter's median is
-above the one before, by 4 MiB in all. A run also fails if the desk's keys grow by a fifth. A
-shorter run says ``not judged``.
+above the one before, by 4 MiB in all. A run also fails if the desk's keys grow by a fifth, or if
+over 15 % of the resident memory is not allocated in the last quarter. Without glibc, all resident
+memory counts as allocated. A shorter run says ``not judged``.
 
 Shards
 ------
