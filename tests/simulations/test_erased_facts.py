@@ -9,7 +9,7 @@ import pytest
 from crdtmem.crdt.datatypes.codes import FACT
 from simulations.workloads.base import operation, write
 from simulations.year.past import text
-from tests.simulations.test_fetched_history import Scene
+from tests.simulations.history_scene import Scene
 
 PLACE = ("s",), FACT, "f"
 
