@@ -122,7 +122,8 @@ def test_rescued_entry_keeps_its_provenance(datatype, identity):
     origin.commit(step, author="ann", trust=3, operation_id=identity)
     rescue_into(successor, origin)
     stamp = successor.written[0].segments[0].stamp
-    assert (stamp.author, stamp.trust, stamp.metadata["s"]) == ("ann", 3, ("bo",))
+    subjects = None if datatype.endswith("counter") else ("bo",)
+    assert (stamp.author, stamp.trust, stamp.metadata.get("s")) == ("ann", 3, subjects)
     assert stamp.metadata["o"] == f"{1:016x}:1"
     assert stamp.metadata["i"] == (identity or RESCUE_PREFIX + 2 * (1).to_bytes(8))
 
