@@ -65,15 +65,20 @@ class NodeContents:
     """The errors in the node's log."""
 
 
-async def read_contents(desk: Desk, ledger: Ledger) -> NodeContents:
-    """Return what a node answers; status, metrics, files and log are left to the caller."""
+async def read_facts(desk: Desk) -> NodeContents:
+    """Return the facts of a node, which may expire before its other contents can be read."""
     held = NodeContents(desk.memory.region)
-    held.tasks = await all_tasks(desk)
     held.judged = await all_facts(desk)
     held.facts = {(one.user, str(one)) for one in held.judged}
     held.read_s = desk.memory.now_us() / 1e6
     held.chats = [one async for one in desk.memory.space(CHATS).facts.every(everybody=True)]
     held.unmoved = (await desk.memory.move_facts(SPACE, dry_run=True)).moved
+    return held
+
+
+async def read_contents(desk: Desk, ledger: Ledger, held: NodeContents) -> NodeContents:
+    """Add a node's other answers; status, metrics, files and log are left to the caller."""
+    held.tasks = await all_tasks(desk)
     held.events, held.rejected = await all_events(desk), await all_events(desk, "calls.rejected")
     held.billed = await desk.space.counter("billed").get()
     held.rows = await imported_rows(desk)

@@ -40,6 +40,7 @@ from simulations.desk.holdings import (
     all_facts,
     all_tasks,
     read_contents,
+    read_facts,
     settled_packing,
 )
 from simulations.desk.judge import RuleModel
@@ -139,6 +140,7 @@ class DeskRun:
             self._kafka = kafka_auditor.KafkaAuditor(self._regions, self._staff, self._ledger)
         self._began_s = time.time()
         self._samples: list[Sample] = []
+        self._facts_of: dict[str, NodeContents] = {}
         self._held: list[NodeContents] = []
         self._faults: list[str] = []
         self._happened: Counter[str] = Counter()
@@ -350,6 +352,9 @@ class DeskRun:
         if self._bridges is not None:
             self._say("comparing, verifying and removing the bridges")
             await self._bounded("closing the bridges", self._bridges.close(), READING_S)
+        # The next waits and reads may take longer than the facts live.
+        for region in REGIONS:
+            await self._bounded(f"reading the facts in {region}", self._read_facts(region))
         self._say("waiting until the bytes of all erasures are gone")
         # A node erases bytes in a tenth of its time, and reads its whole log for that.
         patience_s = PATIENCE_S + self._seconds / 2
@@ -431,12 +436,19 @@ class DeskRun:
                 closing.set()
                 await working
 
+    async def _read_facts(self, region: str) -> None:
+        await self._regions.wait_until_ready(region)
+        await self._regions.wait_for_events(region)
+        async with self._staff.desk("admin", [region], 60_000) as desk:
+            self._facts_of[region] = await read_facts(desk)
+
     async def _read(self, region: str) -> None:
         regions, ledger = self._regions, self._ledger
         await regions.wait_until_ready(region)
         await regions.wait_for_events(region)
         async with self._staff.desk("admin", [region], 60_000) as desk:
-            held = await read_contents(desk, ledger)
+            facts = self._facts_of.get(region) or await read_facts(desk)
+            held = await read_contents(desk, ledger, facts)
             metrics = partial(regions.packing, region)
             held.packing = await settled_packing(desk, metrics, timeout_s=_PACKING_S)
             held.records = [] if self._kafka is None else await self._kafka.replay(region)
