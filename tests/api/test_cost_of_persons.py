@@ -19,6 +19,7 @@ from crdtmem.replica.subjects import erased as erased_subjects
 from crdtmem.replica.subjects import mentions
 from crdtmem.runtime import checkpoints
 from crdtmem.runtime.subjects import scrub as subject_scrub
+from crdtmem.runtime.subjects.log_survey import LogSurvey
 from crdtmem.store.streams import subjects as event_subjects
 from crdtmem.store.streams import table as event_table
 from tests.api.erasures import is_erasure_complete, words_left
@@ -52,7 +53,7 @@ def work(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     count(batch, "decode_segment", "segments")
     count(chosen_segments, "decode_segment", "segments")
     count(checkpoints, "parts_of", "states")
-    count(subject_scrub._Survey, "feed_quarantine", "passes")
+    count(LogSurvey, "feed_quarantine", "passes")
     monkeypatch.setattr(subject_scrub, "_SOON_US", 20_000)
     return calls
 

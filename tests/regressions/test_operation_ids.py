@@ -15,7 +15,7 @@ from crdtmem.membership.deduplication import RETRY_PREFIX
 from crdtmem.membership.rescue import RESCUE_PREFIX
 from crdtmem.memory import Memory
 from crdtmem.replica.subjects.erased import ErasedSubjects
-from crdtmem.runtime.subjects.scrub import _Survey
+from crdtmem.runtime.subjects.log_survey import LogSurvey
 from simulations.environment import WorldConfig
 from simulations.world import World
 from tests.simulations.ground import operate
@@ -160,5 +160,5 @@ def test_snapshot_header_with_empty_operation_is_read() -> None:
 
 def test_pass_after_an_installation_keeps_operation_ids_where_nothing_was_erased() -> None:
     """The pass had no key to hide them with, and its error stopped the node."""
-    survey = _Survey(ErasedSubjects(1, DEFAULT_LIMITS), VersionVector())
+    survey = LogSurvey(ErasedSubjects(1, DEFAULT_LIMITS), VersionVector())
     assert survey._hide_id(b"retry") == b"retry"

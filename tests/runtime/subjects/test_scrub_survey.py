@@ -18,8 +18,9 @@ from crdtmem.crdt.policy import (
 )
 from crdtmem.crdt.subjects import DONE, ERASURE, SEEN
 from crdtmem.crdt.version_vector import VersionVector
-from crdtmem.runtime.subjects import scrub
+from crdtmem.runtime.subjects import log_survey, scrub
 from crdtmem.runtime.subjects.dropped_names import is_dropped
+from crdtmem.runtime.subjects.log_survey import LogSurvey
 from crdtmem.store import LogRecord
 from tests.support.erasure_sketches import (
     ANN,
@@ -37,7 +38,7 @@ from tests.support.kernel_node import SPACE, KernelNode, operation
 
 
 def surveyed(erased, records, searched=0):
-    survey = scrub._Survey(erased, VersionVector({1: 99}), searched)
+    survey = LogSurvey(erased, VersionVector({1: 99}), searched)
     assert survey.step(store_with(*records), len(records))
     return survey
 
@@ -175,10 +176,10 @@ def test_log_is_read_in_bounded_stretches_up_to_an_ordinal(monkeypatch, limit):
         node.put(key, 1, metadata=ANN)
     records = [marker("dropped", ()), *records_of(node)]
     monkeypatch.setattr(
-        scrub, limit, sum(len(one.data) for one in records[:3]) if "BYTES" in limit else 3
+        log_survey, limit, sum(len(one.data) for one in records[:3]) if "BYTES" in limit else 3
     )
     survey, store, dot = (
-        scrub._Survey(erased_ann(), VersionVector()),
+        LogSurvey(erased_ann(), VersionVector()),
         store_with(*records),
         node.dot,
     )
@@ -191,7 +192,7 @@ def test_log_is_read_in_bounded_stretches_up_to_an_ordinal(monkeypatch, limit):
 
 
 def test_seen_record_in_the_quarantine_spares_the_writes_after_it():
-    node, survey = KernelNode(), scrub._Survey(erased_ann(), VersionVector())
+    node, survey = KernelNode(), LogSurvey(erased_ann(), VersionVector())
     node.put("a", 1, metadata=ANN)
     node.put(f"{SEEN}e {1:016x}", True, space=ERASURES_SPACE)
     node.put("b", 1, metadata=ANN)

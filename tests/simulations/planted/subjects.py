@@ -6,7 +6,7 @@ from typing import Any
 
 from crdtmem.replica.subjects.erased import ErasedSubjects
 from crdtmem.replica.transaction import Transaction
-from crdtmem.runtime.subjects.scrub import _Survey
+from crdtmem.runtime.subjects.log_survey import LogSurvey
 from crdtmem.store.base import KIND_BATCH, LogRecord
 from tests.simulations.planted.vocabulary import Patches
 
@@ -30,16 +30,16 @@ def erasures_take_only_what_their_node_held(patches: Patches) -> None:
 def erased_bytes_stay_in_stored_snapshots(patches: Patches) -> None:
     """Only batches of the log are searched for erased entries."""
 
-    def feed(self: _Survey, record: LogRecord) -> None:
+    def feed(self: LogSurvey, record: LogRecord) -> None:
         if record.kind == KIND_BATCH:
             examine(self, record)
 
-    examine = patches.replace(_Survey, "_feed", feed)
+    examine = patches.replace(LogSurvey, "_feed", feed)
 
 
 def erased_bytes_stay_in_the_quarantine(patches: Patches) -> None:
     """Quarantined records keep the data of erased subjects."""
-    patches.replace(_Survey, "redact_quarantined_record", lambda self, record: None)
+    patches.replace(LogSurvey, "redact_quarantined_record", lambda self, record: None)
 
 
 def late_removals_keep_their_places(patches: Patches) -> None:
