@@ -28,12 +28,15 @@ def test_mapped_file_bytes_count_a_mapped_file_and_not_its_copy(tmp_path):
         ("held = b'x' * (8 << 20)", 8, 0),
         ("held = [bytes(223) for _ in range(1 << 17)][::4]", 8.25, 24),
         ("pack(bytes(40 << 20))", 0, 0),
+        ("encode_body(bytes(40 << 20))", 0, 0),
+        ("encode_body([bytes(40 << 20), 1 << 100])", 0, 0),
         ("for n in range(10_000): _model()[1].encode(f'ticket-{n}')", 0, 0),
     ],
-    ids=["large object", "freed small objects", "large message", "many words"],
+    ids=["large object", "freed objects", "batch", "answer", "answer with a dot", "many words"],
 )
 def test_work_leaves_only_its_result_allocated(work, allocated_mib, slack_mib):
     program = f"""
+from crdtmem.api.wire.framing import encode_body
 from crdtmem.crdt.codec import pack
 from crdtmem.recall.embedders.static import _model
 from simulations.desk.watched_node import allocated_bytes, allocator, slack_bytes

@@ -26,7 +26,7 @@ from typing import Any, Final
 
 import msgpack
 
-from crdtmem.crdt.codec import UNDECODABLE
+from crdtmem.crdt.codec import KEPT_PACKER_BYTES, UNDECODABLE
 from crdtmem.errors import FrameTooLarge, InvalidValue, MalformedFrame
 
 MAGIC: Final = "crdtmem-control"
@@ -48,7 +48,7 @@ ANSWER_BYTES: Final = 64 * 1024 * 1024
 _LENGTH_BYTES: Final = 4
 _ID_LIMIT: Final = 1 << 63
 _length_at: Final = Struct(">I").unpack_from
-_PACKER: Final = msgpack.Packer()
+_packer = msgpack.Packer()
 _SLICE_BYTES: Final = 16 * 1024
 _SLICED_DEPTH: Final = 6
 """Levels of nested arrays that are decoded in slices: messages, a body, its transaction, steps,
@@ -60,7 +60,7 @@ _PLAIN_BITS: Final = 64
 _INT_ONLY: Final = {int}
 _TUPLE_ONLY: Final = {tuple}
 _SEPARATOR_ITEM: Final = os.urandom(8)
-_SEPARATOR: Final[bytes] = _PACKER.pack(_SEPARATOR_ITEM)
+_SEPARATOR: Final[bytes] = _packer.pack(_SEPARATOR_ITEM)
 """Stands between payloads that are decoded together. No client can guess it, so no malformed
 payload can reach into the next one."""
 
@@ -91,10 +91,13 @@ def _decode_other(code: int, data: bytes) -> int:
 
 def encode_body(body: object) -> bytes:
     """Encode one value. Raises ``InvalidValue`` for a type that cannot be sent."""
+    global _packer
     try:
-        packed: bytes = _PACKER.pack(body)
+        packed: bytes = _packer.pack(body)
     except (TypeError, ValueError, OverflowError, RecursionError):
-        return _encode_carefully(body)
+        packed = _encode_carefully(body)
+    if len(packed) > KEPT_PACKER_BYTES:
+        _packer = msgpack.Packer()
     return packed
 
 
