@@ -110,6 +110,34 @@ def test_record_outlives_commit_but_not_edit(copy: Path) -> None:
 
 
 @pytest.mark.slow
+def test_edit_of_a_test_file_voids_only_the_slices_that_may_run_it(copy: Path) -> None:
+    record_as_passed(copy, {"base", "store", "node", "deep-node", "deep-macos", "deep-kafka-1"})
+    (copy / "tests/node").mkdir()
+    (copy / "tests/node/test_new.py").write_text("one")
+    assert results(copy).keys() == {"store", "deep-kafka-1"}
+    (copy / "tests/node/conftest.py").write_text("one")
+    assert results(copy) == {}
+
+
+@pytest.mark.slow
+def test_kept_passes_hold_in_another_clone_until_a_failure_or_an_edit(
+    copy: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    record_as_passed(copy, {"model", "store"})
+    assert "passed: 2." in run_script(copy / ".ci/run", "keep").stdout
+    commit(copy)
+    shutil.rmtree(copy / ".git/ci-slices")
+    assert results(copy) == {"model": "passed", "store": "passed"}
+    monkeypatch.setenv("DO_product", "false")
+    play(copy, "model", failed=1)
+    run_script(copy / ".ci/run", "keep")
+    assert [line.split()[0] for line in (copy / ".ci/passed").read_text().splitlines()] == ["store"]
+    (copy / "new.py").write_text("one")
+    assert results(copy) == {}
+    assert "passed: 0." in run_script(copy / ".ci/run", "keep").stdout
+
+
+@pytest.mark.slow
 def test_slice_is_not_recorded_if_source_changes_meanwhile(
     copy: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -139,7 +167,7 @@ def test_every_check_belongs_to_a_slice() -> None:
     in_slices = {step for name in SLICES for step in steps_of(name)}
     assert in_slices == set(DEFINED) - set_up - {"affected", "recorded"}
     assert len(SLICES) == 1 + len(ROTATION) + len(DEEP)
-    assert not SLICES.keys() & {*DEFINED, "changed", "rotation", "deep", "slices"}
+    assert not SLICES.keys() & {*DEFINED, "changed", "rotation", "deep", "slices", "keep"}
 
 
 def test_every_slice_of_the_rotation_is_chosen_by_some_commit() -> None:

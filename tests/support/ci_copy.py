@@ -19,9 +19,8 @@ _FILES = (
 _RECORD = """
 import sys
 from tests.tools.progress import record, state
-now = state()
 for name in sys.argv[1:]:
-    record(name, now, "passed in 1 s")
+    record(name, state(name), "passed in 1 s")
 """
 
 

@@ -1,8 +1,10 @@
 """Records which slices have passed, and answers ``.ci/run`` and ``deploy/release`` about slices.
 
-A record holds for one state of the source and one version of Python. The state is a digest of all
-files that git does not ignore, so an edit voids the records, and a commit of tested files does not.
-Records lie in git's own folder, which the worktrees of a clone share. Without git there are none.
+A record holds for one state of the source and one version of Python. A slice's state is a digest of
+all files that git does not ignore, except the test files of other slices. So an edit of the source
+voids all records, and a commit of tested files voids none. Records lie in git's own folder, which
+the worktrees of a clone share; without git there are none. ``keep`` copies them into a tracked
+file, so that a deep run can continue on another machine.
 """
 
 from __future__ import annotations
@@ -12,10 +14,16 @@ import os
 import shutil
 import subprocess
 import sys
+from collections import Counter
+from functools import cache
 from pathlib import Path
+from typing import Final
 
 from tests.tools import outcomes
-from tests.tools.slices import BASE, DEBIAN, GROUPS, ROOT, ROTATION, SLICES, chosen_by
+from tests.tools.slices import BASE, DEBIAN, GROUPS, ROOT, ROTATION, SLICES, chosen_by, uses
+
+_KEPT: Final = ROOT / ".ci" / "passed"
+_WIDTH: Final = max(map(len, SLICES))
 
 
 def git(*arguments: str, root: Path = ROOT) -> str:
@@ -27,34 +35,70 @@ def _is_clone() -> bool:
     return (ROOT / ".git").exists() and shutil.which("git") is not None
 
 
-def state() -> str:
-    """Return the name of the source's state with this Python; empty outside a clone."""
+def _require_clone() -> None:
     if not _is_clone():
-        return ""
-    digest = hashlib.sha256()
+        sys.exit("passed slices are recorded only in a clone: install git, and clone the project")
+
+
+@cache
+def _files() -> dict[str, bytes]:
+    """Return a digest of each file's name, mode and content."""
     names = git("ls-files", "-z", "--cached", "--others", "--exclude-standard").split("\0")
-    for name in sorted(set(names)):
-        if (path := ROOT / name).is_file():
-            content = path.read_bytes()
-            digest.update(f"{name}\0{os.access(path, os.X_OK)}\0{len(content)}\0".encode())
-            digest.update(content)
-    return f"{digest.hexdigest()[:20]}-python{sys.version_info.major}.{sys.version_info.minor}"
+    return {
+        name: hashlib.sha256(
+            f"{name}\0{os.access(path, os.X_OK)}\0".encode() + path.read_bytes()
+        ).digest()
+        for name in sorted(set(names))
+        if (path := ROOT / name).is_file() and path != _KEPT
+    }
 
 
-def _folder(of_state: str) -> Path:
-    return ROOT / git("rev-parse", "--git-common-dir") / "ci-slices" / of_state
+def _source(name: str) -> str:
+    used = [digest for file, digest in _files().items() if not name or uses(name, file)]
+    return hashlib.sha256(b"".join(used)).hexdigest()[:20]
+
+
+def state(name: str = "") -> str:
+    """Return the state of a slice's files, or of all, with this Python; empty outside a clone."""
+    version = f"python{sys.version_info.major}.{sys.version_info.minor}"
+    return f"{_source(name)}-{version}" if _is_clone() else ""
+
+
+@cache
+def _folder() -> Path:
+    return ROOT / git("rev-parse", "--git-common-dir") / "ci-slices"
+
+
+def _known() -> dict[tuple[str, str], str]:
+    """Return results by slice and state. A result of this clone replaces a kept one."""
+    lines = _KEPT.read_text().splitlines() if _KEPT.exists() else []
+    kept = {(name, at): result for name, at, result in (line.split(None, 2) for line in lines)}
+    return kept | {(one.name, one.parent.name): one.read_text() for one in _folder().glob("*/*")}
 
 
 def _records() -> dict[str, str]:
-    now = state()
-    return {path.name: path.read_text() for path in _folder(now).glob("*")} if now else {}
+    known = _known() if _is_clone() else {}
+    return {name: known[key] for name in SLICES if (key := (name, state(name))) in known}
 
 
 def record(name: str, of_state: str, result: str) -> None:
-    """Keep the result of a slice, in the place of any earlier one."""
-    folder = _folder(of_state)
+    """Store the result of a slice, in the place of any earlier one."""
+    folder = _folder() / of_state
     folder.mkdir(parents=True, exist_ok=True)
     (folder / name).write_text(result)
+
+
+def keep() -> str:
+    """Write the passes that hold for the present source, with any Python, into a tracked file."""
+    _require_clone()
+    sources = {name: _source(name) for name in SLICES}
+    lines = [
+        f"{name:<{_WIDTH}} {at} {result}\n"
+        for (name, at), result in sorted(_known().items())
+        if at.partition("-")[0] == sources.get(name) and result.startswith("passed")
+    ]
+    _KEPT.write_text("".join(lines))
+    return f"Passes in {_KEPT.relative_to(ROOT)}: {len(lines)}. Commit the file to keep them."
 
 
 def pending(group: str) -> str:
@@ -67,8 +111,7 @@ def pending(group: str) -> str:
 
 def require(group: str) -> str:
     """Exit with an error unless all slices of a group have passed."""
-    if not _is_clone():
-        sys.exit("passed slices are recorded only in a clone: install git, and clone the project")
+    _require_clone()
     if left := pending(group):
         sys.exit(f"slices that have not passed for the source {state()}: {left}")
     return f"All {len(GROUPS[group])} slices of `{group}` have passed for the source {state()}."
@@ -87,7 +130,7 @@ def table(commit: str = "HEAD") -> str:
     lines = [f"Source: {state() or 'not a clone, so nothing is recorded'}"]
     for name, one in SLICES.items():
         group = "always" if one == BASE else "rotation" if one in ROTATION else "deep"
-        lines.append(f"{name:<20} {group:<9} {records.get(name, 'not run')}")
+        lines.append(f"{name:<{_WIDTH}} {group:<9} {records.get(name, 'not run')}")
     return "\n".join([*lines, f"{commit} chooses: {chosen(commit)}"])
 
 
@@ -96,11 +139,11 @@ def end(name: str, run: str, state_at_start: str, seconds: str) -> str:
     found = outcomes.close_slice(Path(run), name)
     verdict = "failed" if any(one.verdict in outcomes.FAILURES for one in found) else "passed"
     result = f"{verdict} in {seconds} s"
-    if skipped := sum(one.verdict == "skipped" for one in found):
-        result += f", {skipped} skipped"
+    counts = Counter(one.verdict for one in found)
+    result += "".join(f", {count} {word}" for word, count in sorted(counts.items()))
     if not state_at_start:
         result += "; not recorded outside a clone"
-    elif state_at_start != state():
+    elif state_at_start != state(name):
         result += "; not recorded, since the source changed meanwhile"
     else:
         record(name, state_at_start, result)
@@ -129,7 +172,7 @@ def names() -> str:
 
 
 if __name__ == "__main__":
-    commands = chosen, end, names, needs, pending, programs, require, state, steps, table
+    commands = chosen, end, keep, names, needs, pending, programs, require, state, steps, table
     try:
         print({one.__name__: one for one in commands}[sys.argv[1]](*sys.argv[2:]))
     except subprocess.CalledProcessError as error:

@@ -8,6 +8,7 @@ standard library, since it is read before anything is installed.
 
 from __future__ import annotations
 
+import re
 import zlib
 from collections.abc import Collection, Sequence
 from functools import cache
@@ -61,6 +62,7 @@ DEBIAN: Final = {
 _BRIDGES: Final = {"kafka", "postgres", "redis"}
 _FRAMEWORKS: Final = set(ENVIRONMENT_FOLDERS) - _BRIDGES
 _OF_BRIDGES: Final = "kafka postgres pgbouncer redis"
+_TEST_FILE: Final = re.compile(r"tests/(.+/)?test_\w+\.py")
 _HOUSE_RULES: Final = "tests/test_tidy.py"
 
 
@@ -175,6 +177,18 @@ def slices_of_file(file: str) -> tuple[Slice, ...]:
     """Return the slices that collect a file, which is named from the root of the checkout."""
     base = () if environment_of(ROOT / file) else (BASE,)
     return (*base, *_owners(file, ROTATION), *_owners(file, DEEP))
+
+
+def uses(name: str, file: str) -> bool:
+    """Return whether an edit of a file can change the result of a slice.
+
+    No module imports a test file, so such a file matters only to the slices that collect it. A
+    slice without paths or environments chooses its tests in another way, and may use any of them.
+    """
+    one = SLICES[name]
+    if not _TEST_FILE.fullmatch(file) or (one.paths is None and not one.environments):
+        return True
+    return one in slices_of_file(file)
 
 
 def slices_of_test(test: str, markers: Collection[str]) -> list[str]:
