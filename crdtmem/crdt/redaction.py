@@ -8,7 +8,8 @@ labels, which callers cannot name. A removal has no entry and is always emptied.
 
 Erasures of persons redact chosen entries and their removals in the same way. An erased entry that
 superseded one that stays becomes a plain removal at its place: reads of the past find deltas by
-their place, and would show the older entry again.
+their place, and would show the older entry again. A removal that is redacted only for its metadata
+keeps its place and its author, so that it can still be undone.
 
 A redacted batch keeps dots, transactions, orders, dependencies and region, and names the hash of
 the original, so that the chain of hashes stays intact. No replica joins it from a peer: only
@@ -37,7 +38,15 @@ from crdtmem.crdt.datatypes import NESTED, SHAPES
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.differences import chosen_entries
 from crdtmem.crdt.dot_bitmap import DotBitmap
-from crdtmem.crdt.entries import AUTHOR, OPERATION_ID, SEQUENCE_BITS
+from crdtmem.crdt.entries import (
+    AUTHOR,
+    MOVED,
+    OPERATION_ID,
+    SEQUENCE_BITS,
+    TRUST,
+    Metadata,
+    is_moved,
+)
 from crdtmem.crdt.snapshot import encode_chunks, load_chunk
 from crdtmem.crdt.table import State
 from crdtmem.errors import MalformedFrame
@@ -66,6 +75,7 @@ LiveDots = Mapping[SpaceName, Dots]
 
 _REDACTED_SPACE: Final[SpaceName] = ()
 _ALL_AT_ONCE: Final = 1 << 62
+_OF_WRITER: Final = (AUTHOR, OPERATION_ID, TRUST)
 
 Part = tuple[Any, ...]
 
@@ -120,7 +130,7 @@ def _redact(
     is_changed = False
     for order, physical_us, metadata, parts in listed:
         kept: list[Part] = []
-        keeps_all, keeps_any = True, False
+        keeps_all, keeps_any, keeps_removal = True, False, False
         if author_of is not None and metadata and AUTHOR in metadata:
             author = author_of(metadata[AUTHOR], dot)
             is_changed |= author != metadata[AUTHOR]
@@ -135,6 +145,7 @@ def _redact(
             for piece, stays in pieces:
                 kept.append(piece)
                 keeps_all, keeps_any = keeps_all and stays, keeps_any or stays
+                keeps_removal |= part[4] is None and piece[0] != nowhere
             dot += count
         used |= {part[0] for part in kept}
         if hide_id is not None and not keeps_all and metadata and OPERATION_ID in metadata:
@@ -142,8 +153,9 @@ def _redact(
             is_changed |= hidden != metadata[OPERATION_ID]
             metadata = {**metadata, OPERATION_ID: hidden}
         # A transaction of which no delta stays as it was loses its metadata too.
-        is_changed |= bool(metadata) and not (keeps_all or keeps_any)
-        transactions.append((order, physical_us, metadata if keeps_any else None, tuple(kept)))
+        shared = metadata if keeps_any else _writer_of(metadata) if keeps_removal else None
+        is_changed |= bool(metadata) and not keeps_all and shared != metadata
+        transactions.append((order, physical_us, shared, tuple(kept)))
     if not is_changed:
         return None
     left = [name if number in used else _REDACTED_SPACE for number, name in enumerate(names)]
@@ -153,6 +165,10 @@ def _redact(
         previous += hash_of(data)
     return pack((REDACTED_VERSION, *body[1:4], previous, *body[5:8], left, *body[9:11],
                  transactions))  # fmt: skip
+
+
+def _writer_of(metadata: Metadata | None) -> Metadata | None:
+    return {name: one for name, one in (metadata or {}).items() if name in _OF_WRITER} or None
 
 
 def _pieces(
@@ -173,6 +189,8 @@ def _pieces(
         values = tuple(unpack_rows(values))
     names = None if type(keys) is str else list(unpack_keys(keys))
     removing = live.removing if type(live) is SurvivingDots else ()
+    # Without its mark, a removal that serves a move would appear in the history.
+    mark = {MOVED: metadata[MOVED]} if values is None and metadata and is_moved(metadata) else None
     runs = groupby(range(count), lambda at: (dot + at in live, dot + at in removing))
     for (is_live, removes), run in runs:
         places = list(run)
@@ -188,7 +206,7 @@ def _pieces(
             None if fields is None else fields[chosen],
             values[chosen] if is_live and values is not None else None,
             column if column is not None and any(column) else None,
-            metadata if is_live else None,
+            metadata if is_live else mark,
         )
         yield piece, is_live
 

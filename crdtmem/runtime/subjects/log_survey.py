@@ -23,7 +23,7 @@ fetch that part of the history from another member.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence, Set
+from collections.abc import Container, Iterable, Sequence, Set
 from functools import partial
 from itertools import takewhile
 from typing import Any, Final, NamedTuple
@@ -110,6 +110,7 @@ class LogSurvey:
         self.found: set[str] = set()
         """The erasures for which the log held entries."""
         self.gone = DotBitmap()
+        self._gone_from_log: Container[int] = ()
         # The dots in the log, and the deltas that keep their places even if they are erased.
         self._held = DotBitmap()
         self._superseding_kept = DotBitmap()
@@ -234,11 +235,12 @@ class LogSurvey:
                     if self._erased.drop_of(space) is None:
                         covered = self.removals.setdefault(space, VersionVector())
                         covered.join({dot >> SEQUENCE_BITS: dot & SEQUENCE_MASK})
-                elif found := self._erased.erasure_by_subject(dot, segment.stamp, self._joined):
-                    # The removed entry is not erased, but the removal's metadata names the person.
-                    self.found.add(found.id)
+                elif self._erased.erasure_by_subject(dot, segment.stamp, self._joined):
+                    # The removal's metadata names the person. It is not added to ``found``: beside
+                    # a counter's reset the name stays, and each pass would report it again.
                     self._add(segment.space, (dot,))
-                    self._superseding_kept.update((dot,))
+                    if not all(map(self._gone_from_log.__contains__, superseded)):
+                        self._superseding_kept.update((dot,))
                 else:
                     # An earlier pass may have made this removal from an erased entry. A late
                     # member's removal of that entry then adds it to ``gone`` again.
@@ -335,8 +337,9 @@ class LogSurvey:
                 changed[record.ordinal] = data
         return changed
 
-    def feed_quarantine(self, store: Store) -> None:
-        """Collect the erased dots in the quarantined records."""
+    def feed_quarantine(self, store: Store, gone_from_log: Container[int] = ()) -> None:
+        """Collect the erased dots in the quarantined records, given those of the log."""
+        self._gone_from_log = gone_from_log
         batches: list[Batch] = []
         for record in store.quarantined():
             batch = _quarantined_batch(record)
@@ -360,7 +363,7 @@ class LogSurvey:
             is_sound = record.kind == KIND_BATCH and content_digest(record.data) == record.digest
             is_kept = is_sound and not any(mark in record.data for mark in _MARKS)
             return None if is_kept or not record.data else b""
-        live = dict.fromkeys(self.spaces, SurvivingDots(self.gone))
+        live = dict.fromkeys(self.spaces, SurvivingDots(self.gone, self._superseding_kept))
         return redact_batch(record.data, live, self._author_of, self._hide_id)
 
     def changes(self, dots: range) -> bool:

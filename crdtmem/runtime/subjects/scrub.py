@@ -148,7 +148,7 @@ class SubjectScrub:
             yield InStore(partial(forget_ends, store, partial(is_dropped, erased), ERASURES_SPACE))
             executor.space_beginnings = yield InStore(partial(read_space_beginnings, store))
         kept = LogSurvey(copy(erased), joined)
-        yield InStore(partial(kept.feed_quarantine, store))
+        yield InStore(partial(kept.feed_quarantine, store, survey.gone))
         steps = store.rewrite_quarantined(kept.redact_quarantined_record)
         while not (yield InStore(partial(_step_and_check_done, steps))):
             continue

@@ -12,7 +12,7 @@ from crdtmem import Policy, UnknownName
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_key
 from crdtmem.node.access.key_records import commit_as_node
-from crdtmem.runtime.subjects import export, scrub
+from crdtmem.runtime.subjects import export, log_survey, scrub
 from crdtmem.runtime.subjects.receipts import faults_of
 from crdtmem.runtime.subjects.requests import drop_other_tenants, note_backup
 from crdtmem.runtime.subjects.waits import STORE
@@ -59,7 +59,7 @@ def test_received_entries_leave_the_log(monkeypatch, send, wider):
             words = {"gone-", "kept-value", "kept-event", "by-places", "by-replace"}
             assert {one for one in words if one.encode() in log} == words - {"gone-", f"by-{wider}"}
 
-    monkeypatch.setattr(scrub, "_SLICE_RECORDS", 2)
+    monkeypatch.setattr(log_survey, "_SLICE_RECORDS", 2)
     monkeypatch.setattr(export, "_RECORDS_AT_ONCE", 2)
     run(body)
 
@@ -78,6 +78,44 @@ def test_quarantine_keeps_only_what_can_be_rescued_and_names_no_erased_person():
         first, second, *others = [record.data for record in held]
         assert (b"gone" in first + second, b"kept" in second) == (False, True)
         assert others == [b"later format", b"", b""]
+
+    with_memory(fresh_url(), body)
+
+
+def test_marked_deletion_loses_the_name_and_can_still_be_undone():
+    async def body(memory):
+        await memory.space("s").put("city", "Rome")
+        await memory.session(author="bot", about="gone-name").space("s").delete("city")
+        await memory.erase("gone-name", reason="asked")
+        assert b"gone-name" not in await scrubbed_log(memory)
+        await memory.undo(author="bot", since=0)
+        assert await memory.space("s").get("city") == "Rome"
+
+    with_memory(fresh_url(), body)
+
+
+def test_marked_deletion_of_a_moved_fact_stays_one_version_of_its_history():
+    async def body(memory):
+        facts = memory.space("s").facts
+        added = await facts.add("likes tea", user="bob")
+        await memory.move_facts("s")
+        await memory.session(author="bot", about="gone-name").space("s").facts.delete(added.id)
+        before = [(one.dot, one.author) for one in (await facts.history(added.id)).versions]
+        await memory.erase("gone-name", reason="asked")
+        assert b"gone-name" not in await scrubbed_log(memory)
+        assert [(one.dot, one.author) for one in (await facts.history(added.id)).versions] == before
+
+    with_memory(fresh_url(), body)
+
+
+def test_counter_of_a_map_that_an_unmarked_session_deletes_leaves_no_name():
+    async def body(memory):
+        marked = memory.session(about="gone-name").space("s").map("m")
+        await marked.apply("visits", "counter", "increment", 1)
+        await marked.set("city", "gone-city")
+        await memory.space("s").map("m").delete()
+        await memory.erase("gone-name", reason="asked")
+        assert b"gone-" not in await scrubbed_log(memory)
 
     with_memory(fresh_url(), body)
 

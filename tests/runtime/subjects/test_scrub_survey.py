@@ -146,6 +146,26 @@ def test_marked_removal_of_an_unmarked_entry_keeps_its_place_and_loses_the_name(
     ]
 
 
+@pytest.mark.parametrize("is_entry_erased", [False, True])
+def test_marked_removal_in_the_quarantine_keeps_its_key_unless_the_entry_is_erased(is_entry_erased):
+    node, survey = KernelNode(), LogSurvey(erased_ann(), VersionVector())
+    node.put("city", "Rome")
+    node.commit(operation("register", "city", "delete"), metadata=ANN)
+    removal = records_of(node)[1]
+    store = SimpleNamespace(quarantined=lambda: [removal])
+    survey.feed_quarantine(store, [node.dot(1)] * is_entry_erased)
+    data = survey.redact_quarantined_record(removal)
+    assert (b"city" in data, b"ann" in data) == (not is_entry_erased, False)
+
+
+def test_marked_removal_beside_a_reset_is_not_reported_by_each_pass():
+    node = KernelNode()
+    node.commit(operation("map", "m", "apply", "c", "counter", "increment", 2))
+    node.commit(operation("map", "m", "set", "city", "Rome"))
+    node.commit(operation("map", "m", "delete"), metadata=ANN)
+    assert surveyed(erased_ann(), records_of(node)).found == set()
+
+
 def test_later_removal_and_chunk_of_a_redacted_entry_go_too():
     node = KernelNode()
     node.put("k", 1, metadata=ANN)
