@@ -18,7 +18,7 @@ from tests.support.ci_copy import commit, copy_ci, record_as_passed, run_script
 from tests.support.servers import INSTALLERS
 from tests.tools import outcomes
 from tests.tools.outcomes import Outcome
-from tests.tools.slices import DEBIAN, DEEP, ROTATION, SLICES, chosen_by, slices_of_test
+from tests.tools.slices import DEBIAN, DEEP, ROTATION, SLICES, chosen_by, slices_of_test, uses
 
 SCRIPT = (ROOT / ".ci" / "run").read_text(encoding="utf-8")
 DEFINED = re.findall(r"^step_(\w+)\(\)", SCRIPT, re.MULTILINE)
@@ -111,7 +111,7 @@ def test_record_outlives_commit_but_not_edit(copy: Path) -> None:
 
 @pytest.mark.slow
 def test_edit_of_a_test_file_voids_only_the_slices_that_may_run_it(copy: Path) -> None:
-    record_as_passed(copy, {"base", "store", "node", "deep-node", "deep-macos", "deep-kafka-1"})
+    record_as_passed(copy, {"base", "store", "node", "deep-node", "deep-windows", "deep-kafka-1"})
     (copy / "tests/node").mkdir()
     (copy / "tests/node/test_new.py").write_text("one")
     assert results(copy).keys() == {"store", "deep-kafka-1"}
@@ -156,6 +156,11 @@ def test_slice_refuses_environment_of_another_python(copy: Path) -> None:
     python.write_text("#!/bin/sh\necho '(3, 0)'\n")
     python.chmod(0o755)
     assert play(copy, "model", failed=1) == {}
+
+
+def test_base_depends_on_the_tests_of_integrations_because_it_lints_them() -> None:
+    file = "tests/integrations/langgraph/test_runs.py"
+    assert [uses(name, file) for name in ("base", "deep-frameworks", "core")] == [True, True, False]
 
 
 def test_named_steps_run_alone_in_their_order(copy: Path) -> None:

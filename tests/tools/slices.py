@@ -183,12 +183,12 @@ def uses(name: str, file: str) -> bool:
     """Return whether an edit of a file can change the result of a slice.
 
     No module imports a test file, so such a file matters only to the slices that collect it. A
-    slice without paths or environments chooses its tests in another way, and may use any of them.
+    slice without paths or environments may use any test file, as do ``BASE``, which lints them all,
+    and the slice that runs some of them under Wine.
     """
     one = SLICES[name]
-    if not _TEST_FILE.fullmatch(file) or (one.paths is None and not one.environments):
-        return True
-    return one in slices_of_file(file)
+    uses_any = (one.paths is None and not one.environments) or "wine" in one.needs.split()
+    return uses_any or not _TEST_FILE.fullmatch(file) or one in slices_of_file(file)
 
 
 def slices_of_test(test: str, markers: Collection[str]) -> list[str]:
