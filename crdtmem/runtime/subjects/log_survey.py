@@ -23,7 +23,7 @@ fetch that part of the history from another member.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Sequence, Set
+from collections.abc import Iterable, Sequence, Set
 from functools import partial
 from itertools import takewhile
 from typing import Any, Final, NamedTuple
@@ -49,7 +49,7 @@ from crdtmem.crdt.entries import (
     as_siblings,
 )
 from crdtmem.crdt.policy import ERASURES_SPACE, HIDDEN_SPACES
-from crdtmem.crdt.redaction import AuthorOf, SurvivingDots, is_redacted, redact_batch
+from crdtmem.crdt.redaction import AuthorOf, Dots, SurvivingDots, is_redacted, redact_batch
 from crdtmem.crdt.snapshot import load_chunk
 from crdtmem.crdt.subjects import Erasure, hashed_operation_id, is_by_erasure
 from crdtmem.crdt.table import State
@@ -110,7 +110,7 @@ class LogSurvey:
         self.found: set[str] = set()
         """The erasures for which the log held entries."""
         self.gone = DotBitmap()
-        self._gone_from_log: Container[int] = ()
+        self._gone_from_log: Dots = frozenset()
         # The dots in the log, and the deltas that keep their places even if they are erased.
         self._held = DotBitmap()
         self._superseding_kept = DotBitmap()
@@ -337,7 +337,7 @@ class LogSurvey:
                 changed[record.ordinal] = data
         return changed
 
-    def feed_quarantine(self, store: Store, gone_from_log: Container[int] = ()) -> None:
+    def feed_quarantine(self, store: Store, gone_from_log: Dots = frozenset()) -> None:
         """Collect the erased dots in the quarantined records, given those of the log."""
         self._gone_from_log = gone_from_log
         batches: list[Batch] = []
