@@ -41,8 +41,15 @@ async def fill(memory: Memory, texts: dict[str, list[str]]) -> None:
 
 
 def walks(memory: Memory, texts: dict[str, list[str]]) -> dict[str, Walk]:
-    """Return the walks by name; the erasures come last, since they change the answers."""
-    users = list(texts)
+    """Return the walks by name. Erasures change the answers, and recall's index slows erasures."""
+    users, facts = list(texts), memory.space("app").facts
+
+    async def each_user(_: int) -> int:
+        return sum([len(await facts.of(user=user).get_all(limit=1)) for user in users])
+
+    async def listed(turn: int) -> int:
+        where = {"text": texts[users[turn]][0]}
+        return len(await facts.get_all(where=where, everybody=True, limit=1_000))
 
     async def selected(prefix: str, datatype: str, where: Any = None) -> int:
         count, after = 0, None
@@ -53,6 +60,9 @@ def walks(memory: Memory, texts: dict[str, list[str]]) -> dict[str, Walk]:
             count, after = count + len(page), page.after
             if after is None:
                 return count
+
+    async def recall(turn: int) -> int:
+        return len(await facts.recall(texts[users[-1 - turn]][0], count=1, everybody=True))
 
     async def newest(_: int) -> list[str]:
         return [item.key for item in await memory.select("items", newest=True)]
@@ -82,7 +92,7 @@ def walks(memory: Memory, texts: dict[str, list[str]]) -> dict[str, Walk]:
             assert elapsed_s < _ERASURE_S, "the erasure has not ended"
             if all(row["erased_us"] for row in (await memory.erasures())[0]["members"]):
                 break
-        return await memory.space("app").facts.of(user=users[turn]).count()
+        return await facts.of(user=users[turn]).count()
 
     def of(what: str, prefix: str, datatype: str, ranged: dict[str, Any]) -> dict[str, Walk]:
         def text(turn: int) -> dict[str, str]:
@@ -102,10 +112,14 @@ def walks(memory: Memory, texts: dict[str, list[str]]) -> dict[str, Walk]:
         **of("facts", "app", "fact", {"text": {"$gte": "Wants an e"}}),
         **of("registers", "items", "register", {"rank": {"$gte": 99}}),
         "select the newest registers": newest,
+        "read a fact of each user": each_user,
+        "count the facts of everybody": lambda _: facts.count(everybody=True),
+        "list the facts of everybody by a text": listed,
         "mentions of words": mentions,
         "export": export,
         **({"read the first copy of a bridge": first_copy} if _HAS_PAGES else {}),
         "erase a user, bytes included": erase,
+        "recall among everybody": recall,
     }
 
 
