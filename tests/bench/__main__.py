@@ -43,6 +43,7 @@ SUITES = (
     "fetching",
     "members",
     "bounds",
+    "sizes",
     "wan",
 )
 
