@@ -44,9 +44,6 @@ def walks(memory: Memory, texts: dict[str, list[str]]) -> dict[str, Walk]:
     """Return the walks by name. Erasures change the answers, and recall's index slows erasures."""
     users, facts = list(texts), memory.space("app").facts
 
-    async def each_user(_: int) -> int:
-        return sum([len(await facts.of(user=user).get_all(limit=1)) for user in users])
-
     async def listed(turn: int) -> int:
         where = {"text": texts[users[turn]][0]}
         return len(await facts.get_all(where=where, everybody=True, limit=1_000))
@@ -112,7 +109,6 @@ def walks(memory: Memory, texts: dict[str, list[str]]) -> dict[str, Walk]:
         **of("facts", "app", "fact", {"text": {"$gte": "Wants an e"}}),
         **of("registers", "items", "register", {"rank": {"$gte": 99}}),
         "select the newest registers": newest,
-        "read a fact of each user": each_user,
         "count the facts of everybody": lambda _: facts.count(everybody=True),
         "list the facts of everybody by a text": listed,
         "mentions of words": mentions,
