@@ -77,6 +77,7 @@ def _suites() -> Lines:
         suite, about = run["options"]["suite"], run["about"]
         judged = [row["pass"] for row in run["rows"] if row["pass"] is not None]
         part = f" (`{only}`)" if (only := run["options"].get("only")) else ""
+        part += " with `--whole`" if run["options"].get("whole") else ""
         met = f"{sum(judged)} of {len(judged)}" if judged else "no targets"
         yield (
             f"[`{suite}`](../tests/bench/{suite}.py){part}",
@@ -194,9 +195,12 @@ def _walks() -> Lines:
     for name, label in {
         "select all facts": "selecting all facts",
         "select facts by a range": "selecting facts [with a filter](users.md#what-questions-cost)",
-        "select facts by a text": "the same for equality with an ASCII string",
+        "select facts by a text": "selecting facts whose text equals an ASCII string",
         "select all registers": "selecting all registers",
         "select registers by a range": "selecting registers with a filter that few match",
+        "count the facts of everybody": "`count(everybody=True)`",
+        "list the facts of everybody by a text": "`get_all(everybody=True)`, if few facts match",
+        "recall among everybody": "`recall(everybody=True)`, once the indexes are built",
         "mentions of words": "a text search with `mentions`",
         "export": "an export",
         "read the first copy of a bridge": "reading for a bridge's initial copy",
