@@ -15,6 +15,7 @@ import re
 import sys
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -38,6 +39,21 @@ async def fill(memory: Memory, texts: dict[str, list[str]]) -> None:
         await asyncio.gather(
             *[items.put(f"note-{at}", {"text": text, "rank": at}) for at, text in enumerate(some)]
         )
+
+
+async def first_copy(memory: Memory, _: int) -> int:
+    """Read every key as a bridge does for its initial copy, and return their number."""
+    from crdtmem.integrations.bridge.memory_pages import key_pages
+    from crdtmem.integrations.bridge.target import Selection
+
+    count = 0
+    async for page in key_pages(memory, Selection()):
+        # An earlier bridge lists only the keys, and then reads each.
+        unread: list[Any] = [one for one in page if not hasattr(one, "reading")]
+        for place in unread:
+            await memory.read(*place)
+        count += len(page)
+    return count
 
 
 def walks(memory: Memory, texts: dict[str, list[str]]) -> dict[str, Walk]:
@@ -70,19 +86,6 @@ def walks(memory: Memory, texts: dict[str, list[str]]) -> dict[str, Walk]:
     async def export(_: int) -> int:
         return sum([record["space"][0] in ("app", "items") async for record in memory.export()])
 
-    async def first_copy(_: int) -> int:
-        from crdtmem.integrations.bridge.memory_pages import key_pages
-        from crdtmem.integrations.bridge.target import Selection
-
-        count = 0
-        async for page in key_pages(memory, Selection()):
-            # An earlier bridge lists only the keys, and then reads each.
-            unread: list[Any] = [one for one in page if not hasattr(one, "reading")]
-            for place in unread:
-                await memory.read(*place)
-            count += len(page)
-        return count
-
     async def erase(turn: int) -> int:
         await memory.erase(users[turn], reason="asked")
         async for elapsed_s in every(_POLL_S):
@@ -113,7 +116,7 @@ def walks(memory: Memory, texts: dict[str, list[str]]) -> dict[str, Walk]:
         "list the facts of everybody by a text": listed,
         "mentions of words": mentions,
         "export": export,
-        **({"read the first copy of a bridge": first_copy} if _HAS_PAGES else {}),
+        **({"read the first copy of a bridge": partial(first_copy, memory)} if _HAS_PAGES else {}),
         "erase a user, bytes included": erase,
         "recall among everybody": recall,
     }
