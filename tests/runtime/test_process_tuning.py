@@ -110,7 +110,9 @@ def test_tuned_collector_frees_cycle_that_became_garbage_after_freeze(tmp_path: 
         connection.itself, cycle = connection, weakref.finalize(connection, int)
         with SyncMemory.open("memory:") as memory:
             fill(memory)
-            assert "is frozen" in changed()
+            # The runtime's thread unfreezes all objects during each collection.
+            while "is frozen" not in changed():
+                time.sleep(0.01)
             del connection
             # Only growth starts a collection, so the heap grows again until the cycle is freed.
             grown, tenth = [], sys.getallocatedblocks() // 10
