@@ -35,8 +35,8 @@ from crdtmem import Limits, Memory, connect
 from tests.bench.report import Row, show_progress
 from tests.bench.service_peers import a_node
 
-_MIB: Final = 1 << 20
-_KEYS: Final = 200
+MIB: Final = 1 << 20
+KEYS: Final = 200
 _CALLERS: Final = 50
 _VALUE: Final = {"url": "https://example.com/reports/2031.pdf", "pages": 12}
 
@@ -58,7 +58,9 @@ class Plan:
         return cls(writes=20_000, finished=2_000, waiting=10_000, calls=300)
 
 
-async def _by_callers(count: int, call: Callable[[int], Awaitable[Any]]) -> None:
+async def by_callers(count: int, call: Callable[[int], Awaitable[Any]]) -> None:
+    """Make ``count`` numbered calls, shared among concurrent callers."""
+
     async def caller(first: int) -> None:
         for number in range(first, count, _CALLERS):
             await call(number)
@@ -66,7 +68,8 @@ async def _by_callers(count: int, call: Callable[[int], Awaitable[Any]]) -> None
     await asyncio.gather(*map(caller, range(_CALLERS)))
 
 
-def _store_bytes(folder: Path) -> int:
+def store_bytes(folder: Path) -> int:
+    """Return the size of the SQLite store in a folder, with its write-ahead log."""
     return sum(one.stat().st_size for one in folder.glob("store.db*"))
 
 
@@ -78,20 +81,20 @@ async def _node_after_writes(plan: Plan, folder: Path, kind: str) -> list[Row]:
             space = memory.space("team")
 
             async def write(number: int) -> None:
-                key = f"key-{number % _KEYS}"
+                key = f"key-{number % KEYS}"
                 is_put = kind != "increments"
                 await (space.put(key, number) if is_put else space.counter(key).increment())
                 if number % 1_000 == 0:
-                    sizes.append(process.memory_info().rss / _MIB)
+                    sizes.append(process.memory_info().rss / MIB)
 
-            await _by_callers(plan.writes, write)
-            last = process.memory_info().rss / _MIB
+            await by_callers(plan.writes, write)
+            last = process.memory_info().rss / MIB
     extra = {
         "at_start": round(sizes[0]),
         "peak": round(max(sizes)),
-        "disk_bytes_per_write": _store_bytes(folder) // plan.writes,
+        "disk_bytes_per_write": store_bytes(folder) // plan.writes,
     }
-    name = f"a node with {_KEYS} keys after {plan.writes:,} writes: {kind}"
+    name = f"a node with {KEYS} keys after {plan.writes:,} writes: {kind}"
     return [Row(name, last, "MiB", "the aim", 150 if kind == "puts" else None, extra=extra)]
 
 
@@ -111,7 +114,7 @@ async def _finished_tasks(plan: Plan, folder: Path, _: str) -> list[Row]:
         async def heap_bytes(count: int) -> int:
             nonlocal ahead_ns
             for _ in range(count // 1_000):
-                await _by_callers(1_000, lambda _: _work(tasks))
+                await by_callers(1_000, lambda _: _work(tasks))
                 # The pace of one task a second, at which the answers to workers expire.
                 ahead_ns += 1_000 * 10**9
                 await tasks.counts()
@@ -159,9 +162,9 @@ async def _disk_per_call(plan: Plan, folder: Path, _: str) -> list[Row]:
                 return int(disk["history"] + disk["events"] + disk["checkpoints"])
 
             calls: dict[str, Callable[[int], Awaitable[Any]]] = {
-                "put": lambda number: space.put(f"key-{number % _KEYS}", _VALUE),
+                "put": lambda number: space.put(f"key-{number % KEYS}", _VALUE),
                 "event": lambda _: space.stream("calls").publish(_VALUE),
-                "fact": lambda number: space.facts.of(user=f"user-{number % _KEYS}").add(
+                "fact": lambda number: space.facts.of(user=f"user-{number % KEYS}").add(
                     f"Order {number} was sent to the office in Oslo.", key="order"
                 ),
                 "task": lambda _: _work(space.tasks),

@@ -40,7 +40,7 @@ from crdtmem import Limits, Memory
 from crdtmem.crdt.operation_ids import RANDOM_BYTES, timed_operation_id
 from crdtmem.runtime.allowance import DEFAULT_BYTES
 from crdtmem.store import open_store
-from tests.bench.bounds import _KEYS, _MIB, _by_callers, _store_bytes
+from tests.bench.bounds import KEYS, MIB, by_callers, store_bytes
 from tests.bench.report import Row, show_progress
 from tests.bench.service_peers import a_node
 from tests.bench.tenants_data import FACTS_PER_USER, SPACE, fill, user_name
@@ -91,9 +91,9 @@ async def _heap_bytes(memory: Memory) -> int:
 
 async def _bytes_each(memory: Memory, count: int, call: Callable[[int], Awaitable[Any]]) -> float:
     """Make twice ``count`` calls; return the growth of the heap per call of the second half."""
-    await _by_callers(count, call)
+    await by_callers(count, call)
     before = await _heap_bytes(memory)
-    await _by_callers(count, lambda number: call(count + number))
+    await by_callers(count, lambda number: call(count + number))
     return (await _heap_bytes(memory) - before) / count
 
 
@@ -103,9 +103,9 @@ async def _empty_node(_: Plan, folder: Path, *, http: bool) -> list[Row]:
         # A node that is ready still imports modules in the background.
         async for _elapsed_s in every(2):
             before, size = size, process.memory_info().rss
-            if size - before < _MIB:
+            if size - before < MIB:
                 break
-    return [Row("RAM of an empty node" + " with HTTP" * http, size / _MIB, "MiB")]
+    return [Row("RAM of an empty node" + " with HTTP" * http, size / MIB, "MiB")]
 
 
 async def _users(plan: Plan, folder: Path) -> list[Row]:
@@ -161,18 +161,18 @@ async def _operation_ids(plan: Plan, folder: Path, *, kind: str) -> list[Row]:
         async def write(number: int) -> None:
             identity = timed_operation_id(memory.now_us(), os.urandom(RANDOM_BYTES))
             async with memory.transaction(operation_id=identity) as one:
-                space, key = one.space("team"), f"key-{number % _KEYS}"
+                space, key = one.space("team"), f"key-{number % KEYS}"
                 await (space.put(key, number) if kind == "puts" else space.counter(key).increment())
 
-        await _by_callers(count, write)
-    disk = Row("disk per put that shares its commit", _store_bytes(folder) / count, "B")
+        await by_callers(count, write)
+    disk = Row("disk per put that shares its commit", store_bytes(folder) / count, "B")
     for most in (count, 1):
         async with _traced(folder, limits=Limits(operation_ids=most)) as memory:
             heaps.append(await _heap_bytes(memory))
             # A checkpoint would restore the ids, but not what compensates for repeated increments.
             owner = memory.engine.replica.operations if kind == "puts" else memory.engine.retries
             assert len(owner.window) == most, "the start has not filled the window"
-    window = Row(f"RAM of {count:,} operation ids: {kind}", (heaps[0] - heaps[1]) / _MIB, "MiB")
+    window = Row(f"RAM of {count:,} operation ids: {kind}", (heaps[0] - heaps[1]) / MIB, "MiB")
     return [window, disk] if kind == "puts" else [window]
 
 
