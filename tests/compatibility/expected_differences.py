@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import re
+import sys
 import tomllib
 from collections.abc import Sequence
 from pathlib import Path
@@ -26,6 +27,8 @@ class Difference(NamedTuple):
     helpers: Sequence[str] = ()
     run: bool = True
     """False for a test that must not run today, such as one that would now dial a made-up host."""
+    since_python: Sequence[int] = (3, 0)
+    """The oldest Python on which the tests differ; on older ones they must pass."""
 
 
 def read_differences(folder: Path) -> list[Difference]:
@@ -49,8 +52,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             if cases and not listed:
                 raise pytest.UsageError(f"{LIST}: no test is called {pattern}")
             expected = pytest.mark.xfail(reason=difference.reason, strict=True, run=difference.run)
-            for item in listed:
-                item.add_marker(expected)
+            if sys.version_info >= tuple(difference.since_python):
+                for item in listed:
+                    item.add_marker(expected)
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:

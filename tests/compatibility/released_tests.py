@@ -123,7 +123,9 @@ def _pytest(home: Path, integration: str, arguments: Sequence[str]) -> int:
     environment.pop("CRDTMEM_DEEP", None)
     # A module that has moved warns of it, and works. So does a label with a slash.
     ignored = "-Wignore::DeprecationWarning", "-Wignore:a slash in a label:UserWarning"
-    command = [python, "-m", "pytest", f"-p{_PLUGIN.stem}", *ignored, "-q"]
+    # The release's tests do not close the errors of urllib, of which Python warns since 3.14.
+    unclosed = "-Wignore:Implicitly cleaning up <HTTPError:ResourceWarning"
+    command = [python, "-m", "pytest", f"-p{_PLUGIN.stem}", *ignored, unclosed, "-q"]
     return subprocess.run([*command, *arguments], cwd=home, env=environment, check=False).returncode
 
 

@@ -125,7 +125,7 @@ def test_helper_that_has_moved_to_support_replaces_that_of_the_release(tmp_path:
     assert replaced == "from tests.node.inside import run\n"
 
 
-def entry(*, reason: str = "Squares.", **names: list[str]) -> str:
+def entry(*, reason: str = "Squares.", **names: list[str] | list[int]) -> str:
     return f"[[difference]]\nreason = {reason!r}\n" + "".join(
         f"{k} = {v}\n" for k, v in names.items()
     )
@@ -145,6 +145,8 @@ WITHOUT_INNER = {
         ({}, "", True, "5 passed"),
         (SQUARES, "", False, f'tests = [\n    "{FILE}::test_public[1]",\n]'),
         (SQUARES, entry(tests=[f"{FILE}::test_public[1]"]), True, "4 passed, 1 xfailed"),
+        (SQUARES, entry(tests=[f"{FILE}::test_public[1]"], since_python=[3, 11]), True, "xfailed"),
+        (SQUARES, entry(tests=[f"{FILE}::test_public[1]"], since_python=[4, 0]), False, "1 failed"),
         (SQUARES, entry(tests=[f"{FILE}::test_public"]), False, "no longer differ"),
         (SQUARES, entry(tests=[f"{FILE}::test_public[1]"], reason=""), False, "no reason"),
         ({}, entry(tests=[f"{FILE}::test_public[3*]"]), False, "no test is called"),
