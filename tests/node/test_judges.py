@@ -192,7 +192,8 @@ def test_verdict_is_refused_at_and_beside_a_released_node(tmp_path):
             with connect_sync(url, timeout_ms=60_000) as memory:
                 facts = alice(memory)
                 rome, oslo = facts.add(ROME).id, facts.add(OSLO, nearest=1)
-                assert ([fact.id for fact in oslo.nearest], facts.conflicts()) == ([rome], [])
+                assert [fact.id for fact in oslo.nearest] == [rome], (url, oslo.reason)
+                assert facts.conflicts() == []
                 with pytest.raises(ConditionFailed, match=why):
                     facts.relate(oslo.id, "replaces", rome)
                 with pytest.raises(ConditionFailed, match=why):
