@@ -255,9 +255,10 @@ class Node:
             for face in node.faces:
                 await face.start()
             if not settings.isolated:
+                metadata = await runtime.in_store(store.metadata)
                 await node.meshing.open()
                 node.peers.start()
-                node.meshing.start()
+                node.meshing.start(metadata)
             runtime.apply(engine.start(runtime.now_us(), found=found))
             runtime.checkpointer.note_written()
             if settings.history.fetch:

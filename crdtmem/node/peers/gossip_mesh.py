@@ -24,7 +24,7 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
-from crdtmem.errors import ConditionFailed, ConfigError
+from crdtmem.errors import ConditionFailed, ConfigError, StoreError
 from crdtmem.node.peers.incarnation import OwnIncarnation
 from crdtmem.node.peers.key_connections import KeyConnections
 from crdtmem.node.peers.keyring import load_ring, read_ring, save_ring
@@ -71,6 +71,7 @@ if TYPE_CHECKING:
 _UPDATE_S: Final = 0.2
 _MAINTENANCE_US: Final = 1_000_000
 _SAVE_RETRY_US: Final = 30_000_000
+_READ_RETRY_S: Final = 0.5
 _MOST_QUEUED_CHANGES: Final = 1_000
 _REFUSED_DATAGRAMS: Final = 10
 _REFUSAL_ALARM_PAUSE_US: Final = 60_000_000
@@ -168,18 +169,18 @@ class MeshMember:
         self.driver = Driver(self._sockets, on_effect=self._happened, events=0)
         await self.driver.open(address)
 
-    def start(self) -> None:
-        """Join the mesh under the replica's id. Raises ``ConfigError``."""
+    def start(self, metadata: Mapping[str, bytes]) -> None:
+        """Join under the replica's id, given the store's metadata. Raises ``ConfigError``."""
         engine, settings, driver = self._runtime.engine, self._settings, self.driver
         assert driver is not None, "open comes first"
-        remembered = self._runtime.store.metadata().get(MESH_MEMORY, b"")
+        remembered = metadata.get(MESH_MEMORY, b"")
         self._saved_addresses = saved_addresses(remembered)
         local, wide = settings.mesh.pools(settings.listen)
         self._announced_address = self._own_address.at(self._peers.address)
         self._check_profile(local)
         self._links = ConnectionPlanner(engine.replica_id, self._announced_address)
         self.mesh = Mesh(
-            Record(engine.replica_id, self._incarnation.begin(), 0, self._profile()),
+            Record(engine.replica_id, self._incarnation.begin(metadata), 0, self._profile()),
             local,
             wide,
             Random(secrets.randbits(64)),  # noqa: S311 - jitter and turns, not secrets
@@ -248,14 +249,25 @@ class MeshMember:
         if before is not None:
             await before
         await self._end(leave=leave)
-        if self._closing:
+        metadata = await self._read_metadata()
+        if metadata is None or self._closing:
             return
         try:
             await self._open_datagrams(self._peers.address)
         except TransportError as error:
             self._alarm("mesh", f"the mesh cannot restart: {error}")
             return
-        self.start()
+        self.start(metadata)
+
+    async def _read_metadata(self) -> Mapping[str, bytes] | None:
+        """Return the store's metadata, after any repair; ``None`` if the node stops before."""
+        while not self._closing:
+            try:
+                return await self._runtime.in_store(self._runtime.store.metadata)
+            except StoreError as error:
+                _log.info("the mesh restarts once the store can be read: %s", error)
+                await asyncio.sleep(_READ_RETRY_S)
+        return None
 
     def _start_next_incarnation(self, mesh: Mesh, generation: int) -> None:
         """Start the next incarnation, whose generation is durable now."""

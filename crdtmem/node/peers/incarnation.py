@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import logging
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from random import Random
 from typing import TYPE_CHECKING, Any
 
@@ -34,11 +34,10 @@ class OwnIncarnation:
         self._runtime = runtime
         self._schedule = IncarnationSchedule(Random(secrets.randbits(64)))  # noqa: S311 - jitter
 
-    def begin(self) -> int:
+    def begin(self, metadata: Mapping[str, bytes]) -> int:
         """Return the generation of a new incarnation, and drop claims that are pending."""
         self._schedule.cancel()
-        store = self._runtime.store
-        return generation_of(store.boot.boot, store.metadata())
+        return generation_of(self._runtime.store.boot.boot, metadata)
 
     def outlived(self, generation: int, *, over: bool = True) -> None:
         """Note a later incarnation of the own id; ``over`` says whether it has ended."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import threading
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -11,17 +12,19 @@ from typing import Any
 import pytest
 
 from crdtmem.client.client import connect
-from crdtmem.errors import ConditionFailed, ConfigError, StoreError
+from crdtmem.errors import ConditionFailed, ConfigError, StoreError, StoreFailed
 from crdtmem.node.handlers.cluster import members_of, mesh_status, ring_of
 from crdtmem.node.node import Node
+from crdtmem.node.peers.gossip_mesh import MeshMember
 from crdtmem.node.peers.keyring import load_ring, save_ring
 from crdtmem.node.settings import parse_address
+from crdtmem.store.sql.store import SqlStore
 from gossip.effects import Remember, Warn
 from gossip.errors import KeyringError, UnknownMember
 from gossip.wire.keyring import Keyring, key_id
 from gossip.wire.packet_codec import KEYS_MAXIMUM
 from tests.support.cluster import free_ports
-from tests.support.inside import alarms, cluster, run, settings_of, started
+from tests.support.inside import alarms, alive, cluster, run, settings_of, started
 from tests.support.waiting import eventually, eventually_answered
 
 
@@ -516,5 +519,60 @@ def test_stopped_mesh_refuses_commands(tmp_path: Path) -> None:
             await node.meshing.driver.close()
             with pytest.raises(ConditionFailed, match="mesh"):
                 node.meshing.command(lambda mesh, now, wall: mesh.install_key(b"n" * 32, now, wall))
+
+    run(play)
+
+
+# ------------------------------------------------------------------ the store
+
+
+def test_mesh_reads_store_on_its_thread_at_start_and_restart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Two threads in one session of PostgreSQL take each other's answers, and wait without end."""
+    metadata, opens, threads = SqlStore.metadata, MeshMember.open, []
+
+    def noting(store: SqlStore) -> Any:
+        threads.append(threading.current_thread().name)
+        return metadata(store)
+
+    async def opened(meshing: MeshMember) -> None:
+        await opens(meshing)
+        monkeypatch.setattr(SqlStore, "metadata", noting)
+
+    async def play() -> None:
+        monkeypatch.setattr(MeshMember, "open", opened)
+        async with started(settings_of(tmp_path, "n0")) as node:
+            before = node.meshing.mesh
+            node.meshing.restart()
+            await eventually(lambda: node.meshing.mesh is not before, "the restart")
+            assert set(threads) == {"crdtmem-store"}
+
+    run(play)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_repaired", [True, False])
+def test_restart_of_mesh_waits_for_repair_of_store_or_end_of_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_repaired: bool
+) -> None:
+    refused = []
+
+    def refuse() -> None:
+        refused.append(1)
+        raise StoreFailed("the server is away")
+
+    async def play() -> None:
+        async with cluster(tmp_path, 2) as (first, second):
+            before = second.meshing.mesh
+            monkeypatch.setattr(second.runtime.store, "metadata", refuse)
+            second.meshing._restart(leave=False)
+            await eventually(lambda: len(refused) > 3, "several attempts")
+            assert second.meshing.mesh is before
+            if is_repaired:
+                monkeypatch.undo()
+                await eventually(lambda: second.meshing.mesh is not before, "the restart")
+                await eventually(lambda: alive(first) == alive(second) == 1, "sight of both")
+            assert second.runtime.defect is None
 
     run(play)
