@@ -680,10 +680,10 @@ class AdmissionSettings(Section):
 
     memory_bytes: Annotated[int, Field(ge=0)] | Literal["auto"] = "auto"
     """Memory limit of the process. Above 85 % of it new writes are refused, and replication from
-    other members pauses, until the process takes less than 75 %; reads and deletes go on. auto: the
-    memory of the machine, or the limit of its control group or of the process (ulimit) if that is
-    less. 0: no limit. At least eight times admission.in_flight_bytes, since the requests in flight
-    may need that much."""
+    other members pauses, until the process takes less than 75 %, or less than 85 % for ten seconds;
+    reads and deletes go on. auto: the memory of the machine, or the limit of its control group or
+    of the process (ulimit) if that is less. 0: no limit. At least eight times
+    admission.in_flight_bytes, since the requests in flight may need that much."""
 
     def check_memory(self) -> None:
         """Raise ``ConfigError`` if the requests in flight alone could exceed ``memory_bytes``."""

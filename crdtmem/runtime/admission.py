@@ -28,9 +28,10 @@ pace. Those that do not fit into it stay in the first.
 for a second are disconnected, those with the most unread bytes first.
 
 *Memory*: above a high-water mark, writes are refused unless they only remove, until memory is below
-the low-water mark. Those of other replicas wait meanwhile (``room``). Near the ceiling the budget
-shrinks, since a byte in flight may take up to twenty in memory. ``memory_pressure`` measures; time
-and memory are inputs here.
+the low-water mark, or has stayed below the high one for ten seconds: a small node's caches alone
+may keep it between the marks. Writes of other replicas wait meanwhile (``room``). Near the ceiling
+the budget shrinks, since a byte in flight may take up to twenty in memory. ``memory_pressure``
+measures; time and memory are inputs here.
 
 Sources: max-min fairness, Bertsekas and Gallager, "Data Networks", 6.5.2; dynamic thresholds in
 shared-memory switches, Choudhury and Hahne, 1998.
@@ -54,6 +55,7 @@ _HARD: Final = 2
 _HIGH_WATER: Final = 0.85
 _LOW_WATER: Final = 0.75
 _NO_ROOM: Final = 0.95
+_SETTLED_US: Final = 10_000_000
 _CHECKED_AT_ONCE: Final = 8
 """Waiting clients that are checked for room whenever a client reports what it holds."""
 
@@ -137,6 +139,10 @@ class AdmissionControl:
         """The part of it that packing tables is about to free, and that refuses no write."""
         self.full = False
         """Whether new writes are refused because the process uses too much memory."""
+        # The last sample that was above the high-water mark or refused no writes, and whether the
+        # samples since then span ``_SETTLED_US``.
+        self._unsettled_us = 0
+        self._is_settled = False
         self._active = 0
         self._active_holders = 0
         self._holders: WeakValueDictionary[str, Holder] = WeakValueDictionary()
@@ -177,15 +183,22 @@ class AdmissionControl:
     def note_memory(self, memory_bytes: int) -> None:
         """Note the process's memory, and decide whether new writes are refused."""
         self.memory_bytes = memory_bytes
+        if self.bounds.memory_bytes:
+            is_draining = self.full and not self._is_settled
+            self.full = self._exceeds(_LOW_WATER if is_draining else _HIGH_WATER)
+
+    def _exceeds(self, mark: float) -> bool:
         ceiling = self.bounds.memory_bytes
-        if ceiling:
-            mark = _LOW_WATER if self.full else _HIGH_WATER
-            lasting_bytes = memory_bytes - self.packable_bytes
-            self.full = lasting_bytes > mark * ceiling or memory_bytes > _NO_ROOM * ceiling
+        lasting_bytes = self.memory_bytes - self.packable_bytes
+        return lasting_bytes > mark * ceiling or self.memory_bytes > _NO_ROOM * ceiling
 
     def sample(self, now_us: int, memory_bytes: int) -> None:
         """Update the budgets from the process's memory and the work completed since last time."""
+        was_full = self.full
         self.note_memory(memory_bytes)
+        if not was_full or self._exceeds(_HIGH_WATER):
+            self._unsettled_us = now_us
+        self._is_settled = now_us - self._unsettled_us >= _SETTLED_US
         if self._sampled_us is not None and now_us > self._sampled_us:
             passed_us = now_us - self._sampled_us
             # An average over about the last second.

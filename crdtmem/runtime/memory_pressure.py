@@ -22,7 +22,7 @@ from typing import Final
 
 from crdtmem.runtime.admission import AdmissionControl
 from crdtmem.runtime.allocator import give_back, resident_bytes
-from crdtmem.wall_clock import elapsed_us
+from crdtmem.wall_clock import elapsed_us, thread_cpu_us
 
 _BUSY_S: Final = 0.1
 _IDLE_S: Final = 1.0
@@ -140,8 +140,10 @@ class Pressure:
         if not ceiling or 2 * memory_bytes <= ceiling:
             return memory_bytes
         if now_us >= self._count_at_us:
+            # In CPU time: on a busy machine, elapsed time would give pauses that miss the peak.
+            began_us = thread_cpu_us()
             self._reusable_bytes = self._reusable.estimate(memory_bytes, sys.getallocatedblocks())
-            self._count_at_us = now_us + _COUNT_PAUSE_FACTOR * (elapsed_us() - now_us)
+            self._count_at_us = now_us + _COUNT_PAUSE_FACTOR * (thread_cpu_us() - began_us)
         return memory_bytes - self._reusable_bytes
 
     def _log_refused_connections(self) -> None:

@@ -402,6 +402,16 @@ def test_grant_is_the_number_of_operations_admitted_without_another_call() -> No
 # ------------------------------------------------------------------ memory
 
 
+def test_writes_are_accepted_after_ten_seconds_between_the_water_marks() -> None:
+    admission = AdmissionControl(Bounds(memory_bytes=1_000_000))
+    accepted = []
+    for second in range(100, 150):
+        admission.sample(second * 1_000_000, 860_000 if second in (100, 108, 130) else 800_000)
+        if not admission.full:
+            accepted.append(second)
+    assert accepted == [*range(119, 130), *range(141, 150)]
+
+
 def test_writes_are_refused_above_high_water_until_below_low_water() -> None:
     admission = AdmissionControl(Bounds(memory_bytes=1_000_000))
     seen = []
