@@ -255,10 +255,7 @@ class Node:
             for face in node.faces:
                 await face.start()
             if not settings.isolated:
-                metadata = await runtime.in_store(store.metadata)
-                await node.meshing.open()
-                node.peers.start()
-                node.meshing.start(metadata)
+                await node._start_networking()
             runtime.apply(engine.start(runtime.now_us(), found=found))
             runtime.checkpointer.note_written()
             if settings.history.fetch:
@@ -276,6 +273,13 @@ class Node:
             await node.stop()
             raise
         return node
+
+    async def _start_networking(self) -> None:
+        """Listen for peers, and join the mesh."""
+        metadata = await self.runtime.in_store(self.runtime.store.metadata)
+        await self.meshing.open()
+        self.peers.start()
+        self.meshing.start(metadata)
 
     async def _await_founding(self) -> None:
         """Wait until a node that founds its cluster is a member, so that it is ready when started.
