@@ -162,9 +162,11 @@ class LogIndex:
 
     def close(self) -> None:
         """Write the current leg, unless an installation is incomplete, and close the file."""
-        if self._install is None and self._ordinals:
-            self._end_leg()
-        self._rows.close()
+        try:
+            if self._install is None and self._ordinals:
+                self._end_leg()
+        finally:
+            self._rows.close()
 
     def abandon(self) -> None:
         """Close the file without writing."""

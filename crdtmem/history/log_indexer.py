@@ -29,6 +29,7 @@ from collections.abc import (
 from concurrent.futures import Executor
 from contextlib import aclosing
 from functools import partial
+from pathlib import Path
 from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeVar
 
 from crdtmem.crdt.batch import Batch, SpaceKey, SpaceName
@@ -93,6 +94,9 @@ class LogIndexer:
         self._runtime = runtime
         self._thread: Executor | None = None
         self._index: LogIndex | None = None
+        # The index's thread keeps the file that it has opened, since the caller may be cancelled
+        # before it gets the index. A file that is left open stays locked.
+        self._open_on_thread: LogIndex | None = None
         self._owner = 0
         self._reading = asyncio.Lock()
         self._slices = SharedSlices(self.in_store)
@@ -122,12 +126,11 @@ class LogIndexer:
         thread, self._thread = self._thread, None
         if thread is None:
             return
-        index, self._index = self._index, None
-        if index is not None:
-            try:
-                await asyncio.get_running_loop().run_in_executor(thread, index.close)
-            except StoreCorrupt as error:
-                self._warn(error)
+        self._index = None
+        try:
+            await asyncio.get_running_loop().run_in_executor(thread, self._close_file)
+        except StoreCorrupt as error:
+            self._warn(error)
         thread.shutdown()
 
     def _warn(self, error: CrdtmemError) -> None:
@@ -296,13 +299,11 @@ class LogIndexer:
         runtime, owner = self._runtime, self._runtime.engine.identity.replica
         if self._index is not None and self._owner == owner:
             return self._index
-        if self._index is not None:
-            # A replica with a new id may have another history.
-            await self.with_index(LogIndex.close)
-            self._index = None
+        # A replica with a new id may have another history.
+        self._index = None
         path = runtime.store.beside(_SUFFIX)
         try:
-            index = await self.on_thread(partial(LogIndex, path, owner))
+            index = await self.on_thread(partial(self._open_file, path, owner))
         except StoreCorrupt:
             await self.on_thread(self._discard)
             raise
@@ -330,8 +331,23 @@ class LogIndexer:
 
         await self.attempt(forget)
 
+    def _open_file(self, path: Path | None, owner: int) -> LogIndex:
+        """Open the index in the place of any earlier one, on the index's thread."""
+        self._close_file()
+        self._open_on_thread = LogIndex(path, owner)
+        return self._open_on_thread
+
+    def _close_file(self) -> None:
+        """Save and close the index if it is open, on the index's thread."""
+        index, self._open_on_thread = self._open_on_thread, None
+        if index is not None:
+            index.close()
+
     def _discard(self) -> None:
-        """Delete the files of a damaged index."""
+        """Close a damaged index and delete its files, on the index's thread."""
+        index, self._open_on_thread = self._open_on_thread, None
+        if index is not None:
+            index.abandon()
         path = self._runtime.store.beside(_SUFFIX)
         if path is not None:
             for suffix in ("", "-wal", "-shm"):
@@ -363,7 +379,6 @@ class LogIndexer:
         except StoreCorrupt:
             if self._index is index:
                 self._index = None
-                await self.on_thread(index.abandon)
                 await self.on_thread(self._discard)
             raise
 
