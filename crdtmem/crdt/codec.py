@@ -52,6 +52,8 @@ def pack(body: object) -> bytes:
     try:
         packed: bytes = _packer.pack(body)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
+        # The part before the refused value may have grown the buffer.
+        _packer = msgpack.Packer()
         raise InvalidValue(
             f"cannot encode: {error}",
             hint="values are None, bool, 64-bit int, float, valid text, bytes, lists and dicts",

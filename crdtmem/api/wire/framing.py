@@ -95,7 +95,9 @@ def encode_body(body: object) -> bytes:
     try:
         packed: bytes = _packer.pack(body)
     except (TypeError, ValueError, OverflowError, RecursionError):
-        packed = _encode_carefully(body)
+        # The part before the refused value may have grown the buffer.
+        _packer = msgpack.Packer()
+        return _encode_carefully(body)
     if len(packed) > KEPT_PACKER_BYTES:
         _packer = msgpack.Packer()
     return packed

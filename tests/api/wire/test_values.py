@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 import multiprocessing
+import tracemalloc
 from itertools import product
 from pathlib import Path
 from typing import Any
@@ -335,3 +336,16 @@ def test_single_put_is_decoded_like_any_transaction_or_left_to_its_decoder() -> 
             place, shared = (run.space, run.datatype, *run.keys, *run.values), ("author", 3)
             assert found == (*place, found[4], *shared, usual.operation_id)
     assert short == 4
+
+
+@pytest.mark.parametrize("encode", [encode_body, pack])
+def test_encoder_keeps_no_buffer_after_refusing_a_large_value(encode: Any) -> None:
+    refused = [bytes(16 << 20), object()]
+    tracemalloc.start()
+    try:
+        with pytest.raises(InvalidValue):
+            encode(refused)
+        kept, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert kept < 8 << 20
