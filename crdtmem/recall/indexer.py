@@ -694,18 +694,35 @@ class RecallIndexer:
         is_large = self.is_large(space)
         make = partial(_new_keeper, await self.model(), self.health, folder, is_large=is_large)
         try:
-            keeper = await self.on_thread(make)
+            keeper = await self._open_keeper(make)
         except StoreError:
             # Nothing is lost with a damaged index: the next one is built from the state.
             assert folder is not None, "only files fail"
             await self.on_thread(remove_folder, folder)
-            keeper = await self.on_thread(make)
+            keeper = await self._open_keeper(make)
         index = FollowedIndex(space, keeper)
         self.runtime.note_long_lived(len(index.held))
         # No ``await`` from here until the caller stores the index: changes would go unnoticed.
         if keeper.digest != self._digest(space) or self._names_erased_author(index.speakers):
             self._note_all(index)
         return index
+
+    async def _open_keeper(self, make: Callable[[], IndexKeeper]) -> IndexKeeper:
+        """Return a new keeper. Its files are closed again if the caller is cancelled."""
+        made: list[IndexKeeper] = []
+
+        def close() -> None:
+            for keeper in made:
+                keeper.close(keep=False)
+
+        try:
+            await self.on_thread(lambda: made.append(make()))
+        except asyncio.CancelledError:
+            if self._thread is not None:
+                # It runs after this opening and before the next one, so the caller need not wait.
+                self._thread.submit(close)
+            raise
+        return made[0]
 
     def is_large(self, space: SpaceName) -> bool:
         """Return whether a space has too many facts for a small index."""

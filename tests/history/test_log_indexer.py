@@ -44,7 +44,7 @@ async def _past_read(memory):
 
 async def _cancel_during_opening(memory, files):
     reading = asyncio.create_task(memory.histories._log.catch_up())
-    await eventually(lambda: files.all, "the opening of the index")
+    await eventually(lambda: files.all, "opening of the index")
     reading.cancel()
     await asyncio.wait({reading})
     files.proceed.set()
