@@ -265,6 +265,8 @@ def test_only_tiny_index_of_quick_model_is_read_on_loop_while_thread_is_idle(
         await memory.space("tea").facts.add("Bruno likes tea")
         await recall.ready(("tea",), whole=True)
         async with recall.locked_index(("tea",)) as index:
+            # On Python 3.15, quick work can return to its caller before its callbacks have run.
+            await eventually(lambda: not recall._unfinished, "idle thread")
             if case == "busy thread":
                 # The thread goes on with the work of a cancelled caller.
                 caller = asyncio.create_task(recall.on_thread(may_end.wait))
