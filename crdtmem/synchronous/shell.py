@@ -486,6 +486,8 @@ class SyncFeed(Shell, Generic[T]):
         # After a time-out the request stays open, because cancelling it could end the iterator.
         if self._next_item is None:
             self._next_item = asyncio.ensure_future(self._next())
+            # Closing fails the open request, which asyncio would log unless another poll follows.
+            self._next_item.add_done_callback(lambda read: read.cancelled() or read.exception())
         done, _ = await asyncio.wait({self._next_item}, timeout=timeout_s)
         if not done:
             return None

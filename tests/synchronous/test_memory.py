@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import signal
 import sys
 import threading
+import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -154,6 +156,32 @@ def test_closing_ends_the_calls_of_other_threads(
         thread.join(20)
         assert not thread.is_alive()
         assert [type(error) for error in raised] == [Closed]
+
+
+@pytest.mark.parametrize("closes_feed", [True, False], ids=["feed", "memory"])
+@pytest.mark.parametrize("open_memory", [open_embedded, connect_sync])
+def test_closing_after_an_empty_poll_logs_no_error(
+    node: NodeProcess,
+    caplog: pytest.LogCaptureFixture,
+    open_memory: Callable[[str], Any],
+    closes_feed: bool,
+) -> None:
+    with open_memory(node.url) as memory:
+        feed = memory.changes(("quiet",))
+        assert feed.poll(10) is None
+        request = weakref.ref(feed._next_item)
+        if closes_feed:
+            feed.close()
+            wait_until(request().done, "the end of the open request")
+    del feed, memory
+
+    def is_freed() -> bool:
+        gc.collect()
+        return request() is None
+
+    # asyncio reports an error that was never retrieved only when it frees the task.
+    wait_until(is_freed, "the request to be freed")
+    assert "SyncFeed" not in caplog.text
 
 
 def test_handles_are_made_without_a_call_on_the_loop(monkeypatch: pytest.MonkeyPatch) -> None:
