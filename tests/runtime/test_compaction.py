@@ -16,6 +16,7 @@ from crdtmem.runtime.replica_id_change import Retirement, set_aside
 from crdtmem.runtime.rescue_writes import sort_out
 from tests.history.past_worlds import small_index
 from tests.support.away import between, send_batches, send_snapshot, two_memories
+from tests.support.waiting import eventually
 
 
 async def cut(memory: Memory) -> None:
@@ -77,14 +78,16 @@ def test_log_and_index_level_off_over_many_cuts(tmp_path, monkeypatch):
 
     async def story() -> None:
         async with old_memory(f"sqlite:///{tmp_path}/a.db") as memory:
-            space, sizes = memory.space("s"), []
+            space, log, sizes = memory.space("s"), memory.histories._log, []
             for turn in range(6):
                 for number in range(12):
                     await space.put(f"k{number % 3}", f"turn {turn}")
                 await memory.histories.catch_up()
                 await cut(memory)
+                # `catch_up` does not wait for a trim that has already begun in the background.
+                await eventually(lambda: not (log._may_trim or log._keeping_up), "the trim")
                 await memory.histories.catch_up()
-                index = memory.histories._log._index
+                index = log._index
                 entries = sum(run.count for run in index._runs._runs)
                 sizes.append((len(await log_of(memory)), len(index._waypoints), entries))
             assert all(last <= first + 8 for first, last in zip(sizes[1], sizes[-1], strict=True))
