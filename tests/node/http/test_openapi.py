@@ -13,7 +13,7 @@ import schemathesis
 from openapi_pydantic import OpenAPI
 
 from crdtmem.crdt.datatypes import DATATYPES
-from crdtmem.node.http.openapi import statuses_of
+from crdtmem.node.http.openapi import describe, statuses_of
 from crdtmem.node.http.pages.docs import page_of
 from crdtmem.node.http.problems import MEDIA_TYPE, STATUSES
 from crdtmem.node.http.route_table import ROUTES
@@ -89,6 +89,14 @@ def test_defaults_of_fields_are_stated_in_words() -> None:
     assert [field for field in fields if "default" in field] == []
     assert schemas["AddTask"]["properties"]["max_claims"]["description"].endswith("If absent: `3`.")
     assert "required" not in schemas["AddTask"]
+
+
+def test_default_of_one_field_does_not_spread_to_fields_of_its_type() -> None:
+    # A default that pydantic wrote into a shared schema shows in the second description.
+    api_description()
+    schemas = describe(ROUTES)["components"]["schemas"]
+    assert "If absent" not in schemas["FileContent"]["properties"]["content"]["description"]
+    assert '"default"' not in json.dumps(schemas["WriteFile"]["properties"]["base"])
 
 
 def test_only_answers_without_fields_declare_further_ones() -> None:

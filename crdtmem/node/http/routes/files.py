@@ -10,7 +10,7 @@ from functools import partial
 from typing import Annotated, Any, Final, Literal
 
 from aiohttp import web
-from pydantic import Field, WithJsonSchema
+from pydantic import Field, GetPydanticSchema
 
 from crdtmem.api.files.files import Files, listing_entry
 from crdtmem.api.files.paths import file_path
@@ -40,7 +40,8 @@ _BYTES: Final = {
 }
 Content = Annotated[
     Any,
-    WithJsonSchema({"anyOf": [{"type": "string"}, _BYTES]}),
+    # Pydantic 2.9 would write a field's default into the shared schema of a `WithJsonSchema`.
+    GetPydanticSchema(get_pydantic_json_schema=lambda *_: {"anyOf": [{"type": "string"}, _BYTES]}),
     Field(description='A text, or bytes, which JSON writes as {"$bytes": base64}.'),
 ]
 Limit = Annotated[int, Field(ge=1, le=10_000, description="The most items to return.")]
