@@ -58,6 +58,12 @@ async def cancel_and_wait(tasks: set[asyncio.Task[Any]]) -> None:
         await asyncio.wait(others, timeout=_END_S)
 
 
+def retrieve_error(done: asyncio.Future[Any]) -> None:
+    """Keep asyncio from logging the error of a finished future that may never be awaited."""
+    if not done.cancelled():
+        done.exception()
+
+
 def _has_green_threads() -> bool:
     monkey = sys.modules.get("gevent.monkey")
     return monkey is not None and bool(monkey.is_module_patched("threading"))

@@ -24,6 +24,7 @@ from crdtmem.crdt.fold_index import marks_in
 from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Closed, HistoryGap, WrongShard
+from crdtmem.event_loops import retrieve_error
 from crdtmem.replica.changes import ChangeReader, Lagging, Part
 from crdtmem.replica.shard import lowered
 
@@ -157,7 +158,7 @@ class RoutedFeed(ChangeReader):
                 work = self._router.on(number, lambda _, feed=one.feed: feed.following())  # type: ignore[misc]
                 one.reading = asyncio.create_task(work)
                 # A reader that has stopped reading need not learn that the client was closed.
-                one.reading.add_done_callback(lambda done: done.cancelled() or done.exception())
+                one.reading.add_done_callback(retrieve_error)
         waiting = {one.reading: number for number, one in self._feeds.items() if one.reading}
         done, _ = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
         number = next(number for reading, number in waiting.items() if reading in done)

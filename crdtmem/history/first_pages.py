@@ -18,6 +18,7 @@ from crdtmem.crdt.batch import Segment, SpaceKey, SpaceName
 from crdtmem.crdt.prolonging import PROLONGS
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
+from crdtmem.event_loops import retrieve_error
 from crdtmem.history.log_index import LogIndex
 from crdtmem.history.subjects import shown_versions
 from crdtmem.history.timeline import Excerpt, JoinedState
@@ -55,7 +56,8 @@ class FirstPages:
         if self._reading is None or len(self._next) >= _PAGES_AT_ONCE:
             self._next = []
             self._reading = asyncio.ensure_future(self._begin(self._next))
-            self._reading.add_done_callback(_retrieve_error)
+            # All callers of the read may be cancelled.
+            self._reading.add_done_callback(retrieve_error)
         self._next.append(asked)
         return (await asyncio.shield(self._reading)).get(asked)
 
@@ -63,11 +65,6 @@ class FirstPages:
         if asked is self._next:
             self._reading = None
         return {} if len(asked) == 1 else await self._read(asked)
-
-
-def _retrieve_error(read: asyncio.Future[Pages]) -> None:
-    """Mark the error of a read as retrieved: all its callers may have been cancelled."""
-    _ = read.cancelled() or read.exception()
 
 
 class RecordsOfKeys(NamedTuple):

@@ -20,6 +20,7 @@ from crdtmem.client.failover import SILENCE_MS
 from crdtmem.client.serving_process import process_at, unresponsive_process_hint
 from crdtmem.crdt.version_vector import AnyContext
 from crdtmem.errors import ConfigError, CrdtmemError, StoreLocked, StoreReadOnly, Unreachable
+from crdtmem.event_loops import retrieve_error
 from crdtmem.hosting.candidate import CANDIDATES, Candidate, FileCandidate
 from crdtmem.hosting.reading_copy import ReadingCopy
 from crdtmem.recall.embedders.choice import ModelChoice
@@ -173,7 +174,7 @@ async def _await_host(candidate: Candidate, timeout_ms: int) -> None:
     """
     settled = asyncio.wrap_future(candidate.settled)
     # A caller that has left does not retrieve the error.
-    settled.add_done_callback(lambda done: done.cancelled() or done.exception())
+    settled.add_done_callback(retrieve_error)
     try:
         async with asyncio.timeout(timeout_ms / 1_000):
             await asyncio.shield(settled)

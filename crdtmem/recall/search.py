@@ -38,6 +38,7 @@ from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.user_spaces import is_user_space, main_space_of, user_space
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, InvalidValue, StoreCorrupt, StoreFailed, StoreVersion
+from crdtmem.event_loops import retrieve_error
 from crdtmem.recall.answer_cache import AnswerCache, CacheUsage, EncodedAnswer, Name
 from crdtmem.recall.fact_cache import FactCache, ReadFacts
 from crdtmem.recall.indexer import RecallIndexer
@@ -251,9 +252,8 @@ class SearchService:
         pending = self._pending.get(requested)
         if pending is not None and pending.task is task:
             del self._pending[requested]
-        if not task.cancelled():
-            # Marks the error as retrieved: all callers may have been cancelled.
-            task.exception()
+        # All callers may have been cancelled.
+        retrieve_error(task)
 
     async def _compute_and_cache(self, name: Name, edition: int, query: RecallQuery) -> bytes:
         """Compute an answer, and cache it if the next one would be equal."""

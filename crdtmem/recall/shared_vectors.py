@@ -25,6 +25,7 @@ from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM, checked_claim
 from crdtmem.daemon_threads import DaemonThreads
 from crdtmem.errors import InvalidValue, LimitExceeded, Unreachable
+from crdtmem.event_loops import retrieve_error
 from crdtmem.recall.fact_documents import text_of
 from crdtmem.recall.indexer import RecallIndexer
 from crdtmem.replica.effects import Alarm
@@ -94,9 +95,8 @@ class SharedVectors:
 
     def _finished(self, written: asyncio.Task[Any]) -> None:
         self._writes.discard(written)
-        if not written.cancelled():
-            # Marks the error as retrieved: the caller may have been cancelled.
-            written.exception()
+        # The caller may have been cancelled.
+        retrieve_error(written)
 
     async def _write(
         self,

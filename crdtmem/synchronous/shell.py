@@ -32,7 +32,13 @@ from crdtmem.api.streams.stream import Stream
 from crdtmem.api.tasks.tasks import Tasks, meant_error
 from crdtmem.api.working import stop_flag
 from crdtmem.errors import Closed, CrdtmemError
-from crdtmem.event_loops import OwnLoop, cancel_and_wait, refuse_on_own_loop, running_loop
+from crdtmem.event_loops import (
+    OwnLoop,
+    cancel_and_wait,
+    refuse_on_own_loop,
+    retrieve_error,
+    running_loop,
+)
 from crdtmem.ownership import Owner, forget_forever
 
 T = TypeVar("T")
@@ -487,7 +493,7 @@ class SyncFeed(Shell, Generic[T]):
         if self._next_item is None:
             self._next_item = asyncio.ensure_future(self._next())
             # Closing fails the open request, which asyncio would log unless another poll follows.
-            self._next_item.add_done_callback(lambda read: read.cancelled() or read.exception())
+            self._next_item.add_done_callback(retrieve_error)
         done, _ = await asyncio.wait({self._next_item}, timeout=timeout_s)
         if not done:
             return None

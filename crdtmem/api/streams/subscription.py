@@ -16,6 +16,7 @@ from crdtmem.crdt.folds import short_between
 from crdtmem.crdt.streams.event import Event, EventsRead
 from crdtmem.crdt.version_vector import AnyContext, Context, VersionVector, is_folded
 from crdtmem.errors import HistoryGap, InvalidValue, LocalError
+from crdtmem.event_loops import retrieve_error
 from crdtmem.replica.transaction import Operation, Transaction
 
 if TYPE_CHECKING:
@@ -173,7 +174,7 @@ class Subscription:
         if wait_ms and page.events and not (page.ended or page.lacking or self._max_lag):
             self._prefetch = asyncio.ensure_future(self._read(after=page.cursor, limit=limit))
             # A consumer may end without another ``take``.
-            self._prefetch.add_done_callback(lambda read: read.cancelled() or read.exception())
+            self._prefetch.add_done_callback(retrieve_error)
         if self._max_lag and (len(page.events) > self._max_lag or not page.ended):
             last: EventsRead = await self._read(last=self._max_lag)
             if page.events and page.events[0] not in last.events:

@@ -21,6 +21,7 @@ from crdtmem.crdt.redaction import previous_hash_of
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import InvalidValue, MalformedFrame, StoreCorrupt
+from crdtmem.event_loops import retrieve_error
 from crdtmem.node.access.grant import Grant, may_see
 from crdtmem.node.footprint import Footprint
 from crdtmem.node.handlers.request import Handler, VerbRequest, handlers_of
@@ -212,7 +213,7 @@ async def _with_progress(request: VerbRequest, start: Callable[[Progress], Await
                 await request.emit(list(latest))
     except asyncio.CancelledError:
         # The store's thread cannot be interrupted: the work ends there, and its result is dropped.
-        work.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
+        work.add_done_callback(retrieve_error)
         raise
 
 

@@ -30,6 +30,7 @@ from crdtmem.crdt.streams.event import (
 from crdtmem.crdt.streams.topic import stripe_of
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import HistoryGap, NotCovered, UnknownName
+from crdtmem.event_loops import retrieve_error
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.streams.read_ahead import ReadAhead
 from crdtmem.runtime.streams.short_cursors import past_former_members
@@ -232,7 +233,7 @@ class EventReader:
             def end(read: asyncio.Future[EventPage]) -> None:
                 del self._reading[name]
                 # Its readers may be gone.
-                _ = read.cancelled() or read.exception()
+                retrieve_error(read)
 
             reading.add_done_callback(end)
         return await asyncio.shield(reading)

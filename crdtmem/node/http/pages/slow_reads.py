@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from crdtmem.errors import CrdtmemError, Overloaded
+from crdtmem.event_loops import retrieve_error
 from crdtmem.wall_clock import elapsed_us
 
 T = TypeVar("T")
@@ -134,7 +135,7 @@ class SlowReads:
     ) -> T | Unfinished:
         read = _Read(visitor, await visitor.erasure_state(), asyncio.create_task(work()))
         # Nobody may come for an error, which asyncio would then log.
-        read.task.add_done_callback(lambda task: task.cancelled() or task.exception())
+        read.task.add_done_callback(retrieve_error)
         try:
             await asyncio.wait({read.task}, timeout=_PATIENCE_S)
             if read.task.done():
