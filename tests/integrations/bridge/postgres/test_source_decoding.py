@@ -30,6 +30,11 @@ PLUGINS = "SELECT plugin::text FROM pg_replication_slots"
 LARGE = "(SELECT string_agg(md5(i::text || '{}'), '') FROM generate_series(1, 300) AS i)"
 
 
+def wait_for_free_slot(tables: Any) -> None:
+    """The server's WAL sender holds the slot for a moment after the taker has disconnected."""
+    wait_until(lambda: not rows(tables, f"{PLUGINS} WHERE active"), "free slot")
+
+
 @pytest.fixture(autouse=True)
 def tickets(tables: Any) -> None:
     tables.execute("CREATE TABLE tickets(id int PRIMARY KEY, title text, body text)")
@@ -153,6 +158,7 @@ def test_slot_warns_of_its_wal_and_is_replaced_once_lost(
         assert rows(tables, "SELECT wal_status FROM pg_replication_slots") == ["lost"]
         await take()
         # As after a failover.
+        wait_for_free_slot(tables)
         tables.execute("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots")
         tables.execute("DELETE FROM tickets WHERE id = 1")
         await take()
@@ -239,7 +245,7 @@ def test_slot_that_another_program_advanced_causes_a_comparison(
     async def body(memory: Memory, take: Take) -> None:
         await take()
         tables.execute("UPDATE tickets SET title = 'skipped'")
-        wait_until(lambda: not rows(tables, f"{PLUGINS} WHERE active"), "free slot")
+        wait_for_free_slot(tables)
         tables.execute(
             "SELECT pg_replication_slot_advance(slot_name, pg_current_wal_lsn()) "
             "FROM pg_replication_slots"
