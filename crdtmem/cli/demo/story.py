@@ -167,7 +167,9 @@ class Story:
         if self._customer is not None and report.converged:
             report.faults += await self._customer.check()
         for region, status in statuses.items():
-            report.faults += [f"{region}: alarm: {alarm['message']}" for alarm in status["alarms"]]
+            # A nearly full disk is no fault of the cluster. A failed write raises `store` instead.
+            alarms = [alarm for alarm in status["alarms"] if alarm["name"] != "disk"]
+            report.faults += [f"{region}: alarm: {alarm['message']}" for alarm in alarms]
         await self._judge_members()
         listed = {
             region: sorted(await client.conflicts(), key=_place_of)

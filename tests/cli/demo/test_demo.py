@@ -22,6 +22,7 @@ import psutil
 import pytest
 from rich.console import Console
 
+import tests.store.processes  # noqa: F401 - it says what "mounts" are
 from crdtmem import Memory
 from crdtmem.cli.demo import story
 from crdtmem.cli.demo.agents import QUESTIONS
@@ -78,13 +79,33 @@ def check(report: dict[str, Any]) -> None:
     assert by_space["team", "manual"]["value"] is None
 
 
-@pytest.mark.deep
-def test_short_demo_converges_and_settles_every_question(
-    run: Run, data_folder: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.fixture
+def short_story(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(story, "_STEPS", (2, 3, 2))
     monkeypatch.setattr(story, "_PHASE_S", 0.0)
     monkeypatch.setattr(story, "_ALIVE_S", 50.0)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("short_story")
+@pytest.mark.parametrize("used_mib", [850, 960], ids=["warning", "critical"])
+def test_demo_passes_on_a_nearly_full_disk(run: Run, data_folder: Path, used_mib: int) -> None:
+    needs("mounts")
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1000m", "none", data_folder], check=True)
+    try:
+        with (data_folder / "filler").open("wb") as filler:
+            os.posix_fallocate(filler.fileno(), 0, used_mib << 20)
+        done = run("demo", "--json", "--keep")
+        assert done.code == 0, done.json.get("faults", done)
+        check(done.json)
+        assert "alarm disk" in Path(done.json["data"], "eu-west", "node.log").read_text()
+    finally:
+        subprocess.run(["umount", "-l", data_folder], check=True)
+
+
+@pytest.mark.deep
+@pytest.mark.usefixtures("short_story")
+def test_short_demo_converges_and_settles_every_question(run: Run, data_folder: Path) -> None:
     done = run("demo", "--json", "--seed", "3")
     assert done.code == 0, done.json.get("faults", done)
     check(done.json)
