@@ -22,6 +22,7 @@ from tests.cli.conftest import Run
 from tests.compatibility.released_node import ReleasedNode
 from tests.support.capabilities import needs
 from tests.support.cluster import free_ports, make_cluster
+from tests.support.host_disk import host_alarms
 from tests.support.processes import NodeProcess
 from tests.support.waiting import wait_until
 
@@ -65,11 +66,16 @@ def test_each_alarm_of_a_node_answers_one_check() -> None:
     assert len(shown) == len(CHECKS) + 1
 
 
-def test_healthy_node_has_no_problem(ask: Run, run: Run, node: NodeProcess) -> None:
+def test_healthy_node_has_no_problem(run: Run, node: NodeProcess) -> None:
     wait_until(lambda: run("status", "--check", "--node", node.url).code == 0, "readiness")
-    lines = ask("doctor").out.splitlines()
+    examined = run("doctor", "--node", node.url)
+    crowded = "problem  disk:" in examined.out and "disk" in host_alarms(node.folder)
+    assert examined.code == (6 if crowded else 0), examined
+    lines = examined.out.splitlines()
     checks = [name for name in CHECKS if name != "shards"]  # The node has no file of shards.
-    assert [line.split(maxsplit=1) for line in lines] == [["ok", name] for name in checks]
+    assert [line.partition(":")[0].split(maxsplit=1) for line in lines] == [
+        ["problem" if crowded and name == "disk" else "ok", name] for name in checks
+    ]
 
 
 def test_node_that_is_not_ready_has_a_problem_before_its_alarm(run: Run, tmp_path: Path) -> None:

@@ -15,6 +15,7 @@ from crdtmem.node.node import LATE_MODULES
 from crdtmem.node.rpc.socket_path import control_path
 from crdtmem.node.settings_loader import load_settings
 from tests.support.capabilities import ROOT
+from tests.support.host_disk import host_alarms
 from tests.support.processes import NodeProcess
 
 # Each takes longer to import than a command takes without it, or has no use where it is banned.
@@ -86,8 +87,11 @@ def late(modules: set[str], banned: Iterable[str]) -> set[str]:
     "arguments", [("get", "team", "key"), ("set", "team", "key", "5"), ("status",), ("doctor",)]
 )
 def test_command_imports_no_heavy_package(tmp_path: Path, arguments: tuple[str, ...]) -> None:
+    program = COMMAND
+    if arguments == ("doctor",) and host_alarms(tmp_path):
+        program = COMMAND.replace("not ended.code", "ended.code in (0, 6)")
     with NodeProcess(tmp_path) as node:
-        modules = imported(COMMAND, *arguments, "--node", node.url)
+        modules = imported(program, *arguments, "--node", node.url)
     assert "crdtmem.client.client" in modules
     assert late(modules, ALWAYS_LATE | NODES_ONLY) == set()
 

@@ -14,6 +14,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from crdtmem import SyncMemory
 from tests.cli.conftest import Run
+from tests.support.host_disk import host_alarms
 from tests.support.processes import NodeProcess
 from tests.support.waiting import wait_until
 
@@ -49,7 +50,9 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 def test_node_that_serves_is_live_and_ready(node: NodeProcess) -> None:
     assert ask(node, "/livez") == (200, '{"live": true}\n')
     wait_until(lambda: ask(node, "/readyz")[0] == 200, "readiness")
-    assert json.loads(ask(node, "/readyz")[1]) == {"ready": True, "reasons": [], "alarms": []}
+    health = json.loads(ask(node, "/readyz")[1])
+    assert {alarm["name"] for alarm in health.pop("alarms")} <= host_alarms(node.folder)
+    assert health == {"ready": True, "reasons": []}
 
 
 @pytest.mark.parametrize(("path", "method", "status"), [("/", "GET", 404), ("/livez", "POST", 405)])

@@ -52,7 +52,11 @@ def test_url_of_missing_store_is_refused_without_creating_one(run: Run, tmp_path
     assert not list(tmp_path.iterdir())
 
 
-def test_store_of_a_program_has_a_status_and_a_doctor(run: Run, tmp_path: Path) -> None:
+def test_store_of_a_program_has_a_status_and_a_doctor(
+    run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    half_full = DiskUsage(100 << 30, 50 << 30, 50 << 30)
+    monkeypatch.setattr("crdtmem.hosting.inspection.measure_disk", lambda folder: half_full)
     with attach_sync(f"sqlite:///{tmp_path}/agents.db") as memory:
         memory.space("team").put("plan", "done")
         for node in ("agents.sock", "agents.db", "sqlite:///agents.db"):

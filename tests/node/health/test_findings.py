@@ -13,6 +13,7 @@ from crdtmem.node.handlers.cluster import members_of
 from crdtmem.node.handlers.node import node_status
 from crdtmem.node.node import Node
 from crdtmem.runtime import shelf
+from tests.support.host_disk import host_alarms
 from tests.support.inside import cluster, run, settings_of, started
 from tests.support.waiting import PATIENCE_S, eventually
 
@@ -67,7 +68,7 @@ def test_dead_member_and_wrong_clock_are_named(
 
     async def play() -> None:
         async with cluster(tmp_path, 2) as (one, two):
-            assert problems(one) == {}
+            assert problems(one).keys() <= host_alarms(tmp_path)
             skew, wrong = one.memory.engine.skew, two.memory.replica_id
             skew.probed_us = {}
             for now_us in (1 << 60, 1 << 61):
@@ -148,10 +149,10 @@ def test_step_of_the_clock_makes_no_member_late(
         async with cluster(tmp_path, 2) as (one, two):
             await two.stop()
             await one.memory.space("shop").put("city", "Rome")
-            assert problems(one) == {}
+            assert problems(one).keys() <= host_alarms(tmp_path)
             right = time.time_ns
             monkeypatch.setattr("time.time_ns", lambda: right() + 3_600 * 10**9)
-            assert problems(one) == {}
+            assert problems(one).keys() <= host_alarms(tmp_path)
 
     run(play)
 
