@@ -14,5 +14,5 @@ _CROWDED_SHARE = 0.75
 
 def host_alarms(folder: Path) -> set[str]:
     """Return ``{"disk"}`` if the folder's disk is nearly full, and otherwise an empty set."""
-    total, used, _ = shutil.disk_usage(folder)
-    return {"disk"} if used > _CROWDED_SHARE * total else set()
+    _, used, free = shutil.disk_usage(folder)
+    return {"disk"} if used > _CROWDED_SHARE * (used + free) else set()

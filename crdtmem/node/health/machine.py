@@ -35,6 +35,14 @@ class DiskUsage(NamedTuple):
     used: int
     free: int
 
+    @property
+    def full_share(self) -> float:
+        """How full the disk is, as ``df`` shows it.
+
+        Blocks that are reserved, as ext4 reserves 5 % for root, count as neither used nor free.
+        """
+        return self.used / (self.used + self.free) if self.used else 0.0
+
 
 def measure_disk(folder: Path) -> DiskUsage | None:
     """Return the size of a folder's disk. On a network file system this may block for long."""
@@ -54,9 +62,8 @@ def writing_findings(runtime: Runtime) -> Iterator[Finding]:
 
 def disk_findings(disk: DiskUsage | None) -> Iterator[Finding]:
     """Yield a finding if a store's disk is nearly full."""
-    if disk is None or not disk.total or disk.used <= _DISK_WARNING_SHARE * disk.total:
+    if disk is None or (share := disk.full_share) <= _DISK_WARNING_SHARE:
         return
-    share = disk.used / disk.total
     free = f"{disk.free >> 20} MiB" if disk.free >= 10 << 20 else f"{disk.free >> 10} KiB"
     yield Finding(
         "disk", CRITICAL if share > _DISK_CRITICAL_SHARE else WARNING,
