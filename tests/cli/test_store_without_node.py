@@ -14,6 +14,7 @@ from crdtmem.cli.doctor import HOST_CHECKS
 from crdtmem.node.health.machine import DiskUsage
 from tests.cli.conftest import Run
 from tests.store.processes import environment
+from tests.support.host_disk import host_alarms
 
 
 def test_commands_share_a_store_with_a_program(run: Run, tmp_path: Path) -> None:
@@ -55,8 +56,9 @@ def test_url_of_missing_store_is_refused_without_creating_one(run: Run, tmp_path
 def test_store_of_a_program_has_a_status_and_a_doctor(
     run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    half_full = DiskUsage(100 << 30, 50 << 30, 50 << 30)
-    monkeypatch.setattr("crdtmem.hosting.inspection.measure_disk", lambda folder: half_full)
+    if host_alarms(tmp_path):
+        half_full = DiskUsage(100 << 30, 50 << 30, 50 << 30)
+        monkeypatch.setattr("crdtmem.hosting.inspection.measure_disk", lambda folder: half_full)
     with attach_sync(f"sqlite:///{tmp_path}/agents.db") as memory:
         memory.space("team").put("plan", "done")
         for node in ("agents.sock", "agents.db", "sqlite:///agents.db"):

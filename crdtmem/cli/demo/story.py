@@ -167,7 +167,7 @@ class Story:
         if self._customer is not None and report.converged:
             report.faults += await self._customer.check()
         for region, status in statuses.items():
-            # A nearly full disk is no fault of the cluster. A failed write raises `store` instead.
+            # A nearly full disk is no fault of the cluster, and lost writes are counted above.
             alarms = [alarm for alarm in status["alarms"] if alarm["name"] != "disk"]
             report.faults += [f"{region}: alarm: {alarm['message']}" for alarm in alarms]
         await self._judge_members()

@@ -103,6 +103,23 @@ def test_demo_passes_on_a_nearly_full_disk(run: Run, data_folder: Path, used_mib
         subprocess.run(["umount", "-l", data_folder], check=True)
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("short_story", "data_folder")
+def test_demo_fails_on_any_alarm_but_that_of_the_disk(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    look = story.Story._look
+
+    async def look_with_alarms(self: story.Story) -> dict[str, dict[str, Any]]:
+        statuses = await look(self)
+        alarms = [{"name": name, "message": f"about the {name}"} for name in ("disk", "store")]
+        return statuses | {"us-east": {**statuses["us-east"], "alarms": alarms}}
+
+    monkeypatch.setattr(story.Story, "_look", look_with_alarms)
+    done = run("demo", "--json")
+    assert (done.code, done.json["faults"]) == (6, ["us-east: alarm: about the store"])
+
+
 @pytest.mark.deep
 @pytest.mark.usefixtures("short_story")
 def test_short_demo_converges_and_settles_every_question(run: Run, data_folder: Path) -> None:
