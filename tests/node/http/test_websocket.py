@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Coroutine
 from pathlib import Path
+from socket import SO_RCVBUF, SOL_SOCKET
 from typing import Any
 
 import aiohttp
@@ -257,12 +258,16 @@ def test_node_stops_reading_from_client_that_does_not_read() -> None:
         keys = ("big",) * 10
         async with served.connected() as raw:
             count = 200  # 200 MB of answers, if they were all made.
-            sending = asyncio.create_task(_send_all(raw, count, keys))
             (connection,) = served.service.connections
-            await eventually(lambda: not connection.writable.is_set(), "pressure")
             carrier: Any = connection._carrier
+            # Linux could otherwise grow this buffer until it holds all requests.
+            receiver = carrier._client.transport.get_extra_info("socket")
+            receiver.setsockopt(SOL_SOCKET, SO_RCVBUF, 128 * 1024)
+            sending = asyncio.create_task(_send_all(raw, count, keys))
+            await eventually(lambda: not connection.writable.is_set(), "pressure")
             assert carrier._unsent_bytes <= UNREAD_BYTES + 2_000_000
             assert not sending.done()
+            assert carrier._client.messages < count
             async with served.connected() as other:
                 await other.request(1, "context", ())
                 assert (await other.answer())[1] == RESULT
