@@ -29,7 +29,7 @@ MAX_DEPTH: Final = 32
 SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 
 _packer = msgpack.Packer()
-KEPT_PACKER_BYTES: Final = 1 << 20
+_KEPT_PACKER_BYTES: Final = 1 << 20
 """A packer keeps up to twice its largest result allocated, so it is replaced after a larger one."""
 _LEAST_INT: Final = -(1 << 63)
 _INT_END: Final = 1 << 64
@@ -58,7 +58,7 @@ def pack(body: object) -> bytes:
             f"cannot encode: {error}",
             hint="values are None, bool, 64-bit int, float, valid text, bytes, lists and dicts",
         ) from error
-    if len(packed) > KEPT_PACKER_BYTES:
+    if len(packed) > _KEPT_PACKER_BYTES:
         _packer = msgpack.Packer()
     return packed
 

@@ -26,7 +26,7 @@ from typing import Any, Final
 
 import msgpack
 
-from crdtmem.crdt.codec import KEPT_PACKER_BYTES, UNDECODABLE
+from crdtmem.crdt.codec import UNDECODABLE, pack
 from crdtmem.errors import FrameTooLarge, InvalidValue, MalformedFrame
 
 MAGIC: Final = "crdtmem-control"
@@ -48,7 +48,6 @@ ANSWER_BYTES: Final = 64 * 1024 * 1024
 _LENGTH_BYTES: Final = 4
 _ID_LIMIT: Final = 1 << 63
 _length_at: Final = Struct(">I").unpack_from
-_packer = msgpack.Packer()
 _SLICE_BYTES: Final = 16 * 1024
 _SLICED_DEPTH: Final = 6
 """Levels of nested arrays that are decoded in slices: messages, a body, its transaction, steps,
@@ -60,7 +59,7 @@ _PLAIN_BITS: Final = 64
 _INT_ONLY: Final = {int}
 _TUPLE_ONLY: Final = {tuple}
 _SEPARATOR_ITEM: Final = os.urandom(8)
-_SEPARATOR: Final[bytes] = _packer.pack(_SEPARATOR_ITEM)
+_SEPARATOR: Final = pack(_SEPARATOR_ITEM)
 """Stands between payloads that are decoded together. No client can guess it, so no malformed
 payload can reach into the next one."""
 
@@ -91,20 +90,14 @@ def _decode_other(code: int, data: bytes) -> int:
 
 def encode_body(body: object) -> bytes:
     """Encode one value. Raises ``InvalidValue`` for a type that cannot be sent."""
-    global _packer
     try:
-        packed: bytes = _packer.pack(body)
-    except (TypeError, ValueError, OverflowError, RecursionError):
-        # The part before the refused value may have grown the buffer.
-        _packer = msgpack.Packer()
+        return pack(body)
+    except InvalidValue:
         return _encode_carefully(body)
-    if len(packed) > KEPT_PACKER_BYTES:
-        _packer = msgpack.Packer()
-    return packed
 
 
 def _encode_carefully(body: object) -> bytes:
-    """Encode a value that the fast packer refused: it may hold integers of more than 64 bits."""
+    """Encode a value that ``pack`` refused: it may hold integers of more than 64 bits."""
     try:
         packed: bytes = msgpack.packb(body, default=_encode_other)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
