@@ -710,10 +710,14 @@ class RecallIndexer:
     async def _open_keeper(self, make: Callable[[], IndexKeeper]) -> IndexKeeper:
         """Return a new keeper. Its files are closed again if the caller is cancelled."""
         made: list[IndexKeeper] = []
+        loop = asyncio.get_running_loop()
 
         def close() -> None:
-            for keeper in made:
-                keeper.close(keep=False)
+            try:
+                for keeper in made:
+                    keeper.close(keep=False)
+            except StoreError as error:
+                loop.call_soon_threadsafe(self.warn, error)
 
         try:
             await self.on_thread(lambda: made.append(make()))
