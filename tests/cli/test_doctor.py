@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import shutil
 import socket
-import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -13,7 +12,6 @@ from typing import Any
 
 import pytest
 
-import tests.store.processes  # noqa: F401 - it says what "mounts" are
 from crdtmem import SyncMemory
 from crdtmem.cli.doctor import CHECKS, _deaths, checks_of
 from crdtmem.node.health.findings import FINDINGS
@@ -24,6 +22,7 @@ from tests.support.capabilities import needs
 from tests.support.cluster import free_ports, make_cluster
 from tests.support.host_disk import host_alarms
 from tests.support.processes import NodeProcess
+from tests.support.small_disks import small_disk_at
 from tests.support.waiting import wait_until
 
 
@@ -263,15 +262,9 @@ def test_broken_store_is_named(run: Run, settings: Any, tmp_path: Path) -> None:
 
 
 def test_full_disk_is_named(run: Run, settings: Any, tmp_path: Path) -> None:
-    needs("mounts")
-    disk = tmp_path / "disk"
-    disk.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=64k", "none", str(disk)], check=True)
-    try:
+    with small_disk_at(tmp_path / "disk", "64k") as disk:
         settings(STORE=f"sqlite:///{disk}/store.db")
         assert "64 KiB left" in problems(run)["disk"][0]
-    finally:
-        subprocess.run(["umount", "-l", str(disk)], check=True)
 
 
 @contextmanager

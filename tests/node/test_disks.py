@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import subprocess
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,23 +11,18 @@ from typing import Any
 import psutil
 import pytest
 
-import tests.store.processes  # noqa: F401 - it says what "mounts" are
 from crdtmem.client.client import Client, connect
 from crdtmem.errors import CrdtmemError, StoreError
 from crdtmem.runtime.executor import PAUSE_MAXIMUM_US
-from tests.support.capabilities import needs
 from tests.support.processes import NodeProcess, crdtmem
+from tests.support.small_disks import small_disk_at
 
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
     """Yield a folder on a file system of 4 MiB."""
-    needs("mounts")
-    disk = tmp_path / "disk"
-    disk.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=4m", "none", str(disk)], check=True)
-    yield disk
-    subprocess.run(["umount", "-l", str(disk)], check=True)
+    with small_disk_at(tmp_path / "disk", "4m") as disk:
+        yield disk
 
 
 async def _fill(client: Client, acknowledged: list[int]) -> CrdtmemError:

@@ -22,7 +22,6 @@ import psutil
 import pytest
 from rich.console import Console
 
-import tests.store.processes  # noqa: F401 - it says what "mounts" are
 from crdtmem import Memory
 from crdtmem.cli.demo import story
 from crdtmem.cli.demo.agents import QUESTIONS
@@ -34,6 +33,7 @@ from tests.cli.conftest import Run
 from tests.support.capabilities import needs
 from tests.support.interrupts import interruptible
 from tests.support.readme import run_page
+from tests.support.small_disks import small_disk_at
 from tests.support.waiting import PATIENCE_S, Scenario, wait_until
 
 DEMO = [sys.executable, "-c", "from crdtmem.cli import main; main()", "demo"]
@@ -90,17 +90,13 @@ def short_story(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("short_story")
 @pytest.mark.parametrize("used_mib", [850, 960], ids=["warning", "critical"])
 def test_demo_passes_on_a_nearly_full_disk(run: Run, data_folder: Path, used_mib: int) -> None:
-    needs("mounts")
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1000m", "none", data_folder], check=True)
-    try:
+    with small_disk_at(data_folder, "1000m"):
         with (data_folder / "filler").open("wb") as filler:
             os.posix_fallocate(filler.fileno(), 0, used_mib << 20)
         done = run("demo", "--json", "--keep")
         assert done.code == 0, done.json.get("faults", done)
         check(done.json)
         assert "alarm disk" in Path(done.json["data"], "eu-west", "node.log").read_text()
-    finally:
-        subprocess.run(["umount", "-l", data_folder], check=True)
 
 
 @pytest.mark.slow
