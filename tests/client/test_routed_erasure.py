@@ -137,3 +137,21 @@ def test_source_of_an_open_split_erases_the_places_that_have_left() -> None:
             assert not fleet.nodes[2, "eu"].memory.engine.replica.erased.erasures[identity].places
 
     run(play)
+
+
+def test_marked_deletions_on_two_shards_lose_the_name_and_can_still_be_undone() -> None:
+    async def play() -> None:
+        async with fleet_of({"": [0], "shop": 1}) as fleet:
+            memory = await fleet.client()
+            for space in "crm", "shop":
+                await memory.space(space).put("city", "Rome")
+                await memory.session(author="bot", about="gone-name").space(space).delete("city")
+            assert fleet.files_with("gone-name", "eu-0")
+            assert fleet.files_with("gone-name", "eu-1")
+            await memory.erase("gone-name", reason="asked")
+            await eventually_answered(lambda: is_erasure_complete(memory), "complete erasure")
+            assert not fleet.files_with("gone-name")
+            await memory.undo(author="bot", since=0)
+            assert [await memory.space(one).get("city") for one in ("crm", "shop")] == ["Rome"] * 2
+
+    run(play)

@@ -10,6 +10,7 @@ import threading
 import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,8 +21,10 @@ from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Closed, ConfigError, CrdtmemError, NotCovered, Unreachable
 from crdtmem.memory import Memory
 from crdtmem.synchronous import SyncMemory
+from tests.support import inside
 from tests.support.linked import linked_nodes
 from tests.support.processes import NodeProcess
+from tests.support.shard_fleet import fleet_of
 from tests.support.waiting import wait_until
 
 SPACE = ("threads",)
@@ -158,15 +161,9 @@ def test_closing_ends_the_calls_of_other_threads(
         assert [type(error) for error in raised] == [Closed]
 
 
-@pytest.mark.parametrize("closes_feed", [True, False], ids=["feed", "memory"])
-@pytest.mark.parametrize("open_memory", [open_embedded, connect_sync])
-def test_closing_after_an_empty_poll_logs_no_error(
-    node: NodeProcess,
-    caplog: pytest.LogCaptureFixture,
-    open_memory: Callable[[str], Any],
-    closes_feed: bool,
-) -> None:
-    with open_memory(node.url) as memory:
+def close_after_an_empty_poll(open_memory: Callable[[], Any], closes_feed: bool) -> None:
+    """Close a feed, or only its memory, and wait until the feed's open request has been freed."""
+    with open_memory() as memory:
         feed = memory.changes(("quiet",))
         assert feed.poll(10) is None
         request = weakref.ref(feed._next_item)
@@ -181,7 +178,33 @@ def test_closing_after_an_empty_poll_logs_no_error(
 
     # asyncio reports an error that was never retrieved only when it frees the task.
     wait_until(is_freed, "the request to be freed")
+
+
+@pytest.mark.parametrize("closes_feed", [True, False], ids=["feed", "memory"])
+@pytest.mark.parametrize("open_memory", [open_embedded, connect_sync])
+def test_closing_after_an_empty_poll_logs_no_error(
+    node: NodeProcess,
+    caplog: pytest.LogCaptureFixture,
+    open_memory: Callable[[str], Any],
+    closes_feed: bool,
+) -> None:
+    close_after_an_empty_poll(partial(open_memory, node.url), closes_feed)
     assert "SyncFeed" not in caplog.text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("closes_feed", [True, False], ids=["feed", "memory"])
+def test_closing_after_an_empty_poll_of_two_shards_logs_no_error(
+    caplog: pytest.LogCaptureFixture, closes_feed: bool
+) -> None:
+    async def play() -> None:
+        async with fleet_of({"": [0], "quiet/far": 1}) as fleet:
+            connecting = partial(connect_sync, fleet.url(0))
+            await asyncio.to_thread(close_after_an_empty_poll, connecting, closes_feed)
+
+    inside.run(play)
+    assert "SyncFeed" not in caplog.text
+    assert "RoutedFeed" not in caplog.text
 
 
 def test_handles_are_made_without_a_call_on_the_loop(monkeypatch: pytest.MonkeyPatch) -> None:
