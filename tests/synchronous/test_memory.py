@@ -161,10 +161,12 @@ def test_closing_ends_the_calls_of_other_threads(
         assert [type(error) for error in raised] == [Closed]
 
 
-def close_after_an_empty_poll(open_memory: Callable[[], Any], closes_feed: bool) -> None:
+def close_after_an_empty_poll(
+    open_memory: Callable[[], Any], space: tuple[str] | None, closes_feed: bool
+) -> None:
     """Close a feed, or only its memory, and wait until the feed's open request has been freed."""
     with open_memory() as memory:
-        feed = memory.changes(("quiet",))
+        feed = memory.changes(space)
         assert feed.poll(10) is None
         request = weakref.ref(feed._next_item)
         if closes_feed:
@@ -188,7 +190,7 @@ def test_closing_after_an_empty_poll_logs_no_error(
     open_memory: Callable[[str], Any],
     closes_feed: bool,
 ) -> None:
-    close_after_an_empty_poll(partial(open_memory, node.url), closes_feed)
+    close_after_an_empty_poll(partial(open_memory, node.url), ("quiet",), closes_feed)
     assert "SyncFeed" not in caplog.text
 
 
@@ -198,13 +200,12 @@ def test_closing_after_an_empty_poll_of_two_shards_logs_no_error(
     caplog: pytest.LogCaptureFixture, closes_feed: bool
 ) -> None:
     async def play() -> None:
-        async with fleet_of({"": [0], "quiet/far": 1}) as fleet:
+        async with fleet_of({"": [0], "shop": 1}) as fleet:
             connecting = partial(connect_sync, fleet.url(0))
-            await asyncio.to_thread(close_after_an_empty_poll, connecting, closes_feed)
+            await asyncio.to_thread(close_after_an_empty_poll, connecting, None, closes_feed)
 
     inside.run(play)
-    assert "SyncFeed" not in caplog.text
-    assert "RoutedFeed" not in caplog.text
+    assert "never retrieved" not in caplog.text
 
 
 def test_handles_are_made_without_a_call_on_the_loop(monkeypatch: pytest.MonkeyPatch) -> None:
