@@ -78,12 +78,12 @@ groups:
 
       - alert: CrdtmemDiskFull
         expr: |
-          1 - crdtmem_disk_free_bytes / crdtmem_disk_total_bytes
+          crdtmem_disk_free_bytes
           and on (job, instance) crdtmem_alarm{name="disk"} == 1
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "The disk of {{ $labels.instance }} is {{ $value | humanizePercentage }} full"
+          summary: "The disk of {{ $labels.instance }} is nearly full: {{ $value | humanize1024 }}B left"
           runbook_url: deploy/runbook.md#full-disk
 
       # A node that refuses writes takes them again for moments.

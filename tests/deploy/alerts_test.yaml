@@ -138,6 +138,20 @@ tests:
           - {labels: '{alertname="CrdtmemCertificateEnds", severity="warn"}', value: 1}
           - {labels: '{alertname="CrdtmemKeyringNotWritable", severity="warn"}', value: 1}
 
+  - name: a full disk is reported with the space that the node can still use
+    interval: 1m
+    input_series:
+      - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="disk"}', values: "1x10"}
+      - {series: 'crdtmem_disk_free_bytes{job="crdtmem", instance="eu"}', values: "5368709120x10"}
+    alert_rule_test:
+      - alertname: CrdtmemDiskFull
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: page, job: crdtmem, instance: eu}
+            exp_annotations:
+              summary: "The disk of eu is nearly full: 5GiB left"
+              runbook_url: deploy/runbook.md#full-disk
+
   - name: a task waits for a worker, and is then claimed
     interval: 1m
     input_series:
