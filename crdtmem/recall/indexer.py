@@ -710,9 +710,8 @@ class RecallIndexer:
     async def _open_keeper(self, make: Callable[[], IndexKeeper]) -> IndexKeeper:
         """Return a new keeper. Its files are closed again if the caller is cancelled."""
         made: list[IndexKeeper] = []
-        loop = asyncio.get_running_loop()
 
-        def close() -> None:
+        def close(loop: asyncio.AbstractEventLoop) -> None:
             try:
                 for keeper in made:
                     keeper.close(keep=False)
@@ -724,7 +723,7 @@ class RecallIndexer:
         except asyncio.CancelledError:
             if self._thread is not None:
                 # It runs after this opening and before the next one, so the caller need not wait.
-                self._thread.submit(close)
+                self._thread.submit(close, asyncio.get_running_loop())
             raise
         return made[0]
 
