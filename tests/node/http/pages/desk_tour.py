@@ -84,13 +84,20 @@ async def _add_troubles(staff: Staff, desk: Desk) -> None:
         for number in (300, 450):
             await sides[0].add(TOPICS["budget"][1].format(number))
         await sides[0].add(TOPICS["parcel"][1].format(4711))
-        # On a busy machine one write may arrive before the other is made, which then replaces it.
-        while not await sides[0].conflicts():
+
+        async def make_conflict() -> bool:
+            # On a busy machine one write may arrive before the other is made, and is replaced.
+            # Setting the present value writes nothing, so each attempt starts from a third value.
+            await sides[0].set("customer", "delivery", "to the front door")
+            await other.memory.wait_for(one.memory.seen)
             await asyncio.gather(
                 sides[0].set("customer", "delivery", "to the office"),
                 sides[1].set("customer", "delivery", "to the parcel locker"),
             )
             await one.memory.wait_for(other.memory.seen)
+            return bool(await sides[0].conflicts())
+
+        await eventually_answered(make_conflict, "conflict about the delivery")
         basis = await sides[0].assemble(TOPICS["parcel"][0], budget_tokens=100)
         calls, refund = one.calls, {"claim": "4711", "tool": "refund", "cents": 12_000}
         call = await calls.publish(refund, kind="call", key=RUN, basis=basis)
