@@ -81,4 +81,9 @@ async def _end(process: asyncio.subprocess.Process) -> None:
         await wait()
     finally:
         send(signal.SIGKILL)
-        await wait()
+        try:
+            await wait()
+        except asyncio.CancelledError:
+            # A stopping worker gives up on its handler at about this moment, and the loop closes.
+            await wait()
+            raise

@@ -1,0 +1,44 @@
+"""A command that handles a task has ended, and is reaped, when its handler ends."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from crdtmem.cli.task_command import run_command
+from tests.support.waiting import eventually
+
+
+def test_killed_command_is_reaped_when_handler_is_cancelled_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A stopping worker leaves a slow handler behind, and ``asyncio.run`` cancels it once more."""
+    started, create, killpg = tmp_path / "started", asyncio.create_subprocess_exec, os.killpg
+    command = ["sh", "-c", """trap '' TERM; : > "$0"; exec sleep 600""", str(started)]
+    processes = []
+
+    async def create_and_record(*words, **options):
+        processes.append(await create(*words, **options))
+        return processes[-1]
+
+    def kill_and_cancel(group: int, number: int) -> None:
+        killpg(group, number)
+        if number == signal.SIGKILL:
+            asyncio.current_task().cancel()
+
+    async def scene() -> None:
+        handler = asyncio.create_task(run_command(command, 100, SimpleNamespace(value=7, kind="")))
+        await eventually(started.exists, "start of the command")
+        handler.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await handler
+        assert [process.returncode for process in processes] == [-signal.SIGKILL]
+
+    monkeypatch.setattr(asyncio, "create_subprocess_exec", create_and_record)
+    monkeypatch.setattr(os, "killpg", kill_and_cancel)
+    asyncio.run(scene())
