@@ -91,7 +91,7 @@ class Processes:
         for (_, target), relay in self.relays.items():
             if target == first:
                 relay.heal()
-        await until(self._all_are_members, "membership of all", timeout_s=_START_S)
+        await until(self._all_are_ready, "ready member on every machine", timeout_s=_START_S)
         for relay in self.relays.values():
             relay.heal()
 
@@ -203,10 +203,10 @@ class Processes:
             node.watcher = await connect(node.url, retry=False)
             return await node.status()
 
-    async def _all_are_members(self) -> bool:
+    async def _all_are_ready(self) -> bool:
         statuses = (await self.statuses()).values()
         count = len(self.nodes)
-        return all(status["member"] and len(status["members"]) == count for status in statuses)
+        return all(status["ready"] and len(status["members"]) == count for status in statuses)
 
     async def close(self) -> None:
         """Stop all nodes and relays. Idempotent."""

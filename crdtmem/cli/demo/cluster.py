@@ -254,7 +254,7 @@ class Cluster:
         except ExceptionGroup as failures:
             # The command would report a group as a defect, without the node's log.
             raise failures.exceptions[0] from None
-        await until(self._all_are_members, "membership of all three regions", timeout_s=_START_S)
+        await until(self._all_are_ready, "ready member in every region", timeout_s=_START_S)
 
     def settings(self, region: str) -> dict[str, Any]:
         """Return the settings by which a region's node finds the others."""
@@ -281,10 +281,11 @@ class Cluster:
             if there == region:
                 link.lead_to(port)
 
-    async def _all_are_members(self) -> bool:
+    async def _all_are_ready(self) -> bool:
+        # A node refuses reads from its admission until it has caught up.
         statuses = [await node.status() for node in self.nodes.values()]
         return all(
-            status["member"] and len(status["members"]) == len(REGIONS) for status in statuses
+            status["ready"] and len(status["members"]) == len(REGIONS) for status in statuses
         )
 
     def cut(self, region: str) -> None:
