@@ -67,23 +67,28 @@ async def _end(process: asyncio.subprocess.Process) -> None:
         with suppress(ProcessLookupError):
             os.killpg(process.pid, number)
 
-    async def wait() -> None:
+    async def wait(until_s: float) -> None:
         assert process.stdout is not None
         with suppress(TimeoutError):
-            async with asyncio.timeout(_KILL_AFTER_S):
+            async with asyncio.timeout_at(until_s):
                 # The pipe is closed only once it is read to its end.
                 while await process.stdout.read(1 << 16):
                     continue
                 await process.wait()
 
+    async def reap(until_s: float) -> None:
+        try:
+            await wait(until_s)
+        except asyncio.CancelledError:
+            # A stopping worker cancels its handler again now, and so does the loop as it closes.
+            if clock() < until_s:
+                await reap(until_s)
+            raise
+
+    clock = asyncio.get_running_loop().time
     send(signal.SIGTERM)
     try:
-        await wait()
+        await wait(clock() + _KILL_AFTER_S)
     finally:
         send(signal.SIGKILL)
-        try:
-            await wait()
-        except asyncio.CancelledError:
-            # A stopping worker gives up on its handler at about this moment, and the loop closes.
-            await wait()
-            raise
+        await reap(clock() + _KILL_AFTER_S)

@@ -14,10 +14,10 @@ from crdtmem.cli.task_command import run_command
 from tests.support.waiting import eventually
 
 
-def test_killed_command_is_reaped_when_handler_is_cancelled_again(
+def test_killed_command_is_reaped_when_handler_is_cancelled_repeatedly(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A stopping worker leaves a slow handler behind, and ``asyncio.run`` cancels it once more."""
+    """A stopping worker cancels a slow handler twice, and ``asyncio.run`` cancels it once more."""
     started, create, killpg = tmp_path / "started", asyncio.create_subprocess_exec, os.killpg
     command = ["sh", "-c", """trap '' TERM; : > "$0"; exec sleep 600""", str(started)]
     processes = []
@@ -26,10 +26,17 @@ def test_killed_command_is_reaped_when_handler_is_cancelled_again(
         processes.append(await create(*words, **options))
         return processes[-1]
 
-    def kill_and_cancel(group: int, number: int) -> None:
-        killpg(group, number)
+    def kill_after_cancellations(group: int, handler: asyncio.Task, left: int) -> None:
+        if left and handler.cancel():
+            handler.get_loop().call_later(0.001, kill_after_cancellations, group, handler, left - 1)
+        else:
+            killpg(group, signal.SIGKILL)
+
+    def send(group: int, number: int) -> None:
         if number == signal.SIGKILL:
-            asyncio.current_task().cancel()
+            kill_after_cancellations(group, asyncio.current_task(), 3)
+        else:
+            killpg(group, number)
 
     async def scene() -> None:
         handler = asyncio.create_task(run_command(command, 100, SimpleNamespace(value=7, kind="")))
@@ -40,5 +47,5 @@ def test_killed_command_is_reaped_when_handler_is_cancelled_again(
         assert [process.returncode for process in processes] == [-signal.SIGKILL]
 
     monkeypatch.setattr(asyncio, "create_subprocess_exec", create_and_record)
-    monkeypatch.setattr(os, "killpg", kill_and_cancel)
+    monkeypatch.setattr(os, "killpg", send)
     asyncio.run(scene())
