@@ -40,7 +40,7 @@ def test_killed_command_is_reaped_when_handler_is_cancelled_repeatedly(
 
     async def scene() -> None:
         handler = asyncio.create_task(run_command(command, 100, SimpleNamespace(value=7, kind="")))
-        await eventually(started.exists, "start of the command")
+        await eventually(lambda: processes and started.exists(), "start of the command")
         handler.cancel()
         with pytest.raises(asyncio.CancelledError):
             await handler
