@@ -71,6 +71,8 @@ _MOST_TOPICS: Final = 10_000
 _ITEMS_PER_SLICE: Final = 200
 _LONGEST_WAIT_MS: Final = 60_000
 _MOST_AUTHOR_CHARACTERS: Final = 200
+_SPREADING_MS: Final = 5_000
+"""The longest wait of a topic's change for other nodes. A shard that passed it on waits longer."""
 
 
 def _bounded_ms(timeout_ms: int) -> int:
@@ -80,6 +82,11 @@ def _bounded_ms(timeout_ms: int) -> int:
 def patience_ms(timeout_ms: int) -> int:
     """Return how long a write waits for its key's rate, so that a refusal still comes in time."""
     return _bounded_ms(timeout_ms) // 2
+
+
+def _spreading_s(request: Request) -> float:
+    """Return how long the answer to a topic's change may wait, within the client's own timeout."""
+    return min(patience_ms(request.body.get("timeout_ms", _LONGEST_WAIT_MS)), _SPREADING_MS) / 1_000
 
 
 class Caller:
@@ -182,7 +189,27 @@ class Caller:
         )
         for item in own:
             answers.append(names(item) | await self.outcome(answer(item), message=True))
+        if self._changes:
+            await self._await_other_nodes(_spreading_s(request))
         return {arrays[1]: answers}
+
+    async def _await_other_nodes(self, most_s: float) -> None:
+        """Wait until the live nodes with listeners have this node's writes, or the time is over.
+
+        A client sends its next change to any broker. At a node that lacks this one, both would be
+        concurrent, and only one of them would take effect.
+        """
+        engine, directory = self.memory.engine, self.service.directory
+        own = engine.replica_id
+        written = {own: engine.state.vector.get(own, 0)}
+
+        def have_all() -> bool:
+            holders = engine.epoch.acknowledged_by(written)
+            return all(one.replica in holders for one in directory.others)
+
+        if not have_all():
+            self.begin_waiting()
+            await self.service.until(have_all, most_s)
 
     async def begin_request(self) -> None:
         """Delay a request until the rate of the client's API key admits it."""

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable
+from typing import Any
 from unittest.mock import patch
 
 import pytest
 
 from crdtmem.membership.membership import StateWait
 from crdtmem.node.access.audit import ELSEWHERE
+from crdtmem.node.kafka import caller
+from crdtmem.node.kafka.directory import Directory
 from crdtmem.node.kafka.wire.codes import Code
 from crdtmem.node.node import Node
 from tests.node.kafka.broker import (
@@ -22,7 +26,7 @@ from tests.node.kafka.broker import (
     service_of,
 )
 from tests.support.keyed import make_key
-from tests.support.waiting import eventually, eventually_answered
+from tests.support.waiting import PATIENCE_S, eventually, eventually_answered
 
 
 async def _until_leader(client: KafkaClient, address: str) -> None:
@@ -147,6 +151,46 @@ def test_retry_and_commits_on_both_sides_of_a_cut_are_joined() -> None:
         assert await eu.read() == await us.read()
         assert await eu.values() == [b"a", b"b", b"c", b"retried"]
         assert await eu.committed() == await us.committed() == {0: first + 2, 1: 2, 2: 0, 3: 0}
+
+    play(scene, "eu", "us")
+
+
+def test_each_broker_builds_on_a_topic_change_that_another_has_acknowledged() -> None:
+    """Sarama and Java's AdminClient send each change of settings to any broker."""
+
+    async def scene(brokers: Brokers) -> None:
+        eu, stand_in = await brokers.client("eu"), await brokers.client("us", client_region="eu")
+        peers, step, delete = brokers.node("us").peers, "IncrementalAlterConfigs", 1
+
+        async def with_slow_link(request: Awaitable[Any]) -> Any:
+            peers.pause()
+            asyncio.get_running_loop().call_later(0.2, peers.resume)
+            return await request
+
+        assert not (await with_slow_link(eu.create(retention_ms=1_000)))["error_code"]
+        assert not await with_slow_link(stand_in.alter(step, retention_ms=86_400_000))
+        assert not await with_slow_link(eu.alter(step, retention_bytes=5_000))
+        assert not await with_slow_link(stand_in.alter(step, delete, retention_ms=""))
+        settings = await eu.configs()
+        assert (settings["retention.ms"], settings["retention.bytes"]) == ("-1", "5000")
+        await with_slow_link(eu.ask("DeleteTopics", topic_names=[TOPIC]))
+        assert await stand_in.topics() == []
+
+    with (
+        patch.object(caller, "_spreading_s", return_value=PATIENCE_S),
+        patch.object(Directory, "_is_alive", return_value=True),
+    ):
+        play(scene, "eu", "us")
+
+
+def test_topic_change_succeeds_although_a_live_broker_never_acknowledges_it() -> None:
+    async def scene(brokers: Brokers) -> None:
+        eu = await brokers.client("eu")
+        brokers.node("us").peers.pause()
+        with patch.object(Directory, "_is_alive", return_value=True):
+            assert not (await eu.create(retention_ms=1_000))["error_code"]
+        assert (await eu.configs())["retention.ms"] == "1000"
+        assert await (await brokers.client("us")).topics() == []
 
     play(scene, "eu", "us")
 
