@@ -257,6 +257,10 @@ class Server(ABC):
         self.kill()
 
 
+NO_RETENTION_RUNS: Final = {"log.initial.task.delay.ms": "86400000"}
+"""Settings of a ``Kafka`` that keeps backdated records, which it would delete 30 s after start."""
+
+
 class Kafka(Server):
     """An Apache Kafka with one broker, from its published jars, which syncs each message."""
 

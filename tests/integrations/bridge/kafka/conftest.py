@@ -8,12 +8,12 @@ import pytest
 
 from tests.integrations.bridge.kafka.registry_server import SchemaRegistry
 from tests.support.processes import NodeProcess
-from tests.support.servers import Kafka
+from tests.support.servers import NO_RETENTION_RUNS, Kafka
 
 
 @pytest.fixture(scope="session")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kafka]:
-    with Kafka(tmp_path_factory.mktemp("kafka")) as running:
+    with Kafka(tmp_path_factory.mktemp("kafka"), **NO_RETENTION_RUNS) as running:
         yield running
 
 

@@ -15,7 +15,7 @@ from tests.integrations.bridge.kafka.drawn import observations_of
 from tests.integrations.bridge.kafka.script import answers_of
 from tests.support.capabilities import ROOT
 from tests.support.depth import deep
-from tests.support.servers import Kafka
+from tests.support.servers import NO_RETENTION_RUNS, Kafka
 
 NO_TRANSACTIONS: Final = "TRANSACTIONAL_ID_AUTHORIZATION_FAILED"
 ABSENT: Final = "absent"
@@ -137,7 +137,7 @@ ROWS: Final = [row for rows in DIFFERENCES.values() for row in rows]
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kafka]:
     """Yield a broker that does not wait 3 s for further members of each new group."""
-    settings = {"group.initial.rebalance.delay.ms": "0"}
+    settings = {"group.initial.rebalance.delay.ms": "0", **NO_RETENTION_RUNS}
     with Kafka(tmp_path_factory.mktemp("kafka"), **settings) as running:
         yield running
 
