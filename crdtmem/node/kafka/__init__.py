@@ -61,7 +61,11 @@ Rare cases:
   only the shards allowed to store that key, and the first of them coordinates its groups, whose
   members are visible only to keys with the same spaces. For other keys, shard 0 sees topic names
   but does not store them.
-- Sarama's ``ClusterAdmin`` may query another region, which shows a change only after replication.
+- Sarama's ``ClusterAdmin`` may query another region, which shows a topic that a producer has
+  created only after replication.
+- An admin request waits for the other nodes at most half of its own timeout, but may always wait
+  half a second. The limit applies to each shard that the request changes. A node that is reached
+  only through a relay acknowledges late, so the wait for it can take the full five seconds.
 - An agent reads a JSON record as text if it has over 250,000 maps and lists, or if the parsed value
   plus its original formatting exceeds ``limits.value_bytes``.
 - With the ``range`` assignor, the node spreads each group member's partitions over the writers, so

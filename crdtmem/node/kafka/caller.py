@@ -72,7 +72,7 @@ _ITEMS_PER_SLICE: Final = 200
 _LONGEST_WAIT_MS: Final = 60_000
 _MOST_AUTHOR_CHARACTERS: Final = 200
 _SPREADING_MS: Final = 5_000
-"""The longest wait of a topic's change for other nodes. A shard that passed it on waits longer."""
+"""The longest wait of a topic's change for other nodes; less than a shard waits for an answer."""
 
 
 def _bounded_ms(timeout_ms: int) -> int:
@@ -85,7 +85,7 @@ def patience_ms(timeout_ms: int) -> int:
 
 
 def _spreading_s(request: Request) -> float:
-    """Return how long the answer to a topic's change may wait, within the client's own timeout."""
+    """Return for how long after its arrival a request may wait for the other nodes of a shard."""
     return min(patience_ms(request.body.get("timeout_ms", _LONGEST_WAIT_MS)), _SPREADING_MS) / 1_000
 
 
@@ -183,6 +183,8 @@ class Caller:
         ``arrays`` name the items in the request and in the response. ``names`` returns the fields
         that identify an item in the response, with the topic first.
         """
+        clock = asyncio.get_running_loop().time
+        until_s = clock() + _spreading_s(request)
         ask = self.shards.asking(request.api.name, request.body, *arrays)
         own, answers = await self.shards.divide(
             request.body[arrays[0]], lambda item: next(iter(names(item).values())), ask
@@ -190,7 +192,7 @@ class Caller:
         for item in own:
             answers.append(names(item) | await self.outcome(answer(item), message=True))
         if self._changes:
-            await self._await_other_nodes(_spreading_s(request))
+            await self._await_other_nodes(until_s - clock())
         return {arrays[1]: answers}
 
     async def _await_other_nodes(self, most_s: float) -> None:
@@ -199,7 +201,7 @@ class Caller:
         A client sends its next change to any broker. At a node that lacks this one, both would be
         concurrent, and only one of them would take effect.
         """
-        engine, directory = self.memory.engine, self.service.directory
+        engine, runtime, directory = self.memory.engine, self.memory.runtime, self.service.directory
         own = engine.replica_id
         written = {own: engine.state.vector.get(own, 0)}
 
@@ -208,6 +210,7 @@ class Caller:
             return all(one.replica in holders for one in directory.others)
 
         if not have_all():
+            runtime.apply(engine.sync.acknowledger.request_expedited_all(runtime.now_us()))
             self.begin_waiting()
             await self.service.until(have_all, most_s)
 

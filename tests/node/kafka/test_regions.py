@@ -192,7 +192,8 @@ def test_topic_change_succeeds_although_a_live_broker_never_acknowledges_it() ->
         assert (await eu.configs())["retention.ms"] == "1000"
         assert await (await brokers.client("us")).topics() == []
 
-    play(scene, "eu", "us")
+    with patch.object(caller, "_SPREADING_MS", 100):
+        play(scene, "eu", "us")
 
 
 def test_group_that_has_passed_a_hidden_copy_still_gets_the_original_natively() -> None:
