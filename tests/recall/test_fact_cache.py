@@ -38,9 +38,19 @@ async def prompt_of(facts):
     return await facts.prompt(QUESTION, conversation="new", budget_tokens=300)
 
 
-async def uncached(memory, facts):
-    with patch.object(memory.search_service, "fact_cache", FactCache(0)):
-        return await prompt_of(facts)
+async def assert_prompt_equals_uncached(memory, facts):
+    """Compare the cached prompt with a fresh one of the same state.
+
+    Some seconds after a deletion the collector writes too, which changes the context of each fact.
+    """
+    while True:
+        before = dict(memory.engine.state.vector.items())
+        cached = await prompt_of(facts)
+        with patch.object(memory.search_service, "fact_cache", FactCache(0)):
+            fresh = await prompt_of(facts)
+        if dict(memory.engine.state.vector.items()) == before:
+            break
+    assert cached == fresh
 
 
 @pytest.mark.slow
@@ -57,7 +67,7 @@ def test_prompt_equals_the_uncached_prompt_after_each_write(seed):
                 await facts.update(first, text=f"Alice has locker B{step}.")
             else:
                 await facts.relate(first, draw.choice(["replaces", "same", "conflicts"]), second)
-            assert await prompt_of(facts) == await uncached(memory, facts)
+            await assert_prompt_equals_uncached(memory, facts)
 
     with_lockers(10, body)
 
@@ -82,7 +92,7 @@ def test_unchanged_chain_is_neither_read_nor_judged_again():
 def test_caller_cannot_change_a_later_prompt():
     async def body(memory, facts, _):
         (await prompt_of(facts)).facts[0].metadata["seen"].append(2)
-        assert await prompt_of(facts) == await uncached(memory, facts)
+        await assert_prompt_equals_uncached(memory, facts)
 
     with_lockers(1, body)
 
@@ -120,7 +130,7 @@ def test_erased_author_leaves_the_cached_lines():
         await memory.session(author="bob").space("t").facts.of(user="alice").add("A red locker.")
         assert "bob" in (await prompt_of(facts)).text
         await memory.erase("bob", reason="asked")
-        assert await prompt_of(facts) == await uncached(memory, facts)
+        await assert_prompt_equals_uncached(memory, facts)
 
     with_lockers(1, body)
 
