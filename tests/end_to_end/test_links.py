@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -51,11 +52,14 @@ class Machine:
             self.process = subprocess.Popen(command, cwd=folder, stdout=log, stderr=log)
         stack.callback(self.process.wait)
         stack.callback(self.process.kill)
-        wait_for_start(
-            lambda: Path(self.socket).exists() or self.process.poll(), f"socket of {name}"
-        )
+        wait_for_start(lambda: self.listens() or self.process.poll(), f"socket of {name}")
         assert self.process.poll() is None, self.log.read_text()
         self.memory = stack.enter_context(connect_sync(self.socket))
+
+    def listens(self) -> bool:
+        """Return whether the socket accepts clients; its file appears a moment earlier."""
+        with socket.socket(socket.AF_UNIX) as probe:
+            return probe.connect_ex(self.socket) == 0
 
     def row(self, other: Machine) -> dict[str, Any]:
         rows = self.memory.call("members", ())
