@@ -25,7 +25,8 @@ def thread_of(shared):
 
 def learners(shared):
     tasks = shared.run(lambda _: asyncio.all_tasks())
-    return sum(task.get_coro().__qualname__ == "Learner.run" for task in tasks)
+    # asyncio closes an abandoned asynchronous generator in a task whose coroutine has no name.
+    return sum(getattr(task.get_coro(), "__qualname__", "") == "Learner.run" for task in tasks)
 
 
 def test_leases_share_a_thread_until_the_last_is_closed(tmp_path):
