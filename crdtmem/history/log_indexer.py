@@ -6,7 +6,7 @@ some vector, so that their past is read as quickly as that of other keys. A dama
 and rebuilt from the log, so a failure costs time only. The index goes back when the log has got
 fetched history, and is trimmed after the log was compacted.
 
-Invariants: the store is read on its own thread, in slices that are short compared with a commit.
+Invariants: the store is read on its own thread, between commits, in slices of at most about 1 MiB.
 When ``catch_up`` returns, everything that was published at its call is in the index. An anchor's
 vector covers everything in the log up to the anchor's ordinal.
 """
@@ -60,6 +60,12 @@ _UNREAD_DELTAS: Final = 4_096
 _BEHIND_DELTAS: Final = 1 << 16
 _BEHIND_BYTES: Final = 2 << 20
 """A busy memory does so at either of these limits; catching up then takes a tenth of a second."""
+
+_REBUILD_RECORDS: Final = 2_000
+"""The most records in a slice of a catch-up from the log, as after a restore.
+
+Every read of the past waits for the catch-up, and a busy node runs only some ten slices a second.
+"""
 
 _READ_AT_ONCE: Final = 16
 _RECENT_BYTES: Final = 16 << 20
@@ -260,7 +266,8 @@ class LogIndexer:
                 if commits:
                     await self.with_index(_add_commits, commits)
                     continue
-                records = await self.in_store(partial(read_slice, after=index.position))
+                read = partial(read_slice, after=index.position, most_records=_REBUILD_RECORDS)
+                records = await self.in_store(read)
                 if not records:
                     # The last ordinals may have no record.
                     break

@@ -41,7 +41,7 @@ COMPACTED: Final = "compacted"
 
 SLICE_RECORDS: Final = 200
 SLICE_BYTES: Final = 1 << 20
-"""The most that background work reads of the log between two commits."""
+"""The most that background work reads of the log between two commits: see ``read_slice``."""
 
 _ROUND_DELTAS: Final = 1 << 20
 """A round ends after so many deltas, which bounds the memory for its dead dots."""
@@ -72,14 +72,17 @@ def note_compacted(store: Store, position: Compacted) -> None:
     store.sync()
 
 
-def read_slice(store: Store, after: int) -> list[LogRecord]:
-    """Return the next records after an ordinal, up to the limits of a slice."""
+def read_slice(store: Store, after: int, most_records: int | None = None) -> list[LogRecord]:
+    """Return the next records after an ordinal, up to the limits of a slice.
+
+    ``most_records`` replaces the limit on records; the limit on bytes always holds.
+    """
     records: list[LogRecord] = []
     size = 0
     for record in store.replay(after_ordinal=after):
         records.append(record)
         size += len(record.data)
-        if len(records) >= SLICE_RECORDS or size >= SLICE_BYTES:
+        if len(records) >= (most_records or SLICE_RECORDS) or size >= SLICE_BYTES:
             break
     return records
 

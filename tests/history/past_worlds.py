@@ -54,6 +54,7 @@ def small_index() -> Iterator[None]:
         time_travel: {"_MANY": 3},
         log_indexer: {
             "SLICE_RECORDS": 2,
+            "_REBUILD_RECORDS": 3,
             "_READ_AT_ONCE": 1,
             "_UNREAD_DELTAS": 3,
             "_BEHIND_DELTAS": 3,

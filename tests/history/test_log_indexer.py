@@ -1,14 +1,16 @@
-"""The file of the log's index is closed, however its opening or closing ends."""
+"""The log's index is rebuilt in few slices, and its file is closed however its use ends."""
 
 from __future__ import annotations
 
 import asyncio
 import threading
+from random import Random
 
 import pytest
 
 from crdtmem.history.checksummed_rows import ChecksummedRows
 from crdtmem.history.log_index import LogIndex
+from crdtmem.runtime.compaction import SLICE_BYTES, SLICE_RECORDS
 from tests.support.memories import opened
 from tests.support.waiting import PATIENCE_S, eventually
 
@@ -83,3 +85,41 @@ def test_memory_closes_index_whose_last_write_fails(tmp_path, files, monkeypatch
     files.proceed.set()
     asyncio.run(scene())
     assert files.open() == [False]
+
+
+def _slices_of_rebuild(tmp_path, monkeypatch, values):
+    """Commit each value by itself, delete the index, and return the slices of its rebuild."""
+    url, slices, add = f"sqlite:///{tmp_path}/agents.db", [], LogIndex.add
+
+    def noted(index, records):
+        slices.append(records)
+        add(index, records)
+
+    async def scene():
+        async with await opened(url) as memory:
+            await memory.space("team").put("note", "first")
+            moment = await memory.joined()
+            for value in values:
+                await memory.space("team").put("note", value)
+        for file in tmp_path.glob("agents.db-index*"):
+            file.unlink()
+        monkeypatch.setattr(LogIndex, "add", noted)
+        async with await opened(url) as memory:
+            assert (await memory.read("team", "register", "note", as_of=moment)).value == "first"
+
+    asyncio.run(scene())
+    assert sum(map(len, slices)) > len(values)
+    return slices
+
+
+def test_rebuild_reads_many_small_records_in_one_slice(tmp_path, monkeypatch):
+    # On a busy node each slice waits for a commit, and all reads of the past wait for the last one.
+    slices = _slices_of_rebuild(tmp_path, monkeypatch, range(3 * SLICE_RECORDS))
+    assert len(slices[0]) > 3 * SLICE_RECORDS
+
+
+def test_rebuild_ends_a_slice_of_large_records_at_the_byte_limit(tmp_path, monkeypatch):
+    values = [Random(seed).randbytes(SLICE_BYTES // 20) for seed in range(50)]
+    slices = _slices_of_rebuild(tmp_path, monkeypatch, values)
+    assert len(slices) >= 3
+    assert all(sum(len(record.data) for record in one[:-1]) < SLICE_BYTES for one in slices)
