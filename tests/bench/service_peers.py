@@ -25,6 +25,7 @@ import psutil
 from crdtmem.errors import ConfigError
 from tests.bench.clocks import pin
 from tests.support.capabilities import ROOT
+from tests.support.servers import accepts
 from tests.support.waiting import wait_until
 
 _PROGRAMS = ("redis-server", "redis-benchmark")
@@ -107,7 +108,7 @@ def a_redis(directory: Path, core: int, *, durable: bool) -> Iterator[Service]:
         *("--save", "", "--appendonly", "yes" if durable else "no", "--appendfsync", "always"),
     ]
     with _running(command, core, directory / "redis.log") as process:
-        wait_until(lambda: socket.exists() or process.poll() is not None, "redis")
+        wait_until(lambda: accepts(socket) or process.poll() is not None, "redis")
         if process.poll() is not None:
             raise RuntimeError((directory / "redis.log").read_text())
         yield Service(process.pid, str(socket))

@@ -27,6 +27,7 @@ from crdtmem.node.peers.keyring import create_ring
 from tests.bench.recall import sentences
 from tests.bench.report import Row, show_progress
 from tests.support.networks import Internet, Link
+from tests.support.servers import accepts
 from tests.support.waiting import every, wait_until
 
 REGIONS = ("eu", "us", "ap")
@@ -100,7 +101,7 @@ class Regions:
             self._nodes[at] = subprocess.Popen(
                 command, stdout=log, stderr=log, cwd=self._folder, env=self._environment
             )
-        wait_until(socket.exists, f"the node {name}")
+        wait_until(lambda: accepts(socket), f"the node {name}")
         began_s = time.monotonic()
         self.clients[at] = connect_sync(str(socket), timeout_ms=60_000)
         return began_s

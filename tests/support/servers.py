@@ -332,6 +332,12 @@ def _listens(port: int) -> bool:
         return client.connect_ex(("127.0.0.1", port)) == 0
 
 
+def accepts(path: Path) -> bool:
+    """Return whether a Unix socket accepts connections; its file exists before it does."""
+    with socket.socket(socket.AF_UNIX) as client:
+        return client.connect_ex(str(path)) == 0
+
+
 class Redis(Server):
     """A Redis on a Unix socket, which keeps each write as soon as it has answered."""
 
