@@ -91,7 +91,9 @@ _VARYING = {
 """What differs between two runs of a page, by its kind."""
 
 _ANY_VARYING = re.compile("|".join(f"(?P<{kind}>{form})" for kind, form in _VARYING.items()))
-_COMMAND_TIMEOUT_S = 60
+_COMMAND_TIMEOUT_S = 150
+"""Ends a command that hangs, before pytest's default limit, so that the failure names its line."""
+
 _STOP_TIMEOUT_S = 15
 _JOIN_TIMEOUT_S = 10
 _LISTS_MEMBERS = "crdtmem members"
