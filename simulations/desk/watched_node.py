@@ -12,12 +12,14 @@ import _sqlite3
 import ctypes
 import gc
 import mmap
+import os
 import re
 import sys
 import threading
 import time
-from collections.abc import Callable
-from functools import lru_cache, wraps
+import warnings
+from collections.abc import Callable, Iterable
+from functools import wraps
 from pathlib import Path
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, Final
@@ -57,29 +59,54 @@ BOUNDED: Final[dict[type, tuple[str, ...]]] = {
 }
 """Each class with the attributes that have a bound."""
 
-_SAMPLED: Final = 400
 _SHARED: Final = (type, ModuleType, FunctionType, MethodType)
 _GIVE_BACK_S: Final = 2.0
 _WEIGH_S: Final = 30.0
-"""How long a weight is reused. Weighing for every status took 15 % of a busy node's time."""
+"""The pause between two walks of the bounded tables; a walk takes about a second."""
 
 
-def weight(held: object, seen: set[int]) -> float:
-    """Return the memory of an object with all that it holds; of many parts, by a sample."""
-    if id(held) in seen or isinstance(held, _SHARED):
-        return 0
-    if isinstance(held, Checkpoint):
-        # Its reader of chunks refers to the whole store.
-        return len(held.header)
-    seen.add(id(held))
-    parts = gc.get_referents(held)
-    if type(held) is dict and len(parts) == len(held):
-        # Keys that are all texts are not among the referents.
-        parts += list(held)
-    # The step is odd, since keys and values alternate.
-    sample = parts[:: len(parts) // _SAMPLED | 1]
-    scale = len(parts) / len(sample) if sample else 0
-    return -(-sys.getsizeof(held) // 16) * 16 + scale * sum([weight(one, seen) for one in sample])
+def weight(held: Iterable[object]) -> int:
+    """Return the memory of some objects with all that they hold, each object counted once.
+
+    A sample would not do: one large blob among thousands of small batches skews it by megabytes.
+    """
+    size, seen, waiting = 0, set[int](), list(held)
+    while waiting:
+        one = waiting.pop()
+        if id(one) in seen or isinstance(one, _SHARED):
+            continue
+        seen.add(id(one))
+        if isinstance(one, Checkpoint):
+            # Its reader of chunks refers to the whole store.
+            waiting.append(one.header)
+            continue
+        size += -(-sys.getsizeof(one) // 16) * 16
+        waiting += gc.get_referents(one)
+        if type(one) is dict:
+            # Keys that are all texts are not among the referents.
+            waiting += one
+    return size
+
+
+def weight_in_fork(held: Iterable[object]) -> int:
+    """Do as ``weight`` in a forked process, so that the walk neither stalls nor grows the node."""
+    with mmap.mmap(-1, 8) as result:
+        with warnings.catch_warnings():
+            # Python warns of a fork beside threads, but the child takes no lock.
+            warnings.simplefilter("ignore", DeprecationWarning)
+            process = os.fork()
+        if not process:
+            try:
+                # The node's sockets and file locks must end when the node closes them.
+                gc.disable()
+                os.closerange(3, os.sysconf("SC_OPEN_MAX"))
+                result.write(weight(held).to_bytes(8))
+            finally:
+                os._exit(0)
+        os.waitpid(process, 0)
+        if not (size := int.from_bytes(result.read())):
+            raise RuntimeError("the process that weighs the bounded tables has failed")
+        return size
 
 
 def _sqlite_bytes() -> int:
@@ -144,8 +171,7 @@ def watch_bounded() -> Callable[[], int]:
             for one in list(held)
             for name in BOUNDED[kind]
         ]
-        seen: set[int] = set()
-        return int(sum([weight(one, seen) for one in (*tables, terms._SPACED)])) + _sqlite_bytes()
+        return weight_in_fork([*tables, terms._SPACED]) + _sqlite_bytes()
 
     return weigh
 
@@ -165,11 +191,19 @@ def main() -> int:
     allocator.keep_pages_of_answers()
     threading.Thread(target=_give_back, daemon=True).start()
     weigh, as_value = watch_bounded(), Footprint.as_value
-    weight_in = lru_cache(maxsize=1)(lambda _period: weigh())
+    bounded = 0
+
+    def keep_weighing() -> None:
+        nonlocal bounded
+        while True:
+            time.sleep(_WEIGH_S)
+            bounded = weigh()
+
+    threading.Thread(target=keep_weighing, daemon=True).start()
 
     def with_weight(self: Footprint) -> dict[str, Any]:
-        bounded = weight_in(time.monotonic() // _WEIGH_S) + mapped_file_bytes()
-        return {**as_value(self), BOUNDED_BYTES: bounded, SLACK_BYTES: slack_bytes()}
+        shares = {BOUNDED_BYTES: bounded + mapped_file_bytes(), SLACK_BYTES: slack_bytes()}
+        return {**as_value(self), **shares}
 
     Footprint.as_value = with_weight  # type: ignore[method-assign]
     return child.main(sys.argv[1:])

@@ -1,13 +1,14 @@
 """The desk's measure of a node's memory tells allocations from slack and from mapped files."""
 
 import mmap
+import os
 import platform
 import subprocess
 import sys
 
 import pytest
 
-from simulations.desk.watched_node import mapped_file_bytes
+from simulations.desk.watched_node import mapped_file_bytes, weight, weight_in_fork
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports resident file pages")
@@ -51,3 +52,23 @@ print(allocated_bytes() - before[0], slack_bytes() - before[1])
     allocated, slack = [int(number) / 2**20 for number in printed.split()]
     assert allocated == pytest.approx(allocated_mib, abs=1)
     assert slack == pytest.approx(slack_mib, abs=4)
+
+
+@pytest.mark.parametrize("place", [0, 1])
+def test_weight_counts_one_large_value_among_many_small_ones_once(place):
+    table = [bytes(99) + number.to_bytes(2) for number in range(10_000)]
+    before = weight([table])
+    table[place] = bytes(1 << 20)
+    assert weight([table, {"again": table[place]}]) - before == pytest.approx(1 << 20, abs=500)
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="only POSIX systems fork")
+def test_weight_in_fork_equals_weight():
+    tables = [{str(number): [number, bytes(number)] for number in range(1_000)}]
+    assert weight_in_fork(tables) == weight(tables) > 500_000
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="only POSIX systems fork")
+def test_weight_in_fork_raises_if_the_walk_fails():
+    with pytest.raises(RuntimeError, match="has failed"):
+        weight_in_fork(1 // number for number in (1, 0))
