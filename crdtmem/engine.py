@@ -122,6 +122,8 @@ class Engine:
         self.membership.held_by_peers = self._joinable_peer_vector
         # Alarms of the recovery, raised when the engine starts.
         self.recovery_alarms: list[Alarm] = []
+        # The former id, if this recovery has given a copied store a new one and kept its log whole.
+        self.copied_from = 0
         # The size of the checkpoint that recovery loaded, and of the log that it replayed.
         self.loaded_bytes = 0
         self.replayed_bytes = 0

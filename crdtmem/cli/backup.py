@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +12,7 @@ import click
 from crdtmem.api.shards.one_store import one_shard_note
 from crdtmem.cli.base import ask, json_option, node_options
 from crdtmem.cli.exit_codes import print_result
-from crdtmem.cli.progress import call_with_progress
+from crdtmem.cli.progress import Watching, call_with_progress
 from crdtmem.client.client import Client
 from crdtmem.crdt.text.counted import counted, size_text
 
@@ -45,13 +46,17 @@ def backup_command(path: Path, as_json: bool, **where: Any) -> None:
 @click.command("restore")
 @click.argument("backup", type=click.Path(path_type=Path, exists=True, dir_okay=False))
 @click.argument("store", type=click.Path(path_type=Path))
+@click.option("--index", is_flag=True, help="Also index the history, so that the node need not.")
 @json_option
-def restore_command(backup: Path, store: Path, as_json: bool) -> None:
+def restore_command(backup: Path, store: Path, as_json: bool, index: bool = False) -> None:
     """Create the new store file STORE from BACKUP, which is not changed.
 
     The backup is verified first. The node that opens STORE gets a new replica id, and fetches
     later writes from its peers. If all nodes are restored, one of them has to found the cluster
     again: see `crdtmem node --help`, --found.
+
+    Without --index, the node indexes the history while it serves, and reads of the past and undo
+    wait until it has finished. With --index they do not wait, but the restore takes longer.
 
     A killed node leaves its last writes in STORE-wal. Move that file away together with the old
     store: the command refuses to restore beside it.
@@ -69,5 +74,10 @@ def restore_command(backup: Path, store: Path, as_json: bool) -> None:
     from crdtmem.store.restore import restore
 
     records = restore(backup, store)
+    if index:
+        from crdtmem.history.prepared_index import prepare_index
+
+        with Watching("indexing", quiet=as_json) as bar:
+            prepare_index(store.resolve(), partial(bar.update, total=records))
     text = f"{store}: {counted(records, 'record')}; start it with --store sqlite:///{store}"
     print_result({"store": f"sqlite:///{store}", "records": records}, text, as_json=as_json)

@@ -4,6 +4,7 @@
 - ``point_in_time``: the context that a time or a dot stands for.
 - ``timeline``, ``batch_excerpt``: compute a key's contents from the records that concern it.
 - ``log_indexer``, ``log_index``, ``sorted_runs``, ``checksummed_rows``: the index and its file.
+- ``prepared_index``: builds the index of a restored store before its first opening.
 - ``first_pages``, ``recent_excerpts``, ``written_keys``: faster ways for paging and for undo.
 - ``shared_slices``: lets concurrent reads of the log share a turn between commits.
 - ``gaps``: explains why a part of the past is missing, and which member holds it.

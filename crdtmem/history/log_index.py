@@ -12,6 +12,9 @@ a writer had joined at some dot is the sum of what its batches named until then.
 An *anchor* holds the contents of a frequently written key at some vector, so that a read need not
 go back further. The index names the keys that need one (``hot``), and ``log_indexer`` supplies it.
 
+A *prepared* index was built for a restored store before its first opening, when its new replica id
+was not drawn yet. Its owner is the negated former id, until that opening takes the index over.
+
 Invariants: every record up to ``position`` is in the index. The index is never a source of truth:
 it is rebuilt if it is absent, damaged, of another replica id, or if its last record is not the
 log's. Memory holds one leg, and the first entry of each page.
@@ -54,6 +57,7 @@ _MAX_NUMBER: Final = (1 << 63) - 1
 _SPAN: Final = 1 << 32
 # The kinds of rows.
 _MANIFEST, _WAYPOINT, _KNOWN, _JOINED, _RUN, _PAGE, _ANCHOR, _ANCHORED, _CHUNK, _LOWEST = range(10)
+_HOT: Final = 10
 
 _LEG_ENTRIES: Final = 1 << 14
 _LEG_RECORDS: Final = 1 << 10
@@ -94,15 +98,46 @@ class Waypoint(NamedTuple):
 class LogIndex:
     """The index of one log: see the module. One thread at a time may use it."""
 
-    def __init__(self, path: Path | None, owner: int) -> None:
-        """Open the index for the log of replica ``owner``. Raises ``StoreCorrupt``."""
+    def __init__(self, path: Path | None, owner: int, copied_from: int = 0) -> None:
+        """Open the index for the log of replica ``owner``. Raises ``StoreCorrupt``.
+
+        An index that was prepared for a copy of replica ``copied_from`` is taken over.
+        """
         self._rows = ChecksummedRows(path, _VERSION)
         self._owner = owner
         try:
-            self._load()
+            manifest = self._rows.get(_MANIFEST, 0, 0)
+            if copied_from and manifest and unpack(manifest)[0] == -copied_from:
+                self._take_over(-copied_from)
+            else:
+                self._load()
         except StoreCorrupt:
             self._rows.close()
             raise
+
+    @classmethod
+    def prepare(cls, path: Path, copied_from: int, records: Iterable[LogRecord]) -> None:
+        """Write the prepared index of a copied log to a new file. Raises as ``add`` does."""
+        index = cls(path, -copied_from)
+        try:
+            index.add(records)
+            if index._install is None:
+                if index._ordinals:
+                    index._end_leg()
+                # Anchors need the state, so the first opening adds them.
+                index._rows.put(_HOT, 0, 0, pack(list(index.hot.items())))
+                index._commit()
+        finally:
+            # An interruption may come within a record, so only whole legs may stay.
+            index.abandon()
+
+    def _take_over(self, prepared_owner: int) -> None:
+        owner, self._owner = self._owner, prepared_owner
+        self._load()
+        self.hot.update(unpack(self._rows.get(_HOT, 0, 0) or pack(())))
+        self._rows.drop_all(_HOT)
+        self._owner = owner
+        self._commit()
 
     def _load(self) -> None:
         from crdtmem.history.sorted_runs import LogRuns

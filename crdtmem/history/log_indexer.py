@@ -53,7 +53,7 @@ from crdtmem.runtime.history_expiry import read_space_beginnings, redacted_throu
 from crdtmem.store import LogRecord, Store
 from crdtmem.store.base import KIND_BATCH
 
-_SUFFIX: Final = "-index"
+SUFFIX: Final = "-index"
 _UNREAD_DELTAS: Final = 4_096
 """An idle memory indexes its log once this many deltas are unread."""
 
@@ -62,7 +62,7 @@ _BEHIND_BYTES: Final = 2 << 20
 """A busy memory does so at either of these limits; catching up then takes a tenth of a second."""
 
 _REBUILD_RECORDS: Final = 2_000
-"""The most records in a slice of a catch-up from the log, as after a restore.
+"""The most records in a slice of a catch-up from the log, as when the index is rebuilt.
 
 Every read of the past waits for the catch-up, and a busy node runs only some ten slices a second.
 """
@@ -79,6 +79,12 @@ _START: Final = VersionVector()
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+
+def delete_index(path: Path) -> None:
+    """Delete the files of a closed index."""
+    for suffix in ("", "-wal", "-shm"):
+        path.with_name(path.name + suffix).unlink(missing_ok=True)
 
 
 class _Commit(NamedTuple):
@@ -125,6 +131,13 @@ class LogIndexer:
         runtime.on_idle = self._idle
         runtime.before_close.append(self.close)
         runtime.on_redacted.append(self._schedule_forget)
+        if runtime.engine.copied_from and self._has_file():
+            # Only this opening may take a prepared index over.
+            runtime.after(0, self._follow)
+
+    def _has_file(self) -> bool:
+        path = self._runtime.store.beside(SUFFIX)
+        return path is not None and path.exists()
 
     async def close(self) -> None:
         """Save and close the index. Idempotent."""
@@ -308,9 +321,10 @@ class LogIndexer:
             return self._index
         # A replica with a new id may have another history.
         self._index = None
-        path = runtime.store.beside(_SUFFIX)
+        path = runtime.store.beside(SUFFIX)
+        opening = partial(self._open_file, path, owner, runtime.engine.copied_from)
         try:
-            index = await self.on_thread(partial(self._open_file, path, owner))
+            index = await self.on_thread(opening)
         except StoreCorrupt:
             await self.on_thread(self._discard)
             raise
@@ -326,8 +340,7 @@ class LogIndexer:
 
     def _schedule_forget(self, ordinal: int) -> None:
         """Delete the anchors before an ordinal, because they may hold erased data."""
-        path = self._runtime.store.beside(_SUFFIX)
-        if self._index is not None or (path is not None and path.exists()):
+        if self._index is not None or self._has_file():
             self._runtime.purge(partial(self._forget, ordinal))
 
     async def _forget(self, ordinal: int) -> None:
@@ -338,10 +351,10 @@ class LogIndexer:
 
         await self.attempt(forget)
 
-    def _open_file(self, path: Path | None, owner: int) -> LogIndex:
+    def _open_file(self, path: Path | None, owner: int, copied_from: int) -> LogIndex:
         """Open the index in the place of any earlier one, on the index's thread."""
         self._close_file()
-        self._open_on_thread = LogIndex(path, owner)
+        self._open_on_thread = LogIndex(path, owner, copied_from)
         return self._open_on_thread
 
     def _close_file(self) -> None:
@@ -355,10 +368,9 @@ class LogIndexer:
         index, self._open_on_thread = self._open_on_thread, None
         if index is not None:
             index.abandon()
-        path = self._runtime.store.beside(_SUFFIX)
+        path = self._runtime.store.beside(SUFFIX)
         if path is not None:
-            for suffix in ("", "-wal", "-shm"):
-                path.with_name(path.name + suffix).unlink(missing_ok=True)
+            delete_index(path)
 
     async def on_thread(self, work: Callable[[], T]) -> T:
         """Run a function on the index's thread."""

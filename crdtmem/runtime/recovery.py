@@ -149,7 +149,7 @@ def _identified(
 ) -> Engine:
     """Return an empty engine with the store's id, or with a new one that was stored durably."""
     metadata = store.metadata()
-    former = _number(metadata, "replica")
+    former = stored_replica_id(metadata)
     retired = metadata.get(RETIRED)
     alarms: list[Alarm] = []
     shard = _number(metadata, SHARD) if former else node.shard or 0
@@ -196,7 +196,14 @@ def _identified(
     )
     engine = Engine(Identity(replica, region), limits, known, sync)
     engine.recovery_alarms += alarms
+    if replica != former and retired is None and store.boot.is_copy:
+        engine.copied_from = former
     return engine
+
+
+def stored_replica_id(metadata: Mapping[str, bytes]) -> int:
+    """Return the replica id in a store's metadata, 0 if the store has never been opened."""
+    return _number(metadata, "replica")
 
 
 def _number(metadata: Mapping[str, bytes], name: str) -> int:

@@ -147,7 +147,9 @@ async def restore(scene: Scene) -> None:
     former = (await regions.nodes[region].status())["replica"]
     await regions.end(region, signal.SIGTERM)
     regions.lose_store(region)
-    await regions.command("restore", regions.backup, regions.nodes[region].folder / "memory.db")
+    # The staff read the past as soon as the node is ready, so it must not build its index then.
+    store = regions.nodes[region].folder / "memory.db"
+    await regions.command("restore", regions.backup, store, "--index")
     await regions.start_node(region)
     await regions.wait_until_ready(region)
     await regions.evict(former, other)

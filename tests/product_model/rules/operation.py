@@ -255,7 +255,7 @@ def _lose_disk(step: Step, *, has_backup: bool) -> None:
         cluster.stop(region)
         _move_store(store, lost)
     if has_backup:
-        run_command("restore", product.backups[region], store)
+        run_command("restore", product.backups[region], store, index=step.one_of(True, False))
     _start(step, region)
     step.key = None
     step.region = step.one_of(*sorted(cluster.nodes.keys() - {region}))
