@@ -17,7 +17,7 @@ from typing import Any, Self
 
 import psutil
 
-from tests.support.servers import Server, installed, program
+from tests.support.servers import Server, accepts, installed, program
 from tests.support.waiting import wait_until
 
 USER = "nobody" if os.geteuid() == 0 else None
@@ -165,8 +165,8 @@ class PgBouncer(Server):
         return [self._program, str(self.folder / "pgbouncer.ini")]
 
     def answers(self) -> bool:
-        """Return whether the socket is there."""
-        return (self.folder / ".s.PGSQL.6432").exists()
+        """Return whether the socket accepts connections."""
+        return accepts(self.folder / ".s.PGSQL.6432")
 
     def __exit__(self, *error: object) -> None:
         super().__exit__(*error)

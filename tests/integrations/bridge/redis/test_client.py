@@ -17,7 +17,7 @@ from crdtmem.integrations.bridge.sink import Sink
 from crdtmem.integrations.bridge.taker import Taker
 from tests.support.cluster import free_ports
 from tests.support.memories import fresh_url, with_memory
-from tests.support.servers import Redis
+from tests.support.servers import Redis, accepts
 from tests.support.waiting import eventually, wait_until
 
 
@@ -108,7 +108,7 @@ def test_bridges_wait_for_a_primary_at_the_start_and_after_a_failover(
 def test_redis_that_loads_its_data_is_waited_for_at_the_start(tmp_path: Path) -> None:
     class Loading(Redis):
         def answers(self) -> bool:
-            return self.socket.exists()
+            return accepts(self.socket)
 
     first = Redis(tmp_path, "--appendonly", "no", "--rdbcompression", "no")
     with first, redis.Redis.from_url(first.url) as client:
