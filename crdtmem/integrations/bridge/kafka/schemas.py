@@ -226,10 +226,13 @@ def _register_logical_type(kind: str, name: str, parse: Callable[[str], Any]) ->
     def of_text(value: Any, schema: Any) -> Any:
         if isinstance(value, str) or (parse is Decimal and type(value) in (int, float)):
             try:
-                value = parse(str(value))
+                parsed = parse(str(value))
             except (ValueError, ArithmeticError):
                 # It may fit another type of a union.
                 return value
+            # Python parses "NaN" and "Infinity" as decimals, but Avro has no such decimals.
+            if not isinstance(parsed, Decimal) or parsed.is_finite():
+                value = parsed
         return write(value, schema)
 
     LOGICAL_READERS[f"{kind}-{_OWN_TYPE_PREFIX}{name}"] = (
@@ -456,9 +459,9 @@ def _error_text(error: Exception) -> str:
     if isinstance(error, ValidationError):
         # One for each type of a union.
         found = [(one.field.removeprefix(f"{_WRAPPER}."), one.schema) for one in error.errors]
-        return (
-            f"{'; '.join([f'{field} is no {_type_name(schema)}' for field, schema in found]):.300}"
-        )
+        text = "; ".join([f"{field} is no {_type_name(schema)}" for field, schema in found])
+        # fastavro chains the reason why a converter refused the value, such as too many digits.
+        return f"{text:.300}: {error.__cause__!s:.300}" if error.__cause__ else f"{text:.300}"
     path = ".".join(map(str, getattr(error, "instance_path", ())))
     text = str(getattr(error, "message", error)) or type(error).__name__
     return f"{path}: {text:.300}" if path else f"{text:.300}"
