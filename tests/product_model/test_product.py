@@ -103,6 +103,7 @@ def _until_all_choices_are_used(turns: Counter[Any]) -> Iterator[str]:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(1_800)
 def test_rules_reach_every_verb_and_every_method_of_a_space(verbs: set[str]) -> None:
     record = Record(KNOWN_FAULTS, [Socket])
     CALLED.clear()
@@ -115,6 +116,7 @@ def test_rules_reach_every_verb_and_every_method_of_a_space(verbs: set[str]) -> 
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(1_800)
 def test_product_agrees_with_its_model_on_three_shards_before_and_after_a_split() -> None:
     record = Record(KNOWN_FAULTS, shards=True)
     rules = [name for name in tour(rounds=1) if name != "split_shard"]

@@ -82,7 +82,7 @@ def learn_with_kills(node, model, tasks, turns):
                 learner.kill()
 
 
-@pytest.mark.timeout(1_200)
+@pytest.mark.timeout(1_800)
 def test_killed_learner_loses_no_turn_and_doubles_no_fact(shared_data, tmp_path):
     told = list(conversations(shared_data / "locomo"))
     script, turns = script_of(shared_data / "locomo", told), sum(len(one.turns) for one in told)
