@@ -77,6 +77,7 @@ _SIMULATED = (ROOT / "tests" / "specification", ROOT / "tests" / "simulations")
 _IN_REAL_TIME = (
     "test_campaign.py",
     "test_command_line.py",
+    "test_desk_database.py",
     "test_real_stage.py",
     "test_worker_pool.py",
 )

@@ -149,14 +149,16 @@ class Database:
 
         The fact is the one nearest to an age of three minutes. A new fact is written again if its
         ticket is retried, and an old one expires: either mends the row before the verification.
-        For the same reason the value is the copy of a row that does not expire, and is of no
-        thread, whose erasure the follower may still lack.
+        For the same reason the value is the copy of a row that does not expire. The follower may
+        still lack an erasure, and would delete its rows before it verifies. So the fact belongs to
+        no erased customer, and the value to no thread.
         """
         stray = f"stray-{time.time_ns()}"
         changed = await self.query(
             f"UPDATE {SCHEMA}.crdtmem_facts SET text = 'I owe nothing.' WHERE id = "
-            f"(SELECT id FROM {SCHEMA}.crdtmem_facts "
-            "ORDER BY abs(extract(epoch FROM now() - written_at) - 180) LIMIT 1) RETURNING id"
+            f"(SELECT id FROM {SCHEMA}.crdtmem_facts WHERE user_id <> ALL(%s) "
+            "ORDER BY abs(extract(epoch FROM now() - written_at) - 180) LIMIT 1) RETURNING id",
+            [one.user for one in self._ledger.erased],
         )
         added = await self.query(
             f"INSERT INTO {SCHEMA}.crdtmem_values SELECT (jsonb_populate_record(held, %s)).* "

@@ -128,7 +128,7 @@ DEEP: Final = (
     _deep("pods", "deploy/test_chart_runs", "podman helm", 0),
     _deep("windows", "system/test_wine.py", "wine", 0),
     _deep("specification", "specification/", workers=2),
-    *_split(3, _deep("simulations", "simulations/", workers=2)),
+    *_split(3, _deep("simulations", "simulations/", "postgres", workers=2)),
     *_split(2, _deep("mutations", "simulations/test_mutations.py", workers=2)),
     *_split(2, _deep("scenarios", "simulations/test_scenarios.py", workers=2)),
     _deep("thousand-members", "simulations/test_thousand_members.py", workers=0),
