@@ -8,7 +8,7 @@ no list, so each one is either added there, added to ``INTERNAL``, or given an u
 
 To write the list of a release, unpack its wheel, and run this file with the packages in it::
 
-    PYTHONPATH=/tmp/unpacked python tests/compatibility/offered.py >tests/compatibility/0.5.0.txt
+    PYTHONPATH=/tmp/unpacked python tests/compatibility/offered.py >tests/compatibility/0.6.0.txt
 """
 
 from __future__ import annotations
@@ -72,42 +72,6 @@ RELEASED = {
 """The names in the lists of the releases."""
 
 ADDED = named("""
-simulations.stage.Stage: add_short_lived ask is_writable members remove retire token
-crdtmem.testing: Fault NotConverged Regions Schedule Stuck Turn report save_picture
-crdtmem.testing.Regions: advance close converge crash cut delay elapsed_ms heal is_up restart run
-crdtmem.testing.Regions: shared skew sync
-crdtmem.testing.Schedule: play regions
-crdtmem.testing.strategies: schedules
-Document SyncDocument: append_text conflicts replace_text settle splice_text
-DocumentConflict
-DocumentConflict: displaced path value
-Assembled: standing_left_out
-Memories: added_to place standing_left_out
-Memory Client MemoryProtocol SyncMemory SyncClient Session SyncSession WriteOptions: made_from
-Fact NewFact Said: kind
-ModelExtractor: extract_many
-AgentMemory: afailed_turns arelearn failed_turns learned relearn
-FailedTurn
-FailedTurn: error turn
-Learned
-Learned: as_value backlog_text calls facts failure held_back invalid turns verdicts
-Facts SyncFacts Space SyncSpace: settle
-Facts SyncFacts: prompt
-Memories: began findings lacks_handover
-AgentMemory: aundo_agent team tool_specs undo_agent
-Conversation: ahandover anote_tool_result asettle ashare handover note_tool_result settle share
-Conversation: tool_specs
-Team
-Team: from_users handover_ms judge learn_from name rule settlers share space ttl_ms
-ToolSpec
-ToolSpec: description parameters
-UndoneAgent
-UndoneAgent: answers undone
-crdtmem.integrations.adk.CrdtMemory: after_run_callback after_tool_callback
-crdtmem.integrations.langchain.CrdtMemory: awrap_tool_call name wrap_tool_call
-crdtmem.integrations.pydantic_ai.CrdtMemory: after_model_request get_ordering wrap_output_process
-crdtmem.integrations.pydantic_ai.CrdtMemory: wrap_run
-crdtmem.integrations.adk.CrdtMemory: before_tool_callback
 """)
 """The Python names that the next release offers too. Its list takes their place."""
 

@@ -23,6 +23,7 @@ WHEELS = {
     "0.3.0": "701c2d05",
     "0.4.0": "2f31c4f0",
     "0.5.0": "7fb3c19c",
+    "0.6.0": "d1827bb1",
 }
 """The folder of each release's wheel, oldest first. Since 0.2.0 it is named after the commit."""
 
