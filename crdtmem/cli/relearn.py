@@ -31,7 +31,8 @@ def relearn_command(space: str, lists: bool, all_turns: bool, as_json: bool, **w
     """Queue the turns of SPACE that could not be learned, for the next learner.
 
     With --all, a better model adds the facts that an earlier model has missed. A turn is left
-    alone if one of its facts was deleted, undone or corrected.
+    alone if one of its facts was deleted, undone, corrected or replaced. An upgrade does not need
+    this command. New turns go first, and queued turns use about half of the remaining calls.
 
     \b
     crdtmem relearn memories --list

@@ -106,8 +106,9 @@ class AgentMemory(BackgroundLearning):
 
     Learners divide and resume their work as follows:
 
-    - One user gets at most about half of a learner's calls, or 90% if no other user was served in
+    - One user gets at most about half of a learner's calls, or all if no other user was served in
       the last hour. The rotation covers the 100,000 oldest waiting turns.
+    - The turns that ``relearn`` has queued come last, and count for no user's share.
     - The turns that a user stored on one node are learned in order. If that node is down, they wait
       until it returns or is evicted.
     - If a learner is killed, the turns that it had claimed wait for up to 30 seconds.

@@ -43,7 +43,9 @@ class BackgroundLearning:
     async def await_learning(self, *, timeout_ms: int = 60_000) -> bool:
         """Wait until the turns that are stored so far are learned; return whether they are.
 
-        That includes the turns of other programs. It is false while ``failed_turns`` lists a turn.
+        That includes the waiting turns of other programs. If one of those fails, or a turn that was
+        stored or queued here, the result is false once; ``failed_turns`` goes on listing that turn.
+        After 1,000 turns without a wait, any failed turn of the space counts for the next wait.
         """
 
         async def wait(memory: Any) -> bool:
@@ -75,13 +77,22 @@ class BackgroundLearning:
         """Queue the failed turns of a ``user`` or of everybody again; return their number.
 
         With ``all_turns`` the other turns are read again too, and get the facts that an earlier
-        model has missed. A turn is left alone if one of its facts was deleted, undone or corrected.
+        model has missed. A turn is left alone if it was replaced, or if one of its facts was
+        deleted, undone, corrected or replaced. A fact whose matter has ended since is not added.
+
+        New turns go first, and queued turns use about half of the calls that new turns leave.
         """
 
         async def queue(memory: Any) -> int:
             self._work.start(memory)
             session = self._memory.writer(memory)
-            return await relearn(session, self._spaces, user=user, all_turns=all_turns)
+            return await relearn(
+                session,
+                self._spaces,
+                user=user,
+                all_turns=all_turns,
+                note_task=self._work.old_tasks.append,
+            )
 
         return await self._memory.ask(queue)
 

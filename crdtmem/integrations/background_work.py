@@ -26,7 +26,7 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 from crdtmem.api.learning.backlog import open_tasks
 from crdtmem.api.learning.counts import Learned
 from crdtmem.api.learning.extractor import Extractor
-from crdtmem.api.learning.failed_turns import failed_turns
+from crdtmem.api.learning.failed_turns import failed_turns, has_failed
 from crdtmem.api.learning.learner import Learner
 from crdtmem.api.learning.turns import LEARNING
 from crdtmem.api.teams.arbiter import arbitrate
@@ -75,6 +75,8 @@ class BackgroundWork:
         self.counts = Learned()
         self.tasks: deque[tuple[SpaceName, str]] = deque(maxlen=_AWAITED_TASKS)
         """The tasks of the turns that were stored here or handed over, until they are awaited."""
+        self.old_tasks: deque[tuple[SpaceName, str]] = deque(maxlen=_AWAITED_TASKS)
+        """The tasks that ``relearn`` has queued here; a program that ends leaves them waiting."""
         self.after_fork()
         in_children(self)
 
@@ -89,6 +91,8 @@ class BackgroundWork:
         self._stop = asyncio.Event()
         self._has_stopped = threading.Event()
         self.tasks.clear()
+        self.old_tasks.clear()
+        self._has_dropped_tasks = False
         _LEARNING.discard(self)
 
     def start(self, memory: Any) -> None:
@@ -177,9 +181,14 @@ class BackgroundWork:
             self._learning.cancel()
 
     async def wait(self, timeout_ms: int, memory: Any, spaces: Sequence[SpaceName] = ()) -> bool:
-        """Wait for the turns of ``tasks`` and of ``spaces``; return whether all are learned."""
-        clock = asyncio.get_running_loop()
-        ends_s, names = clock.time() + timeout_ms / 1_000, [*self.tasks]
+        """Wait for the turns of ``tasks`` and of ``spaces``; return whether all are learned.
+
+        The first wait that sees all tasks end reports their failures, and later waits do not.
+        """
+        clock, own = asyncio.get_running_loop(), (self.tasks, self.old_tasks)
+        ends_s = clock.time() + timeout_ms / 1_000
+        names, failed = [*self.tasks, *(self.old_tasks if spaces else ())], []
+        self._has_dropped_tasks |= any(len(one) == one.maxlen for one in own)
         for space in spaces:
             tasks = memory.space(*space, LEARNING).tasks
             names += [(space, task.id) async for task in open_tasks(tasks)]
@@ -188,11 +197,28 @@ class BackgroundWork:
             left_ms = max(1, int((ends_s - clock.time()) * 1_000))
             # A task is missing if its user was erased, or a week after it was done.
             with suppress(ConditionFailed):
-                if (await tasks.wait(name, timeout_ms=left_ms)).state != "done":
+                task = await tasks.wait(name, timeout_ms=left_ms)
+                if task.state in ("waiting", "claimed"):
                     return False
-            if (space, name) in self.tasks:
-                self.tasks.remove((space, name))
-        return not await failed_turns(memory, spaces, 1)
+                if await has_failed(memory, space, task):
+                    failed.append((space, task))
+                    continue
+            self._drop(space, name)
+        # A later task of this wait may have learned a failed turn.
+        is_lacking = any([await has_failed(memory, *one) for one in failed])
+        if self._has_dropped_tasks and await failed_turns(memory, spaces, 1):
+            is_lacking = True  # That turn may be one whose task a full queue has dropped.
+        self._has_dropped_tasks = False
+        for space, task in failed:
+            self._drop(space, task.id)
+        if is_lacking:
+            _log.warning("a turn could not be learned: see failed_turns(), and call relearn()")
+        return not is_lacking
+
+    def _drop(self, space: SpaceName, name: str) -> None:
+        for tasks in (self.tasks, self.old_tasks):
+            if (space, name) in tasks:
+                tasks.remove((space, name))
 
     def _note_end(self, learning: asyncio.Task[None]) -> None:
         _LEARNING.discard(self)

@@ -2,11 +2,14 @@
 
 Lists only add to the view, because a task that changes its state between two lists is in neither.
 A task leaves the view when a read of that task shows that it has ended.
+
+Each user has two *lanes*: one for new turns, and one for the *old* turns that ``relearn`` queues.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncIterator, Container, Mapping
 from typing import Any, Final, NamedTuple
 
@@ -17,8 +20,12 @@ from crdtmem.crdt.slices import sliced
 AGAIN: Final = "again"
 """The flag in the value of a task whose turn was learned before."""
 
+RELEARN: Final = "relearn"
+FAILED_TURNS, ALL_TURNS = "failed", "all"
+"""The name in the value of an old turn's task, and its values: the turns that were asked for."""
+
 _MOST_TASKS: Final = 100_000
-"""Later tasks enter the view when earlier tasks have ended."""
+"""Later tasks enter the view when earlier tasks have ended. Old and new turns count separately."""
 
 _LISTED_PER_S: Final = 50
 """A longer backlog is listed whole only as often as this rate allows, and otherwise at its end."""
@@ -30,6 +37,8 @@ class QueuedTurn(NamedTuple):
     id: str
     scopes: Mapping[str, str]
     is_again: bool = False
+    relearn: str = ""
+    """``FAILED_TURNS`` or ``ALL_TURNS`` for an old turn; empty for a new turn."""
 
     @classmethod
     def of(cls, value: Any) -> QueuedTurn:
@@ -37,7 +46,9 @@ class QueuedTurn(NamedTuple):
         match value:
             case {"turn": str(turn_id), "scopes": dict(scopes)}:
                 if all(isinstance(one, str) for one in scopes.values()):
-                    return cls(turn_id, scopes, value.get(AGAIN) is True)
+                    if value.get(AGAIN) is True:
+                        return cls(turn_id, scopes, True, ALL_TURNS)
+                    return cls(turn_id, scopes, False, str(value.get(RELEARN, "")))
         return cls("", {})
 
     @property
@@ -51,6 +62,18 @@ def user_of(task: Task) -> str:
     """Return the user of a task; for a turn without a user, a text of its other scopes."""
     owner = QueuedTurn.of(task.value).owner
     return owner.get("user") or repr(owner)
+
+
+class Lane(NamedTuple):
+    """The new or the old turns of a user."""
+
+    user: str
+    is_old: bool = False
+
+
+def lane_of(task: Task) -> Lane:
+    """Return the lane in which a task waits."""
+    return Lane(user_of(task), bool(QueuedTurn.of(task.value).relearn))
 
 
 async def tasks_in(tasks: Tasks[Any], *states: str, after: str = "") -> AsyncIterator[Task]:
@@ -73,12 +96,17 @@ class Backlog:
     """The open tasks of a queue."""
 
     def __init__(self, tasks: Tasks[Any]) -> None:
-        self.by_user: dict[str, dict[str, str]] = {}
-        """For each user, the ids of the tasks with their homes."""
-        self.size = 0
+        self.by_lane: dict[Lane, dict[str, str]] = {}
+        """For each lane, the ids of the tasks with their homes."""
+        self._sizes = Counter[bool]()
         self._tasks = tasks
         self._last = ""
         self._listed_s = 0.0
+
+    @property
+    def size(self) -> int:
+        """The number of tasks in all lanes."""
+        return self._sizes.total()
 
     async def refresh(self) -> list[Task]:
         """Add the new tasks, and return the claimed tasks."""
@@ -91,9 +119,11 @@ class Backlog:
         if self.size <= _LISTED_PER_S * max(1, now_s - self._listed_s):
             self._last, self._listed_s = "", now_s
         async for task in tasks_in(self._tasks, "waiting", after=self._last):
-            if self.size >= _MOST_TASKS:
+            is_old = lane_of(task).is_old
+            if self._sizes[is_old] < _MOST_TASKS:
+                self._add(task)
+            elif not is_old:
                 break
-            self._add(task)
             self._last = task.id
 
     async def _add_claimed(self) -> list[Task]:
@@ -102,23 +132,40 @@ class Backlog:
             self._add(task)
         return claimed
 
-    async def oldest(self, user: str, avoided: Container[str]) -> Task | None:
-        """Return a user's oldest open task at any home that is not ``avoided``."""
-        for name, at in sorted(self.by_user.get(user, {}).items()):
+    async def oldest(self, lane: Lane, avoided: Container[str]) -> Task | None:
+        """Return a lane's oldest open task at any home that is not ``avoided``."""
+        for name, at in sorted(self.by_lane.get(lane, {}).items()):
             if at not in avoided:
                 task = await self._tasks.get(name)
                 if task is not None and task.state in ("waiting", "claimed"):
                     return task
-                self.discard(user, name)
+                self.discard(lane.user, name)
         return None
 
-    async def beside(self, claim: Task, most: int, skipped: Container[str]) -> list[Task]:
-        """Return the oldest open tasks with the user and home of a claim, including the claim."""
-        user, found = user_of(claim), list[Task]()
-        homes = {**self.by_user.get(user, {}), claim.id: claim.home}
-        names = sorted(
-            [one for one, at in homes.items() if at == claim.home and one not in skipped]
-        )
+    async def beside(
+        self, claim: Task, most: int, skipped: Container[str], avoided: Container[str]
+    ) -> list[Task]:
+        """Return the next open tasks of a claim's user, all of one lane and home.
+
+        The claim of an old turn serves the new turns first, at any home that is not ``avoided``.
+        """
+        lane, new = lane_of(claim), Lane(user_of(claim))
+        places = [(new, claim.home)]
+        if lane.is_old:
+            homes = sorted({*self.by_lane.get(new, {}).values()} - {claim.home})
+            places += [*[(new, at) for at in homes if at not in avoided], (lane, claim.home)]
+        for place in places:
+            if found := await self._oldest_at(*place, claim, most, skipped):
+                return found
+        return []
+
+    async def _oldest_at(
+        self, lane: Lane, home: str, claim: Task, most: int, skipped: Container[str]
+    ) -> list[Task]:
+        user, found = lane.user, list[Task]()
+        own = {claim.id: claim.home} if lane == lane_of(claim) else {}
+        homes = self.by_lane.get(lane, {}) | own
+        names = sorted([one for one, at in homes.items() if at == home and one not in skipped])
         for some in sliced(names, most):
             unread = [name for name in some if name != claim.id]
             read = dict(
@@ -133,14 +180,19 @@ class Backlog:
                 break
         return found
 
+    def home_of(self, user: str, name: str) -> str | None:
+        """Return the home of a new turn's task, if the view has that task."""
+        return self.by_lane.get(Lane(user), {}).get(name)
+
     def _add(self, task: Task) -> None:
-        homes = self.by_user.setdefault(user_of(task), {})
-        self.size += task.id not in homes
+        homes = self.by_lane.setdefault(lane := lane_of(task), {})
+        self._sizes[lane.is_old] += task.id not in homes
         homes[task.id] = task.home
 
     def discard(self, user: str, name: str) -> None:
         """Remove a task that has ended."""
-        if self.by_user.get(user, {}).pop(name, None) is not None:
-            self.size -= 1
-            if not self.by_user[user]:
-                del self.by_user[user]
+        for lane in (Lane(user), Lane(user, is_old=True)):
+            if self.by_lane.get(lane, {}).pop(name, None) is not None:
+                self._sizes[lane.is_old] -= 1
+                if not self.by_lane[lane]:
+                    del self.by_lane[lane]

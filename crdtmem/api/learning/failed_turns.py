@@ -50,6 +50,17 @@ async def set_aside(session: Session, space: SpaceName, task: Task) -> None:
         await queue.put(RECORD_PREFIX + turn.id, {**task.value, "task": task.id})
 
 
+async def has_failed(session: Session, space: SpaceName, ended: Task) -> bool:
+    """Return whether a task has ended without learning its turn, and nothing has mended that."""
+    if ended.state == "done":
+        if not (isinstance(ended.result, dict) and "error" in ended.result):
+            return False
+        key = RECORD_PREFIX + QueuedTurn.of(ended.value).id
+        if not (await session.space(*space, LEARNING).register(key).read()).exists:
+            return False
+    return await _unlearned(session, space, ended.value) is not None
+
+
 async def failed_in(session: Session, space: SpaceName) -> AsyncIterator[FailedTurn]:
     """Yield the turns of a space that were set aside, or whose task has used up its claims."""
     queue, after = session.space(*space, LEARNING), RECORD_PREFIX

@@ -3,6 +3,7 @@
 A claim cannot name a task, only its person. So a claim serves as the lock of a user among all
 learners: the holder of the user's only claim learns that user's oldest turns at the same home,
 usually from the claimed turn on. A turn that has to wait stays in the queue, and holds no slot.
+New turns go before the old turns that ``relearn`` has queued.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
-from crdtmem.api.learning.backlog import Backlog, QueuedTurn, user_of
+from crdtmem.api.learning.backlog import Backlog, Lane, QueuedTurn, lane_of, user_of
 from crdtmem.api.learning.extractor import MOST_TURNS
 from crdtmem.api.learning.pacing import Pacing
 from crdtmem.api.learning.turn_facts import AUTHOR
@@ -23,7 +24,7 @@ from crdtmem.api.tasks.worker import TaskWorker
 from crdtmem.backoff import Backoff
 from crdtmem.crdt.datatypes.bounded import parse_replica
 from crdtmem.crdt.features import FOR_PERSON
-from crdtmem.errors import ConditionFailed
+from crdtmem.errors import ConditionFailed, Unreachable
 from crdtmem.replica.tasks import TASK_PREFIX, person_hash
 
 _LEASE_MS: Final = 30_000
@@ -103,19 +104,22 @@ class TurnWorker(TaskWorker):
                 return None  # The learner keeps up, so the lists would show nothing to choose from.
             claimed = await self._live_claims()
             busy.update(map(user_of, claimed))
-            now_s = asyncio.get_running_loop().time()
-            silent = {home for home, end_s in self._silent_until_s.items() if end_s > now_s}
-            idle = [user for user in backlog.by_user if user not in busy]
-            held = sum(len(backlog.by_user[user]) for user in idle if pacing.lacks_calls(user))
+            silent = self._silent_homes()
+            idle = [lane for lane in backlog.by_lane if lane.user not in busy]
+            held = sum(len(backlog.by_lane[lane]) for lane in idle if pacing.lacks_calls(lane))
             # Other learners may have finished some of these tasks.
             self._held_back(min(held, counts.waiting))
-            for user in filter(pacing.allows, sorted(idle, key=pacing.served_s)):
-                if task := await backlog.oldest(user, avoided=silent):
+            for lane in filter(pacing.allows, sorted(idle, key=pacing.rank)):
+                if task := await backlog.oldest(lane, avoided=silent):
                     return task
             # A claim for any task would at once get back each task that is about to be postponed.
-            if backlog.size <= sum(map(pacing.allows, {*map(user_of, claimed)})):
+            if backlog.size <= sum(map(pacing.allows, {*map(lane_of, claimed)})):
                 return None
             await self._pause(looks.take_s(), counts)
+
+    def _silent_homes(self) -> set[str]:
+        now_s = asyncio.get_running_loop().time()
+        return {home for home, end_s in self._silent_until_s.items() if end_s > now_s}
 
     async def _pause(self, pause_s: float, counts: TaskCounts) -> None:
         """Wait for a time, or until a turn has ended or the queue has changed.
@@ -163,11 +167,11 @@ class TurnWorker(TaskWorker):
     async def _learn_oldest(self, claim: Task) -> Outcomes:
         user, clock = user_of(claim), asyncio.get_running_loop().time
         outcomes: Outcomes = {}
-        if not (self._pacing.allows(user) and await self._is_only_claim(claim)):
+        if not (self._pacing.allows(Lane(user)) and await self._is_only_claim(claim)):
             await asyncio.sleep(_FIRST_LOOK_S)
             return outcomes
-        ends_s = clock() + _SHARE_S
-        while tasks := await self._backlog.beside(claim, self._width(), outcomes):
+        ends_s, silent = clock() + _SHARE_S, self._silent_homes()
+        while tasks := await self._backlog.beside(claim, self._width(), outcomes, silent):
             outcomes |= await self._learn(tasks)
             has_failed = isinstance(first := outcomes[tasks[0].id], Postponed) or "error" in first
             if has_failed or clock() >= ends_s or len(outcomes) >= _MOST_PER_CLAIM:
@@ -206,9 +210,15 @@ class TurnWorker(TaskWorker):
             await self._queue.release(claim, error or None)
 
     async def _end_other(self, claim: Task, name: str, outcome: dict[str, Any]) -> None:
-        """Finish a task at the home of a claim, whichever worker has it."""
+        """Finish a task of a claim's user, whichever worker has it."""
+        home = self._backlog.home_of(user_of(claim), name) or claim.home
         request = await self._queue._request(
-            "done", task=TASK_PREFIX + name, number=None, home=claim.home, result=outcome
+            "done", task=TASK_PREFIX + name, number=None, home=home, result=outcome
         )
-        with suppress(ConditionFailed):  # Another learner or an erasure has ended that task.
-            await request.send(_FAR_MS)
+        try:
+            with suppress(ConditionFailed):  # Another learner or an erasure has ended that task.
+                await request.send(_FAR_MS)
+        except Unreachable:
+            if home != claim.home:
+                self._silent_until_s[home] = asyncio.get_running_loop().time() + _SILENT_S
+            raise

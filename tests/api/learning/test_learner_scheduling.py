@@ -96,15 +96,108 @@ def test_turn_that_has_to_wait_is_not_claimed_over_and_over(regions, agent, erro
 @pytest.mark.slow
 def test_flood_leaves_calls_for_other_users_and_is_reported(regions, agent, caplog):
     memory = agent(Echo(words=0), calls_per_hour=20)
+    memory.of("carol").store(["hello"])
     memory.of("bob").store([f"line {number}" for number in range(25)])
     regions.advance(20_000)
-    assert (memory.learned.turns, memory.learned.held_back) == (19, 6)
-    assert "calls_per_hour holds back 6 turns" in caplog.text
+    assert (memory.learned.turns, memory.learned.held_back) == (12, 14)
+    assert "calls_per_hour holds back 14 turns" in caplog.text
     memory.of("alice").store(["bees"])
     regions.advance(3_000)
-    assert memory.learned.turns == 20
+    assert memory.learned.turns == 13
     regions.advance(3_600_000)
     assert memory.wait_for_learning()
+
+
+@pytest.mark.slow
+def test_lone_user_gets_all_calls_and_newcomer_the_next_free_one(regions, agent):
+    memory = agent(model := Echo(words=0, takes_s=3), calls_per_hour=20)
+    memory.of("bob").store([f"line {number}" for number in range(25)])
+    regions.advance(90_000)
+    memory.of("alice").store(["bees"])
+    regions.advance(3_000)
+    assert (memory.learned.turns, memory.learned.held_back) == (20, 6)
+    regions.advance(3_500_000)
+    regions.advance(15_000)
+    assert model.asked[20][0] == "alice"
+
+
+@pytest.mark.slow
+def test_wait_reports_own_failure_once_and_no_earlier_one(regions, agent, caplog):
+    memory, other = agent(Echo(InvalidValue("no"))), agent(None, learn=True)
+    memory.of("bob").store(["knife"])
+    regions.advance(5_000)
+    other.of("alice").store(["bees"])
+    assert not memory.wait_for_learning(timeout_ms=1)
+    assert other.wait_for_learning()
+    assert [memory.wait_for_learning(), memory.wait_for_learning()] == [False, True]
+    assert "call relearn()" in caplog.text
+    assert other.relearn() == 1
+    regions.advance(5_000)
+    assert [other.wait_for_learning(), other.wait_for_learning()] == [False, True]
+    assert len(other.failed_turns()) == 1
+
+
+def test_wait_ignores_failure_that_was_mended_before(regions, agent):
+    memory = agent(model := Echo(InvalidValue("no")))
+    memory.of("bob").store(["knife"])
+    regions.advance(5_000)
+    model.error = None
+    assert (memory.relearn(), memory.wait_for_learning()) == (1, True)
+
+
+def test_wait_reports_failure_among_more_turns_than_it_tracks(regions, agent, monkeypatch):
+    monkeypatch.setattr("crdtmem.integrations.background_work._AWAITED_TASKS", 2)
+    memory = agent(Echo(InvalidValue("no")))
+    for word in ("knife", "cat", "dog"):
+        memory.of(word).store([word])
+    regions.advance(5_000)
+    assert [memory.wait_for_learning(), memory.wait_for_learning()] == [False, True]
+
+
+@pytest.mark.parametrize("was_learned", [True, False])
+@pytest.mark.parametrize("users", ["a", "abcd"])
+@pytest.mark.slow
+def test_relearning_leaves_half_of_the_calls_for_later_turns(regions, agent, was_learned, users):
+    with agent(Echo(words=0) if was_learned else None) as former:
+        for number in range(8):
+            former.of(users[number % len(users)]).store([f"line {number}"])
+        assert former.wait_for_learning()
+    memory = agent(Echo(words=0), calls_per_hour=6)
+    assert memory.relearn(all_turns=True) == 8
+    regions.advance(10_000)
+    assert (memory.learned.calls, memory.learned.held_back) == (3, 5)
+    memory.of("a").store(["cat", "dog", "eel"])
+    regions.advance(5_000)
+    assert (memory.learned.calls, memory.learned.held_back) == (6, 5)
+    for _ in range(3):
+        regions.advance(3_600_000)
+        regions.advance(5_000)
+    assert memory.wait_for_learning()
+
+
+@pytest.mark.parametrize("place", ["eu", "us", "cut"])
+@pytest.mark.parametrize("release", ["present", "0.6.0"])
+@pytest.mark.slow
+def test_new_turn_goes_before_queued_old_turns(regions, agent, monkeypatch, place, release):
+    monkeypatch.setattr("crdtmem.api.learning.backlog._MOST_TASKS", 3)
+    with agent(Echo(words=0)) as former:
+        former.of("a").store([*"vwxyz"])
+        assert former.wait_for_learning()
+    if release == "present":
+        agent(None).relearn(all_turns=True)
+    else:
+        tasks = regions.sync("eu").space("memories", "learning").tasks
+        for task in tasks.list():
+            tasks.add({**task.value, "again": True})
+    agent(None, "eu" if place == "eu" else "us", learn=True).of("a").store(["new"])
+    regions.converge()
+    if place == "cut":
+        regions.cut("us")
+    memory = agent(model := Echo(words=0))
+    assert memory.wait_for_learning() == (place != "cut")
+    asked = [text for _, text, _ in model.asked]
+    assert [text for text in asked if text != "new"] == [*"vwxyz"]
+    assert place == "cut" or asked[0] == "new"
 
 
 @pytest.mark.parametrize("places", [("eu", "eu", "eu"), ("eu", "us", "us"), ("us", "us")])
