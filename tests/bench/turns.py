@@ -1,6 +1,6 @@
-"""Measures the turns of an agent that learns, beside the last release and beside mem0.
+"""Measures the turns of an agent that learns, beside crdtmem 0.5.0 and beside mem0.
 
-The suite needs Linux, the packages of the suite ``agent``, ``redis-server``, the last release's
+The suite needs Linux, the packages of the suite ``agent``, ``redis-server``, that release's
 wheel and LoCoMo (see ``recall``). ``--only`` selects among ``_PARTS``; ``crowd`` runs only if it is
 named. ``--earlier``, ``--rounds``, ``--users`` and ``--turns`` change the sizes.
 
@@ -36,8 +36,7 @@ from tests.bench import agent, writes
 from tests.bench.clocks import timed
 from tests.bench.report import Row, show_progress
 from tests.bench.turns_data import turn_of
-from tests.bench.turns_sides import Kind, Side, side_in
-from tests.compatibility.released_node import LAST_RELEASE
+from tests.bench.turns_sides import PEER_RELEASE, Kind, Side, side_in
 from tests.support.waiting import every
 
 _SPIN_S: Final = 0.15
@@ -117,7 +116,7 @@ def _by_turns(folder: Path, plan: Plan, *wanted: tuple[Kind, int]) -> list[_Cost
 
 
 def _turn(folder: Path, plan: Plan) -> list[Row]:
-    few, many, old = plan.earlier, 10 * plan.earlier, LAST_RELEASE
+    few, many, old = plan.earlier, 10 * plan.earlier, PEER_RELEASE
     ours, theirs, late = _by_turns(folder, plan, ("node", few), ("release", few), ("node", many))
     return [
         Row(f"a learned turn after {few:,}", ours.cpu_ms, "ms of cpu", old, theirs.cpu_ms, 3),
@@ -143,7 +142,7 @@ def _mem0(folder: Path, plan: Plan) -> list[Row]:
 
 def _saturated(folder: Path, plan: Plan) -> list[Row]:
     rows, users = [], [*range(plan.talkers)]
-    for kind, name in (("node", "saturated"), ("release", f"{LAST_RELEASE} saturated")):
+    for kind, name in (("node", "saturated"), ("release", f"{PEER_RELEASE} saturated")):
         with side_in(folder / kind, kind) as side:
             side.ask("fill", users, plan.turns)
             side.ask("talk", users)

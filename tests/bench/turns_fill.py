@@ -1,4 +1,4 @@
-"""Stores a user's earlier turns in bulk, in this tree's form or in the last release's.
+"""Stores a user's earlier turns in bulk, in this tree's form or in that of 0.5.0.
 
 A turn leaves what ``AgentMemory`` and its learner leave: both messages, the answer's event, the
 fact, the mark and the finished task. Nothing is searched, the task is written as finished, and the
@@ -28,7 +28,7 @@ _FACTS_IN_PROMPT: Final = 20
 _WEEK_MS: Final = 7 * 24 * 3_600_000
 
 IS_RELEASE: Final = not hasattr(NewFact, "kind")
-"""Whether crdtmem is the last release, which stores no kinds and no digests."""
+"""Whether crdtmem is 0.5.0, which stores no kinds and no digests."""
 
 if not IS_RELEASE:
     from crdtmem.api.learning.concurrent_facts import _CURSOR, COMPARING

@@ -19,8 +19,11 @@ from typing import Any, Literal
 import psutil
 
 import crdtmem
-from tests.compatibility.released_node import LAST_RELEASE, unpacked
+from tests.compatibility.released_node import unpacked
 from tests.support.capabilities import ROOT
+
+PEER_RELEASE = "0.5.0"
+"""The release against which the targets of the suite are set."""
 
 Kind = Literal["node", "release", "file", "mem0"]
 
@@ -58,7 +61,7 @@ def side_in(folder: Path, kind: Kind, *settings: str) -> Iterator[Side]:
     folder.mkdir(exist_ok=True)
     path, version = str(ROOT), crdtmem.__version__
     if kind == "release":
-        version = LAST_RELEASE
+        version = PEER_RELEASE
         path = os.pathsep.join([unpacked(version, folder / "program")["PYTHONPATH"], path])
     environment = {name: one for name, one in os.environ.items() if not name.startswith("CRDTMEM_")}
     options = {"cwd": folder, "env": environment | {"PYTHONPATH": path}, "text": True}
