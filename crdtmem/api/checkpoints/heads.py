@@ -1,9 +1,10 @@
 """Names and encodes the heads and remainders of a thread, which lie among its channels' values.
 
 The saver's ``writing`` explains heads, and its ``pruning`` remainders. Both are dicts, stored in
-one of two forms. A saver of 0.5.0 respects only *bare* ones when it prunes, but an earlier saver
-takes each dict for a blob when it copies a thread. So they are *wrapped* in a list, under another
-key, until a saver of 0.5.0 or one with ``store_once`` writes to the thread.
+one of two forms. A saver writes *bare* heads, since a saver of 0.5.0 respects no others when it
+prunes. The price is that ``copy_thread`` takes a bare head for a blob and fails before 0.5.0, as it
+does for a bare remainder in 0.5.0. A saver of 0.6.0 writes both *wrapped* in a list, under another
+key, until it continues a checkpoint with a bare head. Pruning respects both forms.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ WRAPPED: Final = "wrapped"
 """Marks a record whose head and remainder are wrapped."""
 
 
-def head_key(replica: int, author: str, *, is_wrapped: bool) -> str:
+def head_key(replica: int, author: str, *, is_wrapped: bool = False) -> str:
     """Return the key of the head of an author at a node."""
     return f"{HEADS[is_wrapped]}{replica:016x}/{crc32(author.encode()):08x}"
 
@@ -28,11 +29,6 @@ def head_key(replica: int, author: str, *, is_wrapped: bool) -> str:
 def replica_of(key: str) -> int:
     """Return the replica id in the key of a head."""
     return int(key.split("/")[2], 16)
-
-
-def has_bare_head(record: Mapping[str, Any]) -> bool:
-    """Return whether a checkpoint was written with a bare head; one of 0.4.0 had no head."""
-    return "token" in record and WRAPPED not in record
 
 
 def stored_form(key: str, value: Mapping[str, Any]) -> Any:

@@ -23,14 +23,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.checkpoints.chains import SHARED_BYTES, Tip, extended, plain_key, tips_of
-from crdtmem.api.checkpoints.heads import (
-    WRAPPED,
-    has_bare_head,
-    head_key,
-    replica_of,
-    stored_form,
-    unwrapped,
-)
+from crdtmem.api.checkpoints.heads import head_key, replica_of
 from crdtmem.api.checkpoints.threads import (
     CHANNELS,
     DELTA_COUNTERS,
@@ -153,7 +146,6 @@ class Writing:
         self._histories: list[str] = []
         # The channels whose value is at its plain key already, for savers of earlier versions.
         self._plain: set[str] = set()
-        self._is_wrapped = False
 
     async def put(self, *, once: bool) -> None:
         """Store the checkpoint; with ``once``, in a form that earlier savers may not read."""
@@ -162,7 +154,6 @@ class Writing:
         await self._find_values(parent)
         await self._find_histories(parent)
         continues_once = parent is not None and ONCE in parent.record
-        self._is_wrapped = not once and (parent is None or not has_bare_head(parent.record))
         attempts, is_prolonged = 0, threads.until_ms is None
         known = self._recent.head(self._namespace, parent_id)
         while True:
@@ -274,11 +265,11 @@ class Writing:
 
     async def _head_key(self) -> str:
         node = await self._threads.node(self._namespace)
-        return head_key(node.replica_id, self._author, is_wrapped=self._is_wrapped)
+        return head_key(node.replica_id, self._author)
 
     async def _read_head(self, key: str) -> Head:
         reading = await self._held.register(key).read()
-        value = unwrapped(reading.value) if reading.exists and not reading.contested else {"id": ""}
+        value = reading.value if reading.exists and not reading.contested else {"id": ""}
         return Head(key, value, reading.observed, persons_of(reading.entries))
 
     async def _base(self, head: Head, parent: StoredCheckpoint | None) -> StoredCheckpoint | None:
@@ -333,7 +324,7 @@ class Writing:
             tips[name] = [] if tip == plain else [*tip] if tip.length else [tip.first]
             is_once = is_once or not (tip == plain or is_history or name in self._plain)
         more = {HISTORIES: self._histories, ONCE: is_once, "until": self._threads.until_ms}
-        more |= {WRAPPED: self._is_wrapped, KEEPS_TEXT: any(len(tip) > 1 for tip in tips.values())}
+        more |= {KEEPS_TEXT: any(len(tip) > 1 for tip in tips.values())}
         record = {**self._new.record, "token": token, "tips": tips}
         return record | {name: one for name, one in more.items() if one}, pieces
 
@@ -356,9 +347,7 @@ class Writing:
                 claim = {**head.value, "token": "", "claim": record["token"]}
                 claim[TRANSCRIPTS] = record.get(TRANSCRIPTS, [])
                 register = self._held.register(head.key)
-                await register.set(
-                    stored_form(head.key, claim), expect=expected, ttl_ms=threads.ttl_ms
-                )
+                await register.set(claim, expect=expected, ttl_ms=threads.ttl_ms)
                 head = await self._read_head(head.key)
                 if relies and head.value.get("claim") != record["token"]:
                     raise ConditionFailed("the head of a thread has moved", hint="try again")
@@ -367,12 +356,10 @@ class Writing:
         async with threads.writer.transaction() as transaction:
             moved = {"id": checkpoint_id, "token": record["token"]}
             written = transaction.space(*self._held.name).register(head.key)
-            written.set(stored_form(head.key, moved), expect=expected, ttl_ms=threads.ttl_ms)
+            written.set(moved, expect=expected, ttl_ms=threads.ttl_ms)
             if not head.value["id"]:
-                # A head that stayed behind in the other form would keep its content from pruning.
-                other = head_key(
-                    replica_of(head.key), self._author, is_wrapped=not self._is_wrapped
-                )
+                # A head that a saver of 0.6.0 left behind would keep its content from pruning.
+                other = head_key(replica_of(head.key), self._author, is_wrapped=True)
                 transaction.space(*self._held.name).register(other).delete()
             threads.set_all(transaction, self._held.name, pieces)
             records = threads.space(THREADS, self._namespace).name

@@ -296,14 +296,17 @@ def run_released(version: str, folder: Path, url: str, code: str) -> None:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("version", ["0.4.0", "0.5.0"])
-def test_released_saver_copies_a_pruned_thread_of_two_nodes(tmp_path: Path, version: str) -> None:
+@pytest.mark.parametrize(("version", "pruned"), [("0.5.0", []), ("0.6.0", ["a"])])
+def test_released_saver_copies_a_thread_of_two_nodes(
+    tmp_path: Path, version: str, pruned: list[str]
+) -> None:
     async def scene(pair: Any, here: Shared, there: Shared) -> None:
         for number, memory in enumerate((there, here)):
             graph = chat_graph(CrdtSaver(memory))
             await asyncio.to_thread(say, graph, number)
             await joined(here, there)
-        await graph.checkpointer.aprune(["a"])
+        # A saver of 0.5.0 cannot copy the remainders that its own pruning needs.
+        await graph.checkpointer.aprune(pruned)
         code = "saver.copy_thread('a', 'b')"
         await asyncio.to_thread(run_released, version, tmp_path, pair.a.url, code)
         await graph.ainvoke({"messages": [HumanMessage("more", id="2")]}, config_of("b"))
@@ -328,3 +331,58 @@ def test_released_chain_with_a_removed_message_is_not_continued(tmp_path: Path) 
         say(graph, 8)
         erase_words(memory, "word0x")
         assert ids(graph) == [*range(1, 9)]
+
+
+def released_turn(change: str) -> str:
+    """Return the code of a turn on the thread ``a``, for ``run_released``."""
+    return (
+        "StateGraph(Chat).add_node('n', lambda _: {}).add_edge(START, 'n').compile(saver)"
+        f".invoke({change}, {config_of('a')})"
+    )
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize(
+    ("pruner", "first", "second"),
+    [("0.5.0", "", ""), ("0.5.0", "0.6.0", ""), ("0.5.0", "", "0.6.0"), ("0.6.0", "", "")],
+)
+def test_released_prune_spares_the_checkpoint_of_a_region_that_is_apart(
+    tmp_path: Path, pruner: str, first: str, second: str
+) -> None:
+    files = {"plan": text(9, 3_000)}
+
+    async def scene(pair: Any, here: Shared, there: Shared) -> None:
+        graph = chat_graph(CrdtSaver(there))
+
+        async def write(release: str, change: Any) -> None:
+            if release:
+                code = released_turn(repr(change))
+                await asyncio.to_thread(run_released, release, tmp_path, pair.b.url, code)
+            else:
+                await graph.ainvoke(change, config_of("a"))
+
+        await write(first, {"files": files})
+        await joined(here, there)
+        pair.part()
+        code = released_turn("{'files': {}}") + "; saver.prune(['a'])"
+        await asyncio.to_thread(run_released, pruner, tmp_path, pair.a.url, code)
+        await write(second, {"messages": ["later"]})
+        pair.join()
+        await joined(here, there)
+        for memory in (here, there):
+            state = (await chat_graph(CrdtSaver(memory)).aget_state(config_of("a"))).values
+            assert (state["files"], len(state["messages"])) == (files, 1)
+
+    with_regions(tmp_path, scene)
+
+
+@pytest.mark.timeout(300)
+def test_copy_by_0_4_0_fails_without_harm_to_the_thread(tmp_path: Path) -> None:
+    with NodeProcess(tmp_path) as node, Shared(node.url) as memory:
+        graph = chat_graph(CrdtSaver(memory))
+        say(graph, 0)
+        with pytest.raises(subprocess.CalledProcessError):
+            run_released("0.4.0", tmp_path, node.url, "saver.copy_thread('a', 'b')")
+        assert graph.get_state(config_of("b")).values == {}
+        graph.checkpointer.copy_thread("a", "b")
+        assert ids(graph) == ids(graph, "b") == [0]
