@@ -17,6 +17,10 @@ An omitted setting is therefore turned off only if:
   current quota; or
 - the setting is ``below``, which extends a policy to subspaces.
 
+Clients of 0.4.0 and 0.5.0 send the same bytes. If a space's own policy got a setting of 0.5.0 at a
+node that noted no writer, the client may be the program that set it. A write that omits the setting
+is then refused, so that neither program is misunderstood silently.
+
 A policy sent to ``PUT …/policy`` is stored exactly as sent.
 """
 
@@ -31,6 +35,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_keys
 from crdtmem.crdt.resolvers.base import recency
 from crdtmem.crdt.table import State
+from crdtmem.errors import ConditionFailed
 from crdtmem.replica.replica import Replica
 from crdtmem.replica.transaction import UNDOES, Operation, Options, Transaction
 
@@ -44,7 +49,10 @@ SETTINGS_SINCE: Final = {
 """The first release with each setting that 0.1.0 lacks. Here a release is its minor version."""
 
 WRITER: Final = "$client"
-"""The metadata of a policy that an older client has written: the release of that client."""
+"""The metadata of a policy: the oldest release that its client can have had."""
+
+_NAMES_ALL: Final = 6
+"""The first release whose clients also name the settings that are off."""
 
 _RANDOM_ID_BYTES: Final = (12, 20)
 """The lengths of operation ids before 0.4.0, without and with the salt of an API key."""
@@ -55,7 +63,10 @@ _log = logging.getLogger("crdtmem.policies")
 def with_unknown_settings(
     step: Operation, space: SpaceName, transaction: Transaction, replica: Replica
 ) -> Operation:
-    """Return an older client's write of a policy, with the present settings that it cannot know."""
+    """Return an older client's write of a policy, with the present settings that it cannot know.
+
+    Raises ``ConditionFailed`` if the client may as well be turning its own settings off.
+    """
     if UNDOES in transaction.metadata:
         return step  # An undo sends the stored value, with all its settings.
     sent, options, held = step.arguments[0], step.options or Options(), replica.policies.of(space)
@@ -68,14 +79,32 @@ def with_unknown_settings(
     # Only `crdtmem policy` writes conditionally. If nothing else changes, its option was `--no-…`.
     if options.conditional and Policy.from_value(sent | kept) == held:
         kept = _settings_after(max(release, possible[-1]), held)
+    is_own = bool(entries_of(replica.state, (SYSTEM_SPACE, step.key)))
+    if kept and release == 4 and former is None and is_own and not options.conditional:
+        raise ConditionFailed(
+            f"this policy omits {' and '.join(kept)}, and a client before 0.6.0 cannot say "
+            "whether that means off",
+            hint="upgrade the program; or turn each setting off, or set it again to keep it, "
+            "with `crdtmem policy` of the node's version",
+        )
     if kept:
         _log.warning(
             "an older client wrote a policy without %s, which the node keeps: "
             "remove a setting with `crdtmem policy`, or upgrade the client",
             ", ".join(kept),
         )
-    options = replace(options, metadata={**options.metadata, WRITER: release})
-    return replace(step, arguments=(sent | kept,), options=options)
+    return _with_writer(replace(step, arguments=(sent | kept,)), release)
+
+
+def with_current_writer(step: Operation) -> Operation:
+    """Return a current client's write of a policy, whose settings older clients then keep."""
+    is_in_doubt = _settings_after(4, Policy.from_value(step.arguments[0]))
+    return _with_writer(step, _NAMES_ALL) if is_in_doubt else step
+
+
+def _with_writer(step: Operation, release: int) -> Operation:
+    options = step.options or Options()
+    return replace(step, options=replace(options, metadata={**options.metadata, WRITER: release}))
 
 
 def _settings_after(release: int, policy: Policy) -> dict[str, Any]:

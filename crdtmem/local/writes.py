@@ -36,7 +36,7 @@ from crdtmem.crdt.user_spaces import is_user_space
 from crdtmem.crdt.version_vector import AnyContext, Context, token_entries
 from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue, LocalError
 from crdtmem.local.memory_parts import MemoryParts
-from crdtmem.local.older_policies import with_unknown_settings
+from crdtmem.local.older_policies import with_current_writer, with_unknown_settings
 from crdtmem.local.topic_cuts import note_of_cut, topic_cuts
 from crdtmem.membership.deduplication import RETRY_PREFIX
 from crdtmem.membership.members import Epoch, require_features
@@ -397,6 +397,8 @@ def _system_write(
         if space and is_named and step.name == "set" and len(step.arguments) == 1:
             if type(step.arguments[0]) is dict and PARTIAL in step.arguments[0]:
                 step = with_unknown_settings(step, space, transaction, replica)
+            else:
+                step = with_current_writer(step)
             policy = Policy.from_value(step.arguments[0])
             # Only local writes are refused; policies of other nodes are always joined.
             needed = {require_resolver(*named).feature for named in policy.resolvers()} - {""}

@@ -6,6 +6,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from dataclasses import replace
+from pathlib import Path
 from textwrap import indent
 
 import pytest
@@ -13,7 +14,7 @@ import pytest
 from crdtmem import Policy, SyncClient, connect_sync
 from crdtmem.crdt.policy import MEANINGS
 from crdtmem.local.older_policies import SETTINGS_SINCE
-from tests.compatibility.released_node import WHEELS, unpacked
+from tests.compatibility.released_node import WHEELS, ReleasedNode, unpacked
 from tests.support.capabilities import needs
 from tests.support.processes import NodeProcess
 
@@ -95,6 +96,31 @@ def test_client_turns_its_own_settings_off(
         f"await space.set_policy(Policy({off}))",
         f"assert await space.policy() == Policy({off})",
     )  # fmt: skip
+
+
+def test_omitted_setting_from_before_the_upgrade_is_refused_until_the_command_decides(
+    tmp_path: Path,
+) -> None:
+    needs("releases")
+    with ReleasedNode(tmp_path, version="0.5.0") as old, connect_sync(old.url) as memory:
+        for name in ("off", "kept"):
+            memory.space(name).set_policy(Policy(tasks_hours=3))
+    write = "await space.set_policy(Policy(quota_keys=5))"
+    with NodeProcess(tmp_path) as node, connect_sync(node.url) as memory:
+        program(
+            "0.5.0", node, "off",
+            "import pytest, crdtmem",
+            "with pytest.raises(crdtmem.ConditionFailed, match='tasks_hours.*crdtmem policy'):",
+            f"    {write}",
+            "assert await space.policy() == Policy(tasks_hours=3)",
+            "await memory.space('off', 'below').set_policy(Policy(quota_keys=5))",
+        )  # fmt: skip
+        for release, name, hours in ("0.5.0", "off", None), ("0.4.0", "kept", 3):
+            option = f"--tasks-hours={hours}" if hours else "--no-tasks-hours"
+            command = ["policy", name, option, "--node", node.url]
+            subprocess.run([sys.executable, "-m", "crdtmem", *command], check=True)
+            program(release, node, name, write)
+            assert memory.space(name).policy() == Policy(quota_keys=5, tasks_hours=hours)
 
 
 def test_command_of_0_5_0_removes_a_setting(node: NodeProcess, memory: SyncClient) -> None:
