@@ -720,6 +720,8 @@ class ControlConnection:
                 raise UnknownName(
                     f"the control socket has no verb {verb!r:.60}", hint="is the node older?"
                 )
+            if self.sent_folds is None:
+                self._service.note_older_client()
             self._service.requests[verb] += 1
             handler(request, body)
         except Exception as error:  # noqa: BLE001 - whatever a request provokes ends with it
@@ -972,6 +974,9 @@ class ControlService:
         self.frame_bytes = frame_bytes
         self.connections: set[ControlConnection] = set()
         self.has_closed = False
+        self.has_older_client = False
+        """Whether a client that knows no folds has made a request since the start."""
+        self._has_warned_of_folds = False
         self._greeting = greeting
         self._all_closed = asyncio.Event()
 
@@ -986,6 +991,16 @@ class ControlService:
             "further_options": True,
             "turn": "turn" in self.handlers,
         }
+
+    def note_older_client(self) -> None:
+        """Note a client that knows no folds, and warn once if tokens can be folded."""
+        self.has_older_client = True
+        if not self._has_warned_of_folds and self.folds():
+            self._has_warned_of_folds = True
+            _log.warning(
+                "a client before 0.6.0 compares the folded tokens of newer programs wrongly: "
+                "upgrade it, or let it call memory.wait_for(token) instead of comparing"
+            )
 
     def left(self, connection: ControlConnection) -> None:
         """Remove a closed connection."""
