@@ -31,7 +31,7 @@ _HINT: Final = (
     "a store is opened by crdtmem.attach"
 )
 _KEY: Final = re.compile(r"crdtmem_[0-9a-f]{16}_[0-9a-f]{64}")
-_LOOPBACK: Final = re.compile(r"ws://(localhost|127\.[0-9.]+|\[::1\])(:[0-9]+)?/")
+_LOOPBACK: Final = re.compile(r"wss?://(localhost|127\.[0-9.]+|\[::1\])(:[0-9]+)?/")
 
 
 @hashable_dataclass(slots=True)
@@ -52,7 +52,12 @@ class Address:
     @property
     def is_unencrypted(self) -> bool:
         """Whether requests cross the network without TLS."""
-        return self.socket_url.startswith("ws:") and not _LOOPBACK.match(self.socket_url)
+        return self.socket_url.startswith("ws:") and not self.is_loopback
+
+    @property
+    def is_loopback(self) -> bool:
+        """Whether the address is that of an HTTP port on this machine."""
+        return _LOOPBACK.match(self.socket_url) is not None
 
 
 def parse_address(node_url: str) -> Address:

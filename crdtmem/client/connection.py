@@ -272,6 +272,8 @@ class NodeConnection:
         self.greeting: dict[str, Any] = {}
         self.author = ""
         """The author that the node gives to writes with this API key."""
+        self.role = ""
+        """The role of the API key; empty without one."""
         self.covered: tuple[tuple[str, ...], ...] = ()
         """The prefixes of the spaces that the API key is limited to."""
         self.frame_bytes = 0
@@ -339,6 +341,7 @@ class NodeConnection:
 
     def _note_identity(self, identity: dict[str, Any]) -> None:
         self.author = str(identity["author"])
+        self.role = str(identity.get("role", ""))
         self.covered = tuple(map(tuple, identity.get("spaces", ())))
 
     def has_spoken(self) -> bool:

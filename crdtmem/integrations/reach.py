@@ -17,13 +17,14 @@ from os import PathLike, fspath
 from typing import Any, Self, TypeVar, cast
 
 from crdtmem.api.session import MemoryBase, MemoryProtocol, Session
-from crdtmem.client.address import environment_key, parse_address
+from crdtmem.client.address import environment_key
 from crdtmem.client.client import Client
 from crdtmem.client.connection import copy_error
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.subjects import subjects_of
-from crdtmem.errors import ConfigError, InvalidValue, LocalError
+from crdtmem.errors import InvalidValue, LocalError
 from crdtmem.event_loops import OWN_LOOPS, running_loop
+from crdtmem.integrations.environment_key import EnvironmentLease, takes_environment_key
 from crdtmem.membership.durability import DURABILITIES
 from crdtmem.replica.transaction import WriteOptions
 from crdtmem.synchronous import Shared
@@ -225,24 +226,11 @@ def _own_memory(memory: object, key: str | None) -> Shared | None:
         )
     if not isinstance(memory, str | PathLike):
         return None
-    if key is None and _takes_environment_key(fspath(memory)):
-        key = environment_key()
+    if key is None and takes_environment_key(fspath(memory)) and (found := environment_key()):
+        return EnvironmentLease(memory, key=found)
     if fspath(memory).startswith("memory:"):
         return Shared(memory)
     return Lease(memory) if key is None else Lease(memory, key=key)
-
-
-def _takes_environment_key(url: str) -> bool:
-    """Return whether a URL names an HTTP port to which an API key may be sent.
-
-    Stores and control sockets need no key, and one that is set for commands must not change the
-    author and rights of a program there.
-    """
-    try:
-        address = parse_address(url)
-    except ConfigError:  # The URL names a store, or the first call says what is wrong with it.
-        return False
-    return bool(address.socket_url) and not address.is_unencrypted
 
 
 def _loop_of(memory: object) -> asyncio.AbstractEventLoop:

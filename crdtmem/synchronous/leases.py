@@ -29,13 +29,14 @@ from crdtmem.synchronous.shell import LoopHandle
 T = TypeVar("T")
 
 
-class _HostOpener(Opener):
+class HostOpener(Opener):
     """Also opens the direct way to the memory, if this process is its host."""
 
     _hosted: HostedCalls | None = None
 
     @property
     def hosted(self) -> HostedCalls | None:
+        """The direct way to the memory, while it is open."""
         return self._hosted if self._hosted is not None and self._hosted.is_open else None
 
     async def _open(self) -> Client:
@@ -45,6 +46,7 @@ class _HostOpener(Opener):
         return client
 
     async def close(self) -> None:
+        """Close the direct way, and then the memory."""
         if self._hosted is not None:
             await self._hosted.close()
         await super().close()
@@ -53,14 +55,17 @@ class _HostOpener(Opener):
 class _Leased(Shared):
     """A memory with its open leases."""
 
-    _opener: _HostOpener
+    _opener: HostOpener
 
-    def __init__(self, url: str | PathLike[str], **options: Any) -> None:
+    def __init__(
+        self, url: str | PathLike[str], opener_class: type[HostOpener], **options: Any
+    ) -> None:
+        self._opener_class = opener_class
         super().__init__(url, **options)
         self.leases = WeakSet[Shared]()
 
     def _new_opener(self) -> Opener:
-        return _HostOpener(self._urls, self._options)
+        return self._opener_class(self._urls, self._options)
 
     def _is_in_call(self, loop: LoopHandle) -> bool:
         hosted = self._opener.hosted
@@ -80,15 +85,15 @@ class _Pool:
     def after_fork(self) -> None:
         self._gate = threading.RLock()
 
-    def join(self, lease: Shared, url: str | PathLike[str], options: dict[str, Any]) -> _Leased:
+    def join(self, lease: Lease, url: str | PathLike[str], options: dict[str, Any]) -> _Leased:
         folder = None
         with suppress(FileNotFoundError):  # Without a working folder, no relative path opens.
             folder = Path.cwd()
-        name = (url, folder, *options.items())
+        name = (url, folder, lease.opener_class, *options.items())
         with self._gate:
             memory = self._memories.get(name)
             if memory is None or memory._closed:
-                memory = self._memories[name] = _Leased(url, **options)
+                memory = self._memories[name] = _Leased(url, lease.opener_class, **options)
             memory.leases.add(lease)
             if _names_store(url):
                 self._latest_store = memory
@@ -108,6 +113,8 @@ _POOL: Final = _Pool()
 
 class Lease(Shared):
     """An adapter's use of the memory at a URL. Closing the last lease closes the memory."""
+
+    opener_class = HostOpener
 
     def __init__(self, url: str | PathLike[str], **options: Any) -> None:
         super().__init__(url, **options)

@@ -8,7 +8,8 @@ import pytest
 
 from crdtmem import AgentMemory, Memory, Shared, SyncMemory, attach_sync, connect
 from crdtmem.errors import DurabilityTimeout, Forbidden, InvalidValue, LocalError, StoreLocked
-from crdtmem.integrations.reach import AdapterMemory, _takes_environment_key
+from crdtmem.integrations.environment_key import takes_environment_key
+from crdtmem.integrations.reach import AdapterMemory
 from crdtmem.testing import Regions
 from tests.support.keyed import make_key
 from tests.support.serving import run
@@ -35,8 +36,8 @@ def test_key_of_environment_counts_at_http_port_unless_one_is_given(tmp_path, mo
 
 
 def test_key_of_environment_never_crosses_network_unencrypted():
-    assert _takes_environment_key("https://memory.example:7480")
-    assert not _takes_environment_key("http://memory.example:7480")
+    assert takes_environment_key("https://memory.example:7480")
+    assert not takes_environment_key("http://memory.example:7480")
 
 
 async def asynchronous_filter(_, text):
