@@ -253,6 +253,7 @@ NOW_PACKAGES: Final = {
     "crdtmem.integrations.bridge.postgres": "crdtmem.integrations.bridge.postgres.target",
     "crdtmem.integrations.mcp": "crdtmem.integrations.mcp.server",
     "crdtmem.node.http.routes": "crdtmem.node.http.route_table",
+    "crdtmem.replica": "crdtmem.replica.replica",
     "crdtmem.replica.select": "crdtmem.replica.select.selection",
     "crdtmem.replica.staging": "crdtmem.replica.staging.stage",
     "crdtmem.store.postgres": "crdtmem.store.postgres.store",

@@ -7,6 +7,7 @@ that list unset, so that ``repr`` and ``==`` raise ``AttributeError``.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from copy import copy
 from dataclasses import MISSING, fields
 from inspect import signature
 from typing import Any, TypeVar
@@ -25,6 +26,9 @@ def _set_state(self: Any, state: Sequence[Any]) -> None:
     for number, field in enumerate(fields(self)):
         if number < len(state):
             value = state[number]
+            if isinstance(value, str):
+                # A token before 0.5.0 was no text. Only its copy has the right characters.
+                value = copy(value)
         elif field.default_factory is not MISSING:
             value = field.default_factory()
         else:

@@ -64,7 +64,7 @@ from crdtmem.crdt.subjects import (
 )
 from crdtmem.crdt.table_index import TASKS_LABEL
 from crdtmem.crdt.user_spaces import FACTS_PER_USER, is_user_space, main_space_of
-from crdtmem.crdt.verdicts import VERDICTS
+from crdtmem.crdt.verdicts import VERDICTS, feature_of
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue, LimitExceeded, UnknownName
 from crdtmem.lean_dataclass import hashable_dataclass
@@ -247,6 +247,7 @@ _IMPLIED: Final = Options(whole_key=True)
 """The options of a prolongation that comes with a write: see ``Transaction.add``."""
 
 
+@reads_older_pickles
 @dataclass(frozen=True, slots=True)
 class Committed:
     """The outcome of a durable transaction.
@@ -426,7 +427,7 @@ def _features_of(operation: Operation) -> frozenset[str]:
     elif operation.datatype == FACT and is_user_space(operation.space):
         feature = FACTS_PER_USER
     elif operation.datatype == FACT and arguments and type(arguments[0]) is dict:
-        feature = VERDICTS if VERDICTS in arguments[0] else feature
+        feature = feature_of(arguments[0][VERDICTS]) if VERDICTS in arguments[0] else feature
     if not feature:
         return _NO_FEATURES
     named = operation.options is not None and SUBJECTS in operation.options.metadata
