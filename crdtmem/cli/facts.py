@@ -24,6 +24,7 @@ from crdtmem.api.facts import (
     containing,
     missing,
 )
+from crdtmem.api.facts.deletion import total_of
 from crdtmem.api.facts.kinds import ALWAYS, WISH
 from crdtmem.api.facts.nearest import MOST_NEAREST
 from crdtmem.api.versions import KeyHistory, Version
@@ -179,13 +180,23 @@ def _print_outcome(remembered: Remembered, *, as_json: bool) -> None:
     if as_json:
         printed = {"id": remembered.id, "action": remembered.action, "reason": remembered.reason}
         near = [fact.as_value() for fact in remembered.nearest]
-        print_json({**printed, "context": context, **({"nearest": near} if near else {})})
+        lists = {"nearest": near, "linked": [*remembered.linked]}
+        print_json({**printed, "context": context, **{n: v for n, v in lists.items() if v}})
         return
     click.echo(one_line(remembered.id))
     reason = f": {remembered.reason}" if remembered.reason else ""
     click.echo(one_line(f"{remembered.action}{reason}"), err=True)
     for fact in remembered.nearest:
         click.echo(one_line(f"near {fact.id}: {fact.describe()}"), err=True)
+    _print_linked(remembered.linked)
+
+
+def _print_linked(ids: tuple[str, ...]) -> None:
+    for name in ids:
+        click.echo(f"also deleted: {name}", err=True)
+
+
+_LINKED = "Also delete a turn's learned facts, a learned fact's turn, and the replies."
 
 
 def _show(fact: Fact) -> None:
@@ -413,6 +424,7 @@ def _update(
     help='Refuse if the fact has changed since it was read; TOKEN is the "observed" of '
     "`facts get`.",
 )
+@click.option("--linked/--no-linked", default=True, show_default=True, help=_LINKED)
 @scopes
 @write_options
 @node_options
@@ -421,6 +433,7 @@ def _delete(
     fact_id: str | None,
     key: str | None,
     expect: str | None,
+    linked: bool,
     as_json: bool,
     **given: Any,
 ) -> None:
@@ -430,19 +443,22 @@ def _delete(
     """
     _require_one(fact_id, key)
     observed = None if expect is None else Observed.parse(expect)
-    deleted = ask_facts(space, given, lambda facts: facts.delete(fact_id, key=key, expect=observed))
+    deleted = ask_facts(
+        space, given, lambda facts: facts.delete(fact_id, key=key, expect=observed, linked=linked)
+    )
     _print_outcome(deleted, as_json=as_json)
 
 
 @facts_command.command("delete-all")
 @click.argument("space")
 @where_option
+@click.option("--linked/--no-linked", default=False, show_default=True, help=_LINKED)
 @scopes
 @everybody_option
 @write_options
 @node_options
 def _delete_all(
-    space: str, where: str | None, everybody: bool, as_json: bool, **given: Any
+    space: str, where: str | None, linked: bool, everybody: bool, as_json: bool, **given: Any
 ) -> None:
     """Delete all facts of a scope, or with --everybody all facts of SPACE.
 
@@ -451,22 +467,27 @@ def _delete_all(
     wanted = filter_of(where)
 
     async def delete(facts: Facts) -> DeletedFacts:
-        deleted = kept = 0
+        total = DeletedFacts(0, 0)
         after = None
         while True:
             done = await facts.delete_all(
-                where=wanted, everybody=everybody, after=after, limit=FOUND_AT_MOST
+                where=wanted, everybody=everybody, after=after, limit=FOUND_AT_MOST, linked=linked
             )
-            deleted, kept = deleted + done.deleted, kept + done.kept
+            total = total_of([total, done])
             if (after := done.after) is None:
-                return DeletedFacts(deleted, kept)
-            click.echo(f"{deleted} deleted so far", err=True)
+                return total
+            click.echo(f"{total.deleted} deleted so far", err=True)
 
     done = ask_facts(space, given, delete)
     if as_json:
         print_json(done.as_value())
         return
     click.echo(str(done.deleted))
+    _print_linked(done.linked)
+    if done.linked_left:
+        click.echo(
+            f"linked turns, learned facts and replies that stay: {done.linked_left}", err=True
+        )
     if done.kept:
         click.echo(f"{done.kept} stay: their claims have a higher trust", err=True)
 

@@ -52,7 +52,7 @@ from crdtmem.crdt.table import State
 from crdtmem.crdt.table_index import TASKS_LABEL
 from crdtmem.crdt.traces import Trace
 from crdtmem.crdt.user_spaces import FACTS_PER_USER, is_user_space
-from crdtmem.crdt.verdicts import VERDICTS, other_of
+from crdtmem.crdt.verdicts import ENDINGS, VERDICTS, other_of
 from crdtmem.errors import InvalidValue
 
 RIGHTS_ON_REQUEST: Final = "rights-on-request"
@@ -282,6 +282,9 @@ FEATURE_TABLE: Final[Mapping[str, Feature]] = {
     ),
     FOLDED_TOKENS: Feature(
         "0.6.0", "reads contexts in which one entry stands for many former members", _NO_DATA
+    ),
+    ENDINGS: Feature(
+        "0.7.0", "shows a replaced fact as outdated after its replacement is gone", _NO_DATA
     ),
 }
 """The features that this program reads, by name."""

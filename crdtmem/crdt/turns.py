@@ -16,7 +16,10 @@ SPEAKERS: Final[Mapping[str | None, str]] = MappingProxyType(
 )
 """The speaker of a turn. Its author is the program that has stored it, as API keys demand."""
 
-NO_TURNS: Final[Mapping[str, Any]] = {"NOT": {"source": {"in": [*SPEAKERS]}}}
+TURNS: Final[Mapping[str, Any]] = {"source": {"in": [*SPEAKERS]}}
+"""The filter for turns."""
+
+NO_TURNS: Final[Mapping[str, Any]] = {"NOT": TURNS}
 """The filter for facts that are no turns. With a user's scope, an index serves it."""
 
 ANSWER: Final = "answer"
@@ -31,13 +34,24 @@ LEARNED: Final = "_learned"
 LEARNED_FIELD: Final = "metadata:" + LEARNED
 """The field of that mark among a turn's versions."""
 
-_MOST_LISTED: Final = 256
+MOST_LISTED: Final = 256
+
+
+def learned_key(turn_id: str, number: int) -> str:
+    """Return the key of a turn's fact; every learner gives a turn's facts the same keys."""
+    return f"{turn_id} {number}"
 
 
 def listed_in(record: Any, name: str) -> list[str]:
     """Return a list of a record such as the learner's mark; any client may have written that."""
     listed = record.get(name) if isinstance(record, dict) else None
-    return [*map(str, listed[:_MOST_LISTED])] if isinstance(listed, list | tuple) else []
+    return [*map(str, listed[:MOST_LISTED])] if isinstance(listed, list | tuple) else []
+
+
+def digests_in(mark: Any) -> dict[str, str]:
+    """Return the digests of a learner's mark by id. Facts of 0.5.0 come first, and have none."""
+    ids, digests = listed_in(mark, "facts"), listed_in(mark, "digests")
+    return dict(zip(ids[max(len(ids) - len(digests), 0) :], digests, strict=False))
 
 
 def text_digest(text: str) -> str:

@@ -9,6 +9,9 @@ the rescue of lost writes give a claim a new dot. It *holds* while both facts sh
 twin is there, and it hides no claim of higher trust. Of several verdicts on one pair, that with the
 highest trust *rules*, then the latest.
 
+A replacement outlasts the newer fact: deleting "3 mg" does not make "10 mg" true again. The older
+fact's entry is then an *ending*, and holds without its twin until it is removed.
+
 The verdict ``conflicts`` is stored as two equal siblings. So every index of places with siblings
 finds it, also in a packed table.
 
@@ -28,6 +31,9 @@ from crdtmem.errors import InvalidValue
 
 VERDICTS: Final = "verdicts"
 """The feature of members that read verdicts, and the part of a write that holds them."""
+
+ENDINGS: Final = "endings"
+"""The feature of members that read a replacement whose newer fact is gone."""
 
 JUDGED: Final = "judged"
 """The name under which the value of a fact lists its stored verdicts, also those that ended."""
@@ -55,6 +61,12 @@ _STORED: Final = frozenset({"relation", "own", "other", "judge", "version"})
 
 Value = dict[str, Any]
 """A fact or a verdict as a plain dict."""
+
+HIDDEN: Final[Value] = {}
+"""Stands for a fact that exists outside the reader's scopes."""
+
+NO_CLAIM: Final = ""
+"""The digest of the other claim in an ending that was written without a newer fact."""
 
 
 def digest_of(content: bytes) -> str:
@@ -106,6 +118,13 @@ def checked_verdict(verdict: Any) -> dict[str, str]:
     return dict(sorted(verdict.items()))
 
 
+def feature_of(verdicts: Any) -> str:
+    """Return the feature that a write of some verdicts needs; they are not checked yet."""
+    written = verdicts.values() if type(verdicts) is dict else ()
+    has_ending = any(type(one) is dict and one.get("other") == NO_CLAIM for one in written)
+    return ENDINGS if has_ending else VERDICTS
+
+
 def has_effects(fact: Mapping[str, Any]) -> bool:
     """Return whether the value of a fact has a stored verdict other than ``compatible``."""
     return any(stored["relation"] != COMPATIBLE for stored in fact.get(JUDGED, ()))
@@ -149,7 +168,7 @@ def remembered(rule: _Rule) -> _Rule:
 class Rulings:
     """Reads the verdicts that hold between facts, for one reader.
 
-    ``find`` returns the value of a fact, or ``None`` if it is absent or hidden from the reader.
+    ``find`` returns the value of a fact, ``None`` if it is absent, or ``HIDDEN``.
     ``digest`` returns the digest of the claim that a value shows. Each fact is read once, until
     ``forget`` names it.
     """
@@ -186,7 +205,7 @@ class Rulings:
         if key not in self._facts:
             self._facts[key] = self._find(key)
             self.computed += 1
-        return self._facts[key]
+        return self._facts[key] or None
 
     def forget(self, keys: Collection[str]) -> None:
         """Drop some facts that have changed, and all results that depend on them."""
@@ -223,12 +242,50 @@ class Rulings:
         ]
         if not holding:
             return None
-        ruling = max(holding, key=lambda one: (one["trust"], one["order"], one["dot"]))
+        ruling = max(holding, key=_rank)
         return {
             **{name: ruling[name] for name in _SHOWN},
             "fact_id": other_key,
             "claim": {name: item for name, item in other.items() if name not in _OF_FACT},
         }
+
+    @remembered
+    def _own_endings(self, key: str) -> list[Value]:
+        """Return the replacements that a fact stores, and whose newer facts are gone."""
+        own, endings = self.fact(key) or {}, []
+        stored = own.get(JUDGED, ())
+        for other_key in sorted({one["fact_id"] for one in stored if _is_replacement(one)}):
+            if other_key == key or self.between(key, other_key):
+                continue
+            pair = other_key, self._digest_of(key)
+            on_pair = [one for one in stored if (one["fact_id"], one["own"]) == pair]
+            last = max(on_pair, key=_rank, default=None)
+            if last and _is_replacement(last) and last["trust"] >= own["trust"]:
+                endings += [_as_ending(last)] if self._has_lost_other(last) else []
+        return endings
+
+    def _has_lost_other(self, verdict: Value) -> bool:
+        """Return whether a verdict lacks its twin by a deletion or expiry, and not by an edit."""
+        key = verdict["fact_id"]
+        if (other := self.fact(key)) is None:
+            return self._facts[key] is not HIDDEN
+        is_added_anew: bool = other.get("created_at_us", 0) > verdict["recorded_at_us"]
+        return is_added_anew or self._digest_of(key) == verdict["other"]
+
+    def equals(self, key: str) -> list[str]:
+        """Return the facts with which a fact is replaced: the same, and of at least its trust."""
+        trust = (self.fact(key) or {}).get("trust", 0)
+        return [one for one in self.others(key, SAME) if (self.fact(one) or {})["trust"] >= trust]
+
+    @remembered
+    def endings(self, key: str) -> list[Value]:
+        """Return the endings of a fact, or else those of the first of its ``equals`` with any."""
+        found = map(self._own_endings, (key, *self.equals(key)))
+        return next(filter(None, found), [])
+
+    def is_replaced(self, key: str) -> bool:
+        """Return whether a fact is replaced, also by a fact that is gone."""
+        return bool(self.others(key, REPLACED_BY) or self.endings(key))
 
     def _rulings(self, key: str, *relations: str) -> list[Value]:
         """Return the rulings on a fact with some twinned relations; no other fact is read."""
@@ -260,15 +317,15 @@ class Rulings:
     @remembered
     def holding(self, key: str) -> list[str]:
         """Return the facts at the ends of the chains of replacements that begin at a fact."""
-        return [one for one in self.chain(key, REPLACED_BY) if not self.others(one, REPLACED_BY)]
+        return [one for one in self.chain(key, REPLACED_BY) if not self.is_replaced(one)]
 
     def contradicting(self, key: str) -> list[str]:
         """Return the ids of the facts that conflict with a fact, and are not replaced."""
-        return [one for one in self.others(key, CONFLICTS) if not self.others(one, REPLACED_BY)]
+        return [one for one in self.others(key, CONFLICTS) if not self.is_replaced(one)]
 
     def rivals(self, key: str) -> list[str]:
         """Return the other facts of a fact's open conflicts: one rests while a side is replaced."""
-        return [] if self.others(key, REPLACED_BY) else self.contradicting(key)
+        return [] if self.is_replaced(key) else self.contradicting(key)
 
     def heads_conflict(self, key: str) -> bool:
         """Return whether lists of conflicts show this fact, with its rivals.
@@ -295,7 +352,7 @@ class Rulings:
             one
             for one in self._rulings(key, SAME, REPLACES, REPLACED_BY, CONFLICTS)
             if one["relation"] != CONFLICTS or one["fact_id"] in rivals
-        ]
+        ] + self.endings(key)
         if verdicts:
             shown[VERDICTS] = verdicts
         if rivals and self.heads_conflict(key):
@@ -307,6 +364,20 @@ _SHOWN: Final = ("relation", "judge", "version", "author", "region", "trust", "r
 _OF_FACT: Final = frozenset(
     {JUDGED, "authors", "contested", "claims", "tags", "metadata", "decision"}
 )
+
+
+def _rank(verdict: Value) -> tuple[int, int, str]:
+    return verdict["trust"], verdict["order"], verdict["dot"]
+
+
+def _is_replacement(verdict: Value) -> bool:
+    return bool(verdict["relation"] == REPLACED_BY)
+
+
+def _as_ending(verdict: Value) -> Value:
+    """Return a stored verdict as readers see it. Its origin stands in for the missing claim."""
+    claim = {name: verdict[name] for name in ("recorded_at_us", "trust", "dot")}
+    return {**{name: verdict[name] for name in (*_SHOWN, "fact_id")}, "claim": claim, "gone": True}
 
 
 def _stored(fact: Value, other_key: str, digests: tuple[str, ...]) -> list[Value]:

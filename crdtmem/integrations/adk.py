@@ -156,7 +156,7 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
 
     async def delete_memory(self, *, app_name: str, user_id: str, memory_id: Any = None) -> None:
         """Delete a fact with its turn, or a turn with its facts."""
-        await self._of(app_name, user_id).acall_tool("forget", memory_id)
+        await self._of(app_name, user_id)._delete_memory(memory_id)
 
     async def before_model_callback(self, *, callback_context: Any, llm_request: Any) -> None:
         """Add the memories to the request, but not to the session."""

@@ -23,8 +23,12 @@ from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.turn_step import PromptRequest, Step
 from crdtmem.api.learning.authors import PreferredAuthor
 from crdtmem.api.learning.dated_writes import unless_erased
-from crdtmem.api.learning.edits import identified, withdraw_edited, withdraw_resent
+from crdtmem.api.learning.edits import Edits, identified, may_return
+from crdtmem.api.learning.forget_requests import ForgetRequests, is_request, rest_of
+from crdtmem.api.learning.forgetting import Forgotten, forget
+from crdtmem.api.learning.matters import Matter
 from crdtmem.api.learning.message_steps import MessageSteps
+from crdtmem.api.learning.remembering import remember
 from crdtmem.api.learning.steps import prompt_unless_kept, statements_of
 from crdtmem.api.learning.turns import check_length, parts_of, store_turns
 from crdtmem.api.session import Session
@@ -33,7 +37,7 @@ from crdtmem.api.teams.handover import without_tokens
 from crdtmem.client.client import Client
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.subjects import is_refused_as_erased
-from crdtmem.crdt.turns import MESSAGE
+from crdtmem.crdt.turns import MESSAGE, SPEAKERS
 from crdtmem.crdt.user_groups import group_of
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import (
@@ -101,9 +105,10 @@ class Conversation:
     ``before`` and ``store`` leave it deleted, as long as the history has it. A message with
     ``created_at`` or ``timestamp`` keeps that time, and is not stored if its user was erased since.
 
-    In a named conversation, a user's message with a known id and another text is an edit, which
-    deletes the earlier text with its facts and answers. A message is stored whole or not at all;
-    above 1,000,000 characters it raises ``LimitExceeded``.
+    In a named conversation, a user's message with a known id and another text deletes the earlier
+    text with its facts and answers, if it is evidently an edit: see the manual. Otherwise the
+    earlier text only leaves prompts. A message is stored whole or not at all; above 1,000,000
+    characters it raises ``LimitExceeded``.
     """
 
     def __init__(self, memory: _Owner, scopes: dict[str, str], author: str = "") -> None:
@@ -141,12 +146,13 @@ class Conversation:
             )
         return kept or ""
 
-    def _storable(self, said: Iterable[Message]) -> list[Message]:
-        if not self._user:
-            return []
+    def _as_stored(self, said: Iterable[Message]) -> list[Message]:
         if self._member is not None:
             said = [one._replace(text=without_tokens(one.text)) for one in said]
-        kept = [one._replace(text=self._filtered(one.role, one.text)) for one in said]
+        return [one._replace(text=self._filtered(one.role, one.text)) for one in said]
+
+    def _storable(self, said: Iterable[Message]) -> list[Message]:
+        kept = self._as_stored(said) if self._user else []
         for message in kept:
             check_length(message)
         return kept
@@ -172,8 +178,9 @@ class Conversation:
         question is the user's last message. Turns that are among the messages are not recalled.
 
         After the result of a tool the memories are those of the turn's first call, unless one of
-        them has been deleted or rewritten since. If the list ends with a message whose id has been
-        answered, that answer is being regenerated, and is deleted.
+        them has been deleted or rewritten since. If the list ends with the conversation's last
+        message, by its id, the stored answer is being regenerated: it is deleted, but may be stored
+        again. ``withdrawn`` of the result names all that was deleted.
 
         Each process caches the memories of its 256 most recent turns. A turn that continues in
         another process gets a new selection.
@@ -214,7 +221,7 @@ class Conversation:
                 # The memory has not answered. An older context lets no erasure of the turn pass.
                 turn = turns.begin(self._scopes, said, known)
         if memories is unreached and turn is not None:
-            return replace(memories, began=turn.began, _mark=turn.mark)
+            return replace(memories, began=turn.began, _mark=turn.mark, _number=turn.number)
         return memories
 
     async def _recall_and_store(
@@ -235,8 +242,9 @@ class Conversation:
         kept = None if turn is None or is_answered else memory._turns.prompt_of(turn)
         wanted = self._prompt_request(sent, kept)
         writer = session if turn is None else self._made_from(session, turn.began)
+        withdrawn: list[str] = []
         if len(new) > 1:
-            await self._withdraw(session, resent)
+            withdrawn += await self._resend(session, said, resent)
             await self._store(writer, new[:-1])
             resent = []
         step = Step(self._scopes, None if memory._rerank else wanted, turn is None, resent or ())
@@ -250,13 +258,14 @@ class Conversation:
                 turn = memory._turns.begin(self._scopes, said, steps.began)
         assert turn is not None
         if not outcome.is_new:
-            await self._withdraw(session, resent)
+            withdrawn += await self._resend(session, said, resent)
             await self._store(self._made_from(session, turn.began), new[-1:])
         prompt = outcome.prompt
         if prompt is None and not outcome.is_kept:
             facts = session.space(*self._space).facts
             prompt = await prompt_unless_kept(facts, wanted, memory._rerank)
-        return await self._memories(session, turn, prompt, kept)
+        memories = await self._memories(session, turn, prompt, kept)
+        return replace(memories, withdrawn=tuple(withdrawn)) if withdrawn else memories
 
     def _prompt_request(self, said: Sequence[Message], kept: Assembled | None) -> PromptRequest:
         budget = self._memory._budget_tokens
@@ -266,18 +275,33 @@ class Conversation:
         shown = None if kept is None else statements_of([*kept.facts, *kept.quoted])
         return PromptRequest(scopes, said, self._name, budget, shown)
 
-    async def _withdraw(self, session: Session, resent: Sequence[Message]) -> None:
-        edited = await self._memory._author.write(
-            session, lambda writer: withdraw_resent(self._own_facts(writer), resent)
-        )
-        for message in edited:
+    async def _edit(
+        self, session: Session, said: Sequence[Message], apply: Callable[[Edits], Awaitable[None]]
+    ) -> Edits:
+        async def write(writer: Session) -> Edits:
+            await apply(edits := Edits(self._own_facts(writer), said))
+            return edits
+
+        return await self._memory._author.write(session, write)
+
+    async def _resend(
+        self, session: Session, said: Sequence[Message], resent: Sequence[Message]
+    ) -> list[str]:
+        """Make room for messages with known ids; return the ids of the deleted memories."""
+        if not resent:
+            return []
+        spoken = self._as_stored([one for one in said if one.role in (USER, ASSISTANT)])
+        edits = await self._edit(session, spoken, lambda edits: edits.resend(resent))
+        for message in edits.edited:
             if message.text:
                 self._memory._turns.note_edit(self._scopes, message)
+        return [one.id for one in edits.deleted]
 
     async def _withdraw_messages(self, ids: Iterable[str]) -> None:
         """Delete some messages of the user with their facts and answers, for adapters."""
         if self._user and (emptied := [Message(USER, "", name) for name in ids]):
-            await self._ask(lambda session: self._withdraw(session, emptied), None)
+            rewind = partial(Edits.rewind, questions=emptied)
+            await self._ask(partial(self._edit, said=(), apply=rewind), None)
 
     async def _begin_turn(self, session: Session, said: Sequence[Message]) -> OpenTurn:
         with concerning(self._spaces):
@@ -316,12 +340,17 @@ class Conversation:
         assert prompt is not None
         memory._turns.keep_prompt(turn, prompt)
         text = prompt.text and f"{HEADING}\n{prompt.text}"
-        return Memories(text, prompt, turn.began, memory._place, turn.mark)
+        return Memories(text, prompt, turn.began, memory._place, turn.mark, _number=turn.number)
 
     async def _store(
-        self, session: Session, said: Iterable[Message], basis: Any = None, mark: str = ""
+        self,
+        session: Session,
+        said: Iterable[Message],
+        basis: Any = None,
+        mark: str = "",
+        question: Message | None = None,
     ) -> None:
-        """Store messages. An answer gets the ``basis``, and the ``mark`` of its question."""
+        """Store messages. An answer gets the ``basis``, and the ``mark`` of its ``question``."""
         for message in said:
             is_users = message.role == USER
             store = partial(
@@ -331,7 +360,10 @@ class Conversation:
             steps = MessageSteps(self._space, Step(self._scopes))
             await store(steps)
             if steps.outcome is not None and not steps.outcome.is_new:
-                again = is_users and self._memory._turns.take_edit(self._scopes, message)
+                if is_users:
+                    again = self._memory._turns.take_edit(self._scopes, message)
+                else:
+                    again = await may_return(self._own_facts(session), message, question)
                 await store(None, again=again)
 
     async def _store_message(
@@ -369,7 +401,8 @@ class Conversation:
         """Store the model's answer, a text or a message, with the ``memories`` that it was given.
 
         ``crdtmem audit CONVERSATION`` then shows what the agent knew. An answer without text, such
-        as the call of a tool, is not stored. Nor is it if the user was erased during the turn.
+        as the call of a tool, is not stored. Nor is it if the user was erased during the turn, or
+        if it confirms a request to forget.
         """
         await self._store_outcome((), answer, memories)
 
@@ -378,6 +411,8 @@ class Conversation:
     ) -> None:
         """Store the messages that have passed a run's guards, as part of the memories' turn."""
         said = self._storable([*questions, message_of(answer)._replace(role=ASSISTANT)])
+        turns = self._memory._turns
+        number = turns.latest_number(self._scopes) if memories is None else memories._number
 
         async def store(session: Session) -> None:
             if memories is None:
@@ -385,7 +420,12 @@ class Conversation:
                 basis, mark = None, latest.mark if latest else ""
             else:
                 basis, mark = memories.prompt, memories._mark
-            await self._store(self._in_turn(session, memories), said, basis, mark)
+            writer, kept = self._in_turn(session, memories), said
+            if turns.forgetting(self._scopes, number).matters:
+                kept = await self._without_requests(writer, said, number, range(len(said)))
+            await self._store(writer, kept, basis, mark)
+            if said[-1].text.strip():
+                turns.note_answer(number)
 
         if any(one.text.strip() for one in said):
             await self._ask(store, None)
@@ -413,26 +453,45 @@ class Conversation:
         """
         said = [one for one in _said(messages) if one.role in (USER, ASSISTANT)]
         turn = self._memory._turns.latest(self._scopes)
-        first_new = 0 if turn is None else turn.end_in(said)
+        own, number = (range(0), -1) if turn is None else (turn.span_in(said), turn.number)
+        running = range(0) if self._memory._turns.is_answered(number) else own
         said = self._storable(said)
 
-        async def withdraw(session: Session) -> None:
-            await self._memory._author.write(
-                session, lambda writer: withdraw_edited(self._own_facts(writer), said)
-            )
+        async def prepare(session: Session) -> list[Message]:
+            kept = await self._without_requests(self._in_turn(session), said, number, running)
+            if identified(kept):
+                await self._edit(session, kept, Edits.apply_transcript)
+            return kept
 
         async def store(index: int, session: Session) -> None:
             nonlocal turn
-            if turn is None or index == first_new:
+            if turn is None or index == own.stop:
                 turn = await self._begin_turn(session, ())
             if not await self._is_held(session, said[index]):
                 writer = self._made_from(session, turn.began)
-                await self._store(writer, [said[index]], mark=mark_of(said[:index]))
+                asked = next((one for one in said[index::-1] if one.role == USER and one.id), None)
+                await self._store(writer, [said[index]], None, mark_of(said[:index]), asked)
 
-        if identified(said):
-            await self._ask(withdraw, None)
+        said = await self._ask(prepare, said) if said else said
         for index in range(len(said)):
             await self._ask(partial(store, index), None)
+        if any(one.role == ASSISTANT for one in said[own.start : own.stop]):
+            self._memory._turns.note_answer(number)
+
+    async def _without_requests(
+        self, session: Session, said: Sequence[Message], number: int, own: range
+    ) -> list[Message]:
+        """Return messages without requests to forget; ``own`` are those of the turn ``number``."""
+        matters, _, asked_in = self._memory._turns.forgetting(self._scopes, number)
+        asked = [said[at].text for at in own if said[at].role == USER] if matters else []
+        if any(is_request(text, matters, has_begun_turn=True) for text in asked):
+            self._memory._turns.note_request(self._scopes, number)
+        return await self._memory._author.write(
+            session,
+            lambda writer: ForgetRequests(writer, self._space, self._scopes).screened(
+                said, matters, own, follows_request=asked_in == number and 0 in own
+            ),
+        )
 
     async def _is_held(self, session: Session, message: Message) -> bool:
         """Return whether a message is stored, which a read shows sooner than the history."""
@@ -450,18 +509,19 @@ class Conversation:
         """Store a fact, as the tool ``remember`` does. Raises ``InvalidValue`` without a text.
 
         ``kind="always"`` marks it for every prompt, ``"wish"`` as a preference, and ``""`` unmarks
-        it. If the user has a fact with this text, also a learned one, that fact gets the mark.
+        it. If the user has a fact with this text, also a learned one, that fact gets the mark too.
         Raises ``ConditionFailed`` if that fact or its mark has higher trust.
 
-        A new fact belongs to this conversation, and is deleted with it.
+        A new fact belongs to this conversation, and is deleted with it. If a second conversation
+        remembers the same sentence, one fact of the user, with another id, takes its place.
         """
         if not self._user:
             raise InvalidValue(_NO_USER, hint="name a user, or share a finding with the team")
         kept = self._filtered(_FACT, text)
         if text and not kept:
             return
-        write = partial(memory_tools.remember, text=kept, kind=kind, conversation=self._name)
-        await self._ask(lambda session: self._write(session, write), list[str]())
+        write = partial(remember, text=kept, kind=kind, conversation=self._name)
+        await self._ask(lambda session: self._write(session, write), "")
 
     def _in_team(self) -> TeamMember:
         if self._member is None:
@@ -539,7 +599,46 @@ class Conversation:
         return memory_tools.recall_answer(found, self._memory._budget_tokens)
 
     async def _forget(self, session: Session, memory_id: str) -> str:
-        return await self._write(session, partial(memory_tools.call_forget, memory_id=memory_id))
+        last = await ForgetRequests(session, self._space, self._scopes).last_question()
+        take = partial(self._take_request, self._in_turn(session), last)
+        return await self._write(
+            session, lambda own: memory_tools.call_forget(own, memory_id, take)
+        )
+
+    async def _take_request(
+        self, session: Session, last: Fact | None, done: Forgotten
+    ) -> list[Fact]:
+        """Note a forgotten matter, and delete the user's ``last`` turn if it has asked for that."""
+        turns, scopes = self._memory._turns, self._scopes
+        told = {str(one) for one in done.gone if one.source not in SPEAKERS} or {str(done.named)}
+        matters, turn = [*map(Matter.of, sorted(told))], turns.latest(scopes)
+        text = str(last or "")
+        is_running = bool(turn and turn.is_begun_by(text) and not turns.is_answered(turn.number))
+        is_asked = is_request(text, matters, has_begun_turn=is_running)
+        turns.note_forgetting(scopes, matters)
+        if last is None or not is_asked:
+            return []
+        turns.note_request(scopes, turns.latest_number(scopes))
+        gone = await self._author.write(
+            session,
+            lambda writer: ForgetRequests(writer, self._space, scopes).delete(last, matters),
+        )
+        if last.id != done.named.id:
+            await self._store(
+                session, [Message(USER, rest_of(text, matters), "", last.valid_at_us)]
+            )
+        return gone
+
+    async def _delete_memory(self, memory_id: object) -> None:
+        """Forget a memory for an adapter that cannot be asked which fact of a message is meant."""
+
+        async def delete(facts: Facts) -> None:
+            fact = await facts.get(str(memory_id).strip())
+            if fact is not None and (await forget(facts, fact)).choices:
+                await facts.delete(fact.id)
+
+        if self._user and isinstance(memory_id, str) and memory_id.strip():
+            await self._ask(lambda session: self._write(session, delete), None)
 
     before = sync_method(abefore)
     """Do the same as ``abefore``, and block."""

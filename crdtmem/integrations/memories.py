@@ -55,6 +55,9 @@ class Memories:
     """The team's findings in the text; ``None`` without a team."""
     lacks_handover: bool = False
     """Whether a message has the token of a hand-over whose writes have not all arrived."""
+    withdrawn: tuple[str, ...] = field(default=(), compare=False)
+    """The ids of the turns and facts that this call has deleted, for an edit or a regeneration."""
+    _number: int = field(default=-1, compare=False, repr=False)
 
     def __str__(self) -> str:
         return self.text

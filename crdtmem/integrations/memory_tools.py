@@ -8,20 +8,22 @@ one user, and reach no other facts.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.choice.dialogue import as_question
 from crdtmem.api.facts.hits import unfolded
 from crdtmem.api.facts.kinds import ALWAYS, WISH
-from crdtmem.api.facts.orphans import orphans_among, was_deleted_as_linked, without_orphans
+from crdtmem.api.facts.linked import LINKED
+from crdtmem.api.facts.orphans import orphans_among, was_deleted_as, without_orphans
 from crdtmem.api.facts.prompt import line_of, shortened
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.facts.tokens import about_tokens
-from crdtmem.api.learning.forgetting import forget
-from crdtmem.crdt.turns import NO_TURNS, SPEAKERS
+from crdtmem.api.learning.forgetting import TEXT_ONLY, Forgotten, forget
+from crdtmem.api.learning.remembering import remember, with_text
+from crdtmem.crdt.turns import SPEAKERS
 
 TOOLS: Final = {
     "remember": (
@@ -34,7 +36,13 @@ TOOLS: Final = {
         ),
     ),
     "recall": ("question", "Search what is remembered of the user. Returns memories with ids."),
-    "forget": ("memory_id", "Delete a memory that the user wants forgotten; recall has the id."),
+    "forget": (
+        "memory_id",
+        (
+            "Delete a memory that the user wants forgotten; recall has the id. The request to "
+            "forget is not stored, so use remember for any new fact in it."
+        ),
+    ),
 }
 """The tools by name, each with its only argument, a text, and its description for the model."""
 
@@ -75,46 +83,43 @@ def user_tool_specs() -> dict[str, ToolSpec]:
     return {name: ToolSpec(about, parameters_of(name)) for name, (_, about) in TOOLS.items()}
 
 
-async def remember(facts: Facts, text: str, kind: str | None, conversation: str = "") -> list[str]:
-    """Store a fact, or give a ``kind`` to the facts that have this text; return their ids."""
-    if kind is not None and (equal := await _with_text(facts, text)):
-        return [(await facts.update(fact.id, kind=kind)).id for fact in equal]
-    own = facts.of(session=conversation) if conversation else facts
-    return [(await own.add(text, kind=kind)).id]
-
-
-async def _with_text(facts: Facts, text: str) -> list[Fact]:
-    """Return the facts with a text that hold. ``add`` misses learned facts, which have keys."""
-    found = facts.every(where={"AND": [{"text": {"eq": text}}, NO_TURNS]})
-    return [fact async for fact in found if not fact.replaced_by]
-
-
 async def call_remember(facts: Facts, argument: str, conversation: str = "") -> str:
     """Carry out the tool ``remember``, and return its answer."""
     if (mark := _MARK.match(argument)) is None:
-        return f"Remembered as {(await remember(facts, argument, None, conversation))[0]}."
+        return f"Remembered as {await remember(facts, argument, None, conversation)}."
     kind, text = _KINDS[mark[1].lower()], argument[mark.end() :].strip()
     if _ID.fullmatch(text):
         if (fact := await facts.get(text)) is None:
             return _UNKNOWN_ID
         if fact.source in SPEAKERS:
             return "That memory is a message, which has no mark; pass its fact as a sentence."
-        ids = [(await facts.update(fact.id, kind=kind)).id]
-    elif kind or await _with_text(facts, text):
-        ids = await remember(facts, text, kind, conversation)
+        name = (await facts.update(fact.id, kind=kind)).id
+    elif kind or await with_text(facts, text):
+        name = await remember(facts, text, kind, conversation)
     else:
         return "There is no memory with this id or text; recall shows the ids."
-    return f"Remembered as {ids[0]}."
+    return f"Remembered as {name}."
 
 
-async def call_forget(facts: Facts, memory_id: str) -> str:
-    """Carry out the tool ``forget``, and return its answer."""
-    fact = await facts.get(memory_id.strip())
-    if fact is None:
-        is_gone = await was_deleted_as_linked(facts, memory_id.strip())
+async def call_forget(
+    facts: Facts,
+    memory_id: str,
+    take_request: Callable[[Forgotten], Awaitable[Sequence[Fact]]] | None = None,
+) -> str:
+    """Carry out the tool ``forget``, and return its answer.
+
+    ``take_request`` deletes the user's request to forget, and returns the deleted memories.
+    """
+    name = memory_id.strip().removesuffix(TEXT_ONLY)
+    if not name or (fact := await facts.get(name)) is None:
+        is_gone = name and await was_deleted_as(LINKED, facts, name)
         return "That was already deleted with another memory." if is_gone else _UNKNOWN_ID
-    left = (await forget(facts, fact)).describe()
-    return f"Not all of it is gone. {left}" if left else "Forgotten."
+    done = await forget(facts, fact, text_only=name != memory_id.strip())
+    if take_request is not None and done.gone:
+        taken = {one.id: one for one in await take_request(done)}
+        mentions = [one for one in done.mentions if one.id not in taken]
+        done = done._replace(gone=[*done.gone, *taken.values()], mentions=mentions)
+    return done.describe()
 
 
 async def find(facts: Facts, question: str, rerank: Reranker | None) -> list[Fact]:

@@ -17,12 +17,14 @@ from typing import Final, NamedTuple
 
 from crdtmem.api.facts import Assembled
 from crdtmem.api.facts.messages import USER, Message
+from crdtmem.api.learning.matters import Matter
 from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.turns import text_digest
 from crdtmem.crdt.version_vector import Context
 
 _MOST_TURNS: Final = 10_000
 _MOST_PROMPTS: Final = 256
+_MOST_MATTERS: Final = 64
 _DIGEST_BYTES: Final = 8
 
 
@@ -36,11 +38,25 @@ class OpenTurn(NamedTuple):
     mark: str = ""
     """The ``mark_of`` the message."""
 
-    def end_in(self, said: Sequence[Message]) -> int:
-        """Return the index of the first message that the user has sent after this turn's."""
+    def is_begun_by(self, text: str) -> bool:
+        """Return whether a text is that of this turn's message."""
+        return _digest([text.strip()]) == self.question
+
+    def span_in(self, said: Sequence[Message]) -> range:
+        """Return the indexes of this turn's message and answers, up to the user's next message."""
         asked = [at for at, one in enumerate(said) if one.role == USER]
-        own = max([at for at in asked if _digest([said[at].text]) == self.question], default=-1)
-        return next((at for at in asked if at > own), len(said))
+        own = max([at for at in asked if self.is_begun_by(said[at].text)], default=-1)
+        return range(max(own, 0), next((at for at in asked if at > own), len(said)))
+
+
+class Forgetting(NamedTuple):
+    """The matters that the tool ``forget`` has taken in a conversation's running turns."""
+
+    matters: tuple[Matter, ...] = ()
+    number: int = -1
+    """The turns with lower numbers had begun by then."""
+    asked_in: int | None = None
+    """The number of the turn whose message is known to be the request."""
 
 
 class OpenTurns:
@@ -51,13 +67,20 @@ class OpenTurns:
         self._by_conversation = BoundedDict[bytes, OpenTurn](_MOST_TURNS)
         self._prompts = BoundedDict[int, Assembled](_MOST_PROMPTS)
         self._edited = BoundedDict[bytes, bool](_MOST_TURNS)
+        self._forgetting = BoundedDict[bytes, Forgetting](_MOST_PROMPTS)
+        self._answered = BoundedDict[int, bool](_MOST_TURNS)
         self._numbers = itertools.count()
 
     def begin(self, scopes: Mapping[str, str], said: Sequence[Message], at: Context) -> OpenTurn:
         """Note that the last message of the user begins a turn."""
         asked = _of_user(said)
-        question = _digest([one.text for one in asked[-1:]])
+        question = _digest([one.text.strip() for one in asked[-1:]])
         turn = OpenTurn(at, question, next(self._numbers), mark_of(asked))
+        if said and said[-1].role != USER and (earlier := self.forgetting(scopes)).matters:
+            # The turn has begun in another process, and a tool has run here.
+            self.note_forgetting(scopes, ())
+            if earlier.asked_in is not None:
+                self.note_request(scopes, turn.number)
         self._by_question.put(_digest((scopes, asked[-1:])), turn)
         self._by_conversation.put(_digest(scopes), turn)
         return turn
@@ -71,6 +94,38 @@ class OpenTurns:
     def latest(self, scopes: Mapping[str, str]) -> OpenTurn | None:
         """Return the turn of a conversation that began last."""
         return self._by_conversation.get(_digest(scopes))
+
+    def latest_number(self, scopes: Mapping[str, str]) -> int:
+        """Return the number of the ``latest`` turn, or -1."""
+        return -1 if (turn := self.latest(scopes)) is None else turn.number
+
+    def note_answer(self, number: int) -> None:
+        """Note that a turn has its answer."""
+        self._answered.put(number, True)
+
+    def is_answered(self, number: int) -> bool:
+        """Return whether a turn has its answer."""
+        return number in self._answered
+
+    def note_forgetting(self, scopes: Mapping[str, str], matters: Sequence[Matter]) -> None:
+        """Add matters to those that a conversation's running turns have forgotten."""
+        earlier = self.forgetting(scopes)
+        matters = (*earlier.matters, *matters)[-_MOST_MATTERS:]
+        noted = Forgetting(matters, next(self._numbers), earlier.asked_in)
+        self._forgetting.put(_digest(scopes), noted)
+
+    def note_request(self, scopes: Mapping[str, str], number: int) -> None:
+        """Note that a turn's message has asked to forget, so that its answer is a confirmation."""
+        noted = self._forgetting.get(_digest(scopes), Forgetting())
+        self._forgetting.put(_digest(scopes), noted._replace(asked_in=number))
+
+    def forgetting(self, scopes: Mapping[str, str], number: int | None = None) -> Forgetting:
+        """Return what was forgotten since a turn began; by default since the latest turn did."""
+        if not self._forgetting:
+            return Forgetting()
+        found = self._forgetting.get(_digest(scopes), Forgetting())
+        number = self.latest_number(scopes) if number is None else number
+        return found if number < found.number else Forgetting()
 
     def note_edit(self, scopes: Mapping[str, str], message: Message) -> None:
         """Note that a message was edited, perhaps back to a text that an earlier edit deleted."""

@@ -41,7 +41,7 @@ class _Source:
     def value(self, key: str) -> Value | None:
         assert self.views is not None
         if (view := self.views.of(key)) is None:
-            return None
+            return self.views.unseen(key)
         value, self.dots[key] = view.stored(), tuple(map(first_dot, view.claims))
         self.encoded_bytes += len(pack(value))
         return value

@@ -21,8 +21,8 @@ from dataclasses import replace
 from functools import cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from crdtmem.api.facts.fact import Claim, Fact
-from crdtmem.api.facts.outdated_turns import derived_verdict, outdated_turns, replacements
+from crdtmem.api.facts.fact import Fact
+from crdtmem.api.facts.outdated_turns import outdated_turns, replacements
 from crdtmem.api.facts.search_query import WEAK, RecallHit, RecallQuery
 from crdtmem.api.facts.shared_fact import SharedFact
 from crdtmem.api.facts.trusted_answers import kept_hits
@@ -118,12 +118,12 @@ def with_verdicts(hits: Sequence[RecallHit], query: RecallQuery, rulings: Ruling
         else JudgedHits(_best(hits, query.count))
     )
     for at, hit in enumerate(best):
-        for key in outdated.get(hit.id, ()):
-            claim = Claim.of(rulings.fact(key) or {})
-            if not is_admitted(key):
+        for verdict in outdated.get(hit.id, ()):
+            key, claim = verdict.fact_id, verdict.claim
+            if not (verdict.gone or is_admitted(key)):
                 claim = replace(claim, text=None, subject=None, predicate=None, object=None)
                 filtered += (key,)
-            verdicts = [*best[at].fact.get(VERDICTS, ()), derived_verdict(key, claim).as_value()]
+            verdicts = [*best[at].fact.get(VERDICTS, ()), replace(verdict, claim=claim).as_value()]
             best[at] = replace(hit, fact={**hit.fact, VERDICTS: verdicts})
     return JudgedHits(best, tuple(dict.fromkeys(filtered)))
 

@@ -18,9 +18,10 @@ from crdtmem.api.document_conflict import DocumentConflict
 from crdtmem.api.facts.claim_input import Said
 from crdtmem.api.facts.conflicts import Disagreement, Disagreements
 from crdtmem.api.facts.decision import DecisionPolicy
+from crdtmem.api.facts.deletion import DeletedFacts
 from crdtmem.api.facts.extraction import Extract
 from crdtmem.api.facts.fact import Fact, Verdict
-from crdtmem.api.facts.facts import DeletedFacts, Facts, Remembered
+from crdtmem.api.facts.facts import Facts, Remembered
 from crdtmem.api.facts.hits import Recalled
 from crdtmem.api.facts.instructions import Instruction, Instructions
 from crdtmem.api.facts.judging import Judged, PairJudge, Screen
@@ -1094,7 +1095,8 @@ class SyncFacts(SyncFactsRead):
         ``details["siblings"]`` has the present ones.
 
         ``kind`` needs the trust of the fact and of its present kind. If the claim stays as it is,
-        the facts with the verdict ``same`` get that kind too.
+        the facts with the verdict ``same`` get that kind too. ``ttl_ms`` applies to the whole fact,
+        so it replaces the equal claims of other authors that would last longer.
 
         The fact keeps its id, so a later ``add`` of the new sentence creates a second fact; use a
         ``key`` to avoid that. A concurrent ``add`` of the old sentence makes the fact contested.
@@ -1109,16 +1111,18 @@ class SyncFacts(SyncFactsRead):
         *,
         key: str | None = None,
         expect: AnyObserved | None = None,
+        linked: bool = True,
     ) -> Remembered:
         """Delete the fact with an id, or the one that was added with a ``key``.
 
         A turn goes with the facts that were learned from it, a learned fact with its turn, and both
-        with the replies to that turn. Deleting one of these afterwards is a ``"noop"``.
+        with the replies to that turn. The result names these ``linked`` memories, and deleting one
+        of them afterwards is a ``"noop"``. ``linked=False`` deletes only the named fact or turn.
 
         A claim that another region writes concurrently survives, and the history keeps deleted
         claims until it expires: ``memory.erase`` removes a person's data for good.
 
-        A fact that the deleted one had replaced applies again. Tags and metadata stay stored, and
+        A fact that the deleted one had replaced stays outdated. Tags and metadata stay stored, and
         the key counts against quotas, until every member has the deletion. An edit rescued from an
         evicted member may therefore lack them. Adding the fact again starts without them, and
         removes them from concurrent edits too.
@@ -1135,13 +1139,16 @@ class SyncFacts(SyncFactsRead):
         everybody: bool = False,
         after: Position | None = None,
         limit: int | None = None,
+        linked: bool = False,
     ) -> DeletedFacts:
         """Delete all facts of this scope, or those that ``where`` matches, in many transactions.
 
         ``where`` is a filter as in ``get_all``. ``limit`` is the most facts that one call visits;
         pass the result's ``after`` to continue. Facts that are added meanwhile survive, and so do
-        claims of higher trust. The history keeps deleted claims until it expires. Turns and learned
-        facts go together as in ``delete``, and all of them are counted.
+        claims of higher trust. The history keeps deleted claims until it expires.
+
+        Only matches are deleted, so a purge of turns keeps the facts that were learned from them.
+        ``linked=True`` also deletes the memories that ``delete`` would take with each match.
         """
 
     def resolve(
@@ -1202,6 +1209,9 @@ class SyncFacts(SyncFactsRead):
         and ``version`` name a model that decided it. The verdict overrules those of equal and lower
         trust, and ends when either claim changes. A claim of higher trust is not replaced: the
         facts conflict instead, and the ``reason`` of the result says so.
+
+        A replacement outlasts the deletion or expiry of the newer fact. To withdraw it then, pass
+        ``"compatible"`` and the id that the older fact has in ``replaced_by``.
 
         Name each fact by its id, or pass the ``Fact`` that you have read: then the call raises
         ``ConditionFailed`` if its claims have changed since. Raises ``UnknownName`` if this scope
@@ -1330,7 +1340,11 @@ class SyncSpreadFacts(Shell):
         """
 
     def delete_all(
-        self, *, where: Mapping[str, Any] | None = None, everybody: bool = False
+        self,
+        *,
+        where: Mapping[str, Any] | None = None,
+        everybody: bool = False,
+        linked: bool = False,
     ) -> DeletedFacts:
         """Delete the facts of several users: see ``Facts.delete_all``. Repeat it if it fails."""
 

@@ -72,6 +72,11 @@ RELEASED = {
 """The names in the lists of the releases."""
 
 ADDED = named("""
+DeletedFacts: linked linked_left
+Memories: withdrawn
+Proposal: weak
+Remembered: linked
+Verdict: gone
 """)
 """The Python names that the next release offers too. Its list takes their place."""
 

@@ -185,7 +185,9 @@ def test_tools_reach_only_the_users_memories_and_forget_takes_the_turn(agent, sh
     assert "Nothing" in other.call_tool("recall", "cat")
     assert "no memory" in other.call_tool("forget", name)
     assert "failed" in mine.call_tool("forget", None)
-    assert mine.call_tool("forget", name) == "Forgotten."
+    assert mine.call_tool("forget", name).startswith(
+        "Forgotten.\nDeleted with it:\n- I have a cat."
+    )
     assert texts(shared) == ["The user likes tea."]
     assert [[*one["function"]["parameters"]["properties"]] for one in mine.tools] == [
         ["text"], ["question"], ["memory_id"],

@@ -8,6 +8,7 @@ rules without a model. The decision, its author and its context are stored with 
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal, Protocol
@@ -16,12 +17,16 @@ from crdtmem.api.facts.fact import Fact
 from crdtmem.crdt.datatypes.fact import SAME_FACT, repeats
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
+from crdtmem.older_pickles import reads_older_pickles
 from crdtmem.replica.transaction import Options
+
+_log = logging.getLogger("crdtmem.facts")
 
 Action = Literal["add", "update", "delete", "noop"]
 _ACTIONS: Final = ("add", "update", "delete", "noop")
 
 
+@reads_older_pickles
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Proposal:
     """A new statement, for which a ``DecisionPolicy`` is to decide what it does."""
@@ -34,6 +39,8 @@ class Proposal:
     """The tags and metadata to write with it."""
     options: Options = field(default_factory=Options)
     """Its confidence, evidence and expiry, in the form in which they are written."""
+    weak: frozenset[str] = frozenset()
+    """The ids of the similar facts that are weak hits, and so may be unrelated to the claim."""
 
     @property
     def retracts(self) -> bool:
@@ -72,7 +79,7 @@ class DecisionPolicy(Protocol):
         name, version, similar = "one_per_topic", 1, 3
 
         async def decide(self, proposal, held):
-            if held:
+            if held and held[0].id not in proposal.weak:
                 return Decision("update", held[0].id, "it is on the same topic")
             return Decision("add", proposal.id)
 
@@ -84,6 +91,10 @@ class DecisionPolicy(Protocol):
     With an attribute ``similar = N`` the policy is also shown up to N facts that ``Facts.recall``
     finds for the proposal's text, except in a transaction. If the chosen fact changes before the
     decision is written, the policy is asked again, eight times at most.
+
+    The similar facts include weak hits, which ``proposal.weak`` names. The attribute ``weak_hits =
+    False`` leaves them out. A policy that updates or deletes a weak hit causes a warning in the
+    log, unless it has ``weak_hits = True``.
     """
 
     name: str
@@ -120,6 +131,18 @@ class SameFact:
 
 
 DEFAULT_POLICY: Final = SameFact()
+
+
+def warn_of_weak_target(decision: Decision, policy: DecisionPolicy, proposal: Proposal) -> None:
+    """Log that a policy overwrites a weak hit, unless it has asked for such hits."""
+    overwrites = decision.id in proposal.weak and decision.action != "noop"
+    if overwrites and not getattr(policy, "weak_hits", False):
+        _log.warning(
+            "the policy %s changes the fact %s, a weak hit that may be unrelated. Give the policy "
+            "weak_hits = False to leave such hits out, or True if it compares the texts itself",
+            policy.name,
+            decision.id,
+        )
 
 
 def record_of(

@@ -139,13 +139,14 @@ class Claim(Tabular):
         return made
 
 
+@reads_older_pickles
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Verdict:
     """How a fact relates to another one, as ``Facts.relate`` or a judge has stated it.
 
     A verdict stores hashes of the claims, not their text; ``select`` and bridges show these under
     ``judged``. It is exported, imported, joined, moved and erased with its facts. A read sees it
-    only if the read's scope includes both facts.
+    only if the read's scope includes both facts, or if it is a replacement by a fact that is gone.
 
     Undoing the author of the verdict or of either claim ends it, and restores any verdict that it
     overruled. Undoing the change or deletion that ended a verdict restores it, unless the verdict's
@@ -174,15 +175,20 @@ class Verdict:
     """The trust of that session: a verdict of higher trust overrules this one."""
     recorded_at_us: int = 0
     """When it was written."""
+    gone: bool = False
+    """Whether the replacing fact was deleted or has expired; ``claim`` then has no statement."""
 
     def describe(self) -> str:
         """Return one line with the relation, the other claim and the judge."""
         by = self.judge or self.author or self.region
-        return f"{self.relation.replace('_', ' ')}: {self.claim.describe()}, judged by {by}"
+        other = "a fact that is gone" if self.gone else self.claim.describe()
+        return f"{self.relation.replace('_', ' ')}: {other}, judged by {by}"
 
     def as_value(self) -> dict[str, Any]:
         """Return the verdict as a plain dict."""
         named = {item.name: getattr(self, item.name) for item in fields(self)}
+        if not self.gone:
+            del named["gone"]
         return {**named, "claim": self.claim.as_value()}
 
     @classmethod
@@ -278,7 +284,7 @@ class Fact(Claim):
 
     @property
     def replaced_by(self) -> dict[str, Claim]:
-        """The claims of the facts that replace this one, by the ids of those facts."""
+        """The claims of the facts that replace this one, by id; empty claims if they are gone."""
         return self._related(REPLACED_BY) if self.verdicts else {}
 
     def _related(self, relation: str) -> dict[str, Claim]:

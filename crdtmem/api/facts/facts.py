@@ -16,6 +16,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Unpack, cast, overload
 
 from crdtmem.api.facts.claim_input import CheckedStatement, Said, require_order
@@ -27,7 +28,10 @@ from crdtmem.api.facts.decision import (
     DecisionPolicy,
     Proposal,
     record_of,
+    warn_of_weak_target,
 )
+from crdtmem.api.facts.deletion import DeletedFacts as DeletedFacts
+from crdtmem.api.facts.deletion import Deleter
 from crdtmem.api.facts.extraction import MOST_EVIDENCE, Extract, extracted
 from crdtmem.api.facts.fact import Claim, Fact
 from crdtmem.api.facts.fact_settler import FactSettler
@@ -37,10 +41,10 @@ from crdtmem.api.facts.instructions import Instructions
 from crdtmem.api.facts.judge_lease import Lease
 from crdtmem.api.facts.judging import Judged, Judging, PairJudge, Screen
 from crdtmem.api.facts.kinds import KINDS, stored_kind, without_kind
-from crdtmem.api.facts.linked import deletion_record, highest_trust, linked_to
+from crdtmem.api.facts.linked import LINKED, highest_trust, linked_to
 from crdtmem.api.facts.messages import message_of
 from crdtmem.api.facts.nearest import hits_for
-from crdtmem.api.facts.orphans import was_deleted_as_linked
+from crdtmem.api.facts.orphans import was_deleted_as
 from crdtmem.api.facts.other_layout import note_on_other_layout
 from crdtmem.api.facts.placing import place_statement, shows_statement
 from crdtmem.api.facts.prompt import Assembled, assembled
@@ -48,7 +52,7 @@ from crdtmem.api.facts.reader import FactsRead, missing
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.facts.turn_step import PromptRequest, Step
-from crdtmem.api.facts.verdicts import Side, VerdictWrites, is_restatement
+from crdtmem.api.facts.verdicts import Side, VerdictWrites, is_restatement, withdrawal, withdrawals
 from crdtmem.api.shards.tenants import joined_at
 from crdtmem.api.transaction_calls import TransactionCalls
 from crdtmem.crdt.batch import SpaceName
@@ -63,9 +67,8 @@ from crdtmem.crdt.fact_ids import (
     is_same_statement,
 )
 from crdtmem.crdt.fact_ids import fact_id as fact_id_of
-from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.text.spelling import is_within, same_text
-from crdtmem.crdt.verdicts import RELATIONS, REPLACES, SAME
+from crdtmem.crdt.verdicts import COMPATIBLE, RELATIONS, REPLACES, SAME
 from crdtmem.crdt.version_vector import (
     AnyObserved,
     Context,
@@ -73,7 +76,6 @@ from crdtmem.crdt.version_vector import (
     context_of_observed,
 )
 from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue, LimitExceeded, UnknownName
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.older_pickles import reads_older_pickles
 from crdtmem.replica.facts.index import Position, check_scopes
 from crdtmem.replica.transaction import (
@@ -103,9 +105,7 @@ _PARTS: Final = ("text", "subject", "predicate", "object")
 _LABELS: Final = frozenset({"tags", "metadata", "kind"})
 _VERBS: Final = ("add", "set", "update", "delete", "delete_all", "resolve", "relate")
 _MOST_REPETITIONS: Final = 200
-_DELETED_PER_PAGE: Final = 100
-_DELETED_PER_TURN: Final = 25
-"""The number of facts that share a transaction, so that the node does other work in between."""
+_NO_IDS: Final[frozenset[str]] = frozenset()
 
 
 @reads_older_pickles
@@ -126,22 +126,8 @@ class Remembered:
     """The outcome of the commit; ``None`` inside a transaction, and if no write was needed."""
     nearest: tuple[Fact, ...] = ()
     """The facts that this one may repeat, replace or contradict, if ``add`` was asked for them."""
-
-
-@hashable_dataclass(slots=True)
-class DeletedFacts:
-    """The outcome of ``Facts.delete_all``."""
-
-    deleted: int
-    """The number of deleted facts."""
-    kept: int
-    """The number of facts that stay because they have claims of higher trust."""
-    after: Position | None = None
-    """Pass it as ``after`` to continue a call with a ``limit``; ``None`` once all were visited."""
-
-    def as_value(self) -> dict[str, Any]:
-        """Return the counts as a plain dict."""
-        return {"deleted": self.deleted, "kept": self.kept}
+    linked: tuple[str, ...] = ()
+    """The ids of the turns, learned facts and replies that ``delete`` has deleted with it."""
 
 
 class Facts(FactsRead):
@@ -474,12 +460,16 @@ class Facts(FactsRead):
             if key is None and (reading.exists or reading.also or self._calls is not None):
                 placed, reading = await self._place(proposal.claim, identity, reading, since)
             proposal = proposal if placed == proposal.id else replace(proposal, id=placed)
-            held, context = await self._candidates(proposal, reading, since), reading.context
+            held, weak = await self._candidates(proposal, reading, since)
+            proposal = proposal if weak == proposal.weak else replace(proposal, weak=weak)
+            context = reading.context
             if attempt == 0:
                 await self._check_evidence(proposal.options.metadata.get(EVIDENCE, ()), context)
             if read is None and self.policy is not DEFAULT_POLICY:
                 read = context
             decision = await self.policy.decide(proposal, held)
+            if weak:
+                warn_of_weak_target(decision, self.policy, proposal)
             record = record_of(decision, self.policy, held, context)
             target = next((fact for fact in held if fact.id == decision.id), None)
             operation = self._operation_of(statement, proposal, decision, target, record)
@@ -489,9 +479,14 @@ class Facts(FactsRead):
                 return Remembered(decision.id, decision.action, decision.reason)
             is_restated = target is not None and is_restatement(target, proposal.claim)
             beside = await self._verdicts().reopening(target) if is_restated and target else []
+            if target is not None and target.verdicts:
+                beside += self._withdrawals(target, operation)
             operation = made_from(operation, read)
             written = await self._commit(operation, beside, is_last=attempt == attempts - 1)
             if not isinstance(written, Context):
+                if is_restated and target and self._in_transaction:
+                    for step in await self._verdicts().reviving(target):
+                        await self._apply(step)
                 done = self._outcome(decision.id, decision.action, decision.reason, target, written)
                 return await self._with_state(done) if is_restated else done
             since = written
@@ -507,6 +502,20 @@ class Facts(FactsRead):
 
     def _verdicts(self) -> VerdictWrites:
         return VerdictWrites(self._stored(), self._operation, self._trust)
+
+    def _withdrawals(self, fact: Fact, write: Operation) -> list[Operation]:
+        """Return the removals of the replacements that a fact makes, if a write rewords it.
+
+        They lapse anyway. But left in place, they would become endings once the fact is deleted.
+        """
+        claim = write.arguments[0].get("claim") if write.name == "write" and fact.verdicts else None
+        if claim is None or self._in_transaction or highest_trust(fact) > self._trust:
+            return []
+        is_reworded = claim_digest(claim) != claim_digest(fact.as_value())
+        return withdrawals(self._space, [fact]) if is_reworded else []
+
+    def _deleter(self) -> Deleter:
+        return Deleter(self, self._trust, self._apply, self._commit_steps)
 
     def _read(self, identity: str, since: Context | None) -> Awaitable[Reading]:
         return self._backend.read(self._space, FactType.code, identity, at_least=since)
@@ -545,22 +554,23 @@ class Facts(FactsRead):
 
     async def _candidates(
         self, proposal: Proposal, reading: Reading, since: Context | None
-    ) -> list[Fact]:
-        """Return the facts that a proposal may refer to; ``reading`` is that of its id."""
+    ) -> tuple[list[Fact], frozenset[str]]:
+        """Return the facts that a proposal may refer to, and the ids of the weak hits among them.
+
+        ``reading`` is that of the proposal's id.
+        """
         held = [await self._fact_of(proposal.id, reading)] if reading.exists else []
         similar: int = getattr(self.policy, "similar", 0)
         text = proposal.claim.get("text")
-        if similar and text and not self._in_transaction:
-            context = reading.context if since is None else since
-            found = await self.recall(
-                text,
-                count=similar,
-                at_least=context,
-                min_score=WITHOUT_FLOOR,
-                everybody=not self.scopes,
-            )
-            held += [hit.fact for hit in found.hits if hit.fact.id != proposal.id]
-        return held
+        if not (similar and text) or self._in_transaction:
+            return held, _NO_IDS
+        context = reading.context if since is None else since
+        search = partial(self.recall, text, count=similar, at_least=context, everybody=True)
+        found = strong = await search(min_score=0)
+        if getattr(self.policy, "weak_hits", True):
+            found = await search(min_score=WITHOUT_FLOOR)  # This search marks no hit as weak.
+        near = [hit.fact for hit in found if hit.fact.id != proposal.id]
+        return held + near, frozenset({one.id for one in near} - {hit.fact.id for hit in strong})
 
     def _operation_of(
         self,
@@ -678,7 +688,8 @@ class Facts(FactsRead):
         ``details["siblings"]`` has the present ones.
 
         ``kind`` needs the trust of the fact and of its present kind. If the claim stays as it is,
-        the facts with the verdict ``same`` get that kind too.
+        the facts with the verdict ``same`` get that kind too. ``ttl_ms`` applies to the whole fact,
+        so it replaces the equal claims of other authors that would last longer.
 
         The fact keeps its id, so a later ``add`` of the new sentence creates a second fact; use a
         ``key`` to avoid that. A concurrent ``add`` of the old sentence makes the fact contested.
@@ -705,6 +716,9 @@ class Facts(FactsRead):
                 operation = made_from(operation, fact.context)
             is_last = expect is None and attempt == _ATTEMPTS - 1
             beside = await self._marking_repetitions(fact, said)
+            beside += self._withdrawals(fact, operation)
+            if said.get("ttl_ms") is not None:
+                beside += self._removing_longer_claims(fact, operation)
             written = await self._commit(operation, beside, is_last=is_last)
             if not isinstance(written, Context):
                 for step in beside if self._in_transaction else ():
@@ -714,6 +728,19 @@ class Facts(FactsRead):
             if expect is not None:
                 raise _condition_failed(await self._require(fact_id, since))
         raise AssertionError("the last attempt makes no condition")
+
+    def _removing_longer_claims(self, fact: Fact, write: Operation) -> list[Operation]:
+        """Return the removal of the equal claims that a write would leave, and that outlast it."""
+        end_us = write.options and write.options.expires_at_us
+        equal = _equal_claims(fact, write.arguments[0]["claim"])
+        longer = [
+            one.order[1]
+            for one in fact.claims or (fact,)
+            if one.order[1] in equal and one.author != self._author and one.trust <= self._trust
+            if end_us and (one.expires_at_us is None or one.expires_at_us > end_us)
+        ]
+        removal = replace(write, name="delete", arguments=(), options=Options(frozenset(longer)))
+        return [removal] if longer else []
 
     async def _marking_repetitions(self, fact: Fact, said: Said) -> list[Operation]:
         """Return the writes of an update's kind to the facts that say the same as ``fact``.
@@ -775,16 +802,18 @@ class Facts(FactsRead):
         *,
         key: str | None = None,
         expect: AnyObserved | None = None,
+        linked: bool = True,
     ) -> Remembered:
         """Delete the fact with an id, or the one that was added with a ``key``.
 
         A turn goes with the facts that were learned from it, a learned fact with its turn, and both
-        with the replies to that turn. Deleting one of these afterwards is a ``"noop"``.
+        with the replies to that turn. The result names these ``linked`` memories, and deleting one
+        of them afterwards is a ``"noop"``. ``linked=False`` deletes only the named fact or turn.
 
         A claim that another region writes concurrently survives, and the history keeps deleted
         claims until it expires: ``memory.erase`` removes a person's data for good.
 
-        A fact that the deleted one had replaced applies again. Tags and metadata stay stored, and
+        A fact that the deleted one had replaced stays outdated. Tags and metadata stay stored, and
         the key counts against quotas, until every member has the deletion. An edit rescued from an
         evicted member may therefore lack them. Adding the fact again starts without them, and
         removes them from concurrent edits too.
@@ -795,26 +824,19 @@ class Facts(FactsRead):
         """
         fact = await self.get(fact_id, key=key)
         if fact is None:
-            if fact_id is not None and await was_deleted_as_linked(self, fact_id):
+            if fact_id is not None and await was_deleted_as(LINKED, self, fact_id):
                 return Remembered(fact_id, "noop", "it was deleted with its turn or fact")
             raise missing(fact_id or key)
-        linked = await linked_to(self, [fact], self._trust)
-        staying = [one.id for one in linked if highest_trust(one) > self._trust]
-        steps = self._deletions([fact], [one for one in linked if one.id not in staying])
+        found = await linked_to(self, [fact], self._trust) if linked else []
+        staying = [one.id for one in found if highest_trust(one) > self._trust]
+        along = [one for one in found if one.id not in staying]
+        steps = self._deleter().steps([fact], along if linked else None)
         if expect is not None:
             options = Options(observed=_own_claims(expect, fact).dots, conditional=True)
             steps[-1] = self._operation(fact.id, "delete", *steps[-1].arguments, options=options)
         reason = f"linked memories of higher trust stay: {', '.join(staying)}" if staying else ""
-        return self._outcome(fact.id, "delete", reason, fact, await self._apply_all(steps))
-
-    def _deletions(self, named: Sequence[Fact], linked: Sequence[Fact]) -> list[Operation]:
-        """Return the operations that delete the ``linked`` memories, and then the named ones."""
-        going, steps = {fact.id for fact in (*linked, *named)}, []
-        for at, fact in enumerate((*linked, *named)):
-            record = deletion_record(fact, going, is_linked=at < len(linked))
-            arguments = [record] if record else []
-            steps.append(self._operation(fact.id, "delete", *arguments, options=Options()))
-        return steps
+        done = self._outcome(fact.id, "delete", reason, fact, await self._apply_all(steps))
+        return replace(done, linked=tuple([one.id for one in along])) if along else done
 
     async def delete_all(
         self,
@@ -823,13 +845,16 @@ class Facts(FactsRead):
         everybody: bool = False,
         after: Position | None = None,
         limit: int | None = None,
+        linked: bool = False,
     ) -> DeletedFacts:
         """Delete all facts of this scope, or those that ``where`` matches, in many transactions.
 
         ``where`` is a filter as in ``get_all``. ``limit`` is the most facts that one call visits;
         pass the result's ``after`` to continue. Facts that are added meanwhile survive, and so do
-        claims of higher trust. The history keeps deleted claims until it expires. Turns and learned
-        facts go together as in ``delete``, and all of them are counted.
+        claims of higher trust. The history keeps deleted claims until it expires.
+
+        Only matches are deleted, so a purge of turns keeps the facts that were learned from them.
+        ``linked=True`` also deletes the memories that ``delete`` would take with each match.
         """
         limit = plain(limit)
         if limit is not None and (type(limit) is not int or limit <= 0):
@@ -837,58 +862,9 @@ class Facts(FactsRead):
                 f"a limit of {limit!r:.20} facts is no whole number above 0",
                 hint="pass a number above 0",
             )
-        deleted = kept = 0
-        while limit is None or deleted + kept < limit:
-            left = _DELETED_PER_PAGE if limit is None else limit - deleted - kept
-            page = await self.get_all(
-                where=where,
-                after=after,
-                limit=min(left, _DELETED_PER_PAGE),
-                everybody=everybody,
-                ended=True,
-            )
-            # Linked memories share their scopes, so only a filter can separate them.
-            linked = await linked_to(self, page.facts, self._trust) if where else []
-            gone = await self._delete_together(page.facts, linked)
-            deleted, kept, after = deleted + sum(gone), kept + gone.count(False), page.after
-            if after is None:
-                break
-        return DeletedFacts(deleted, kept, after)
-
-    async def _delete_together(self, named: Sequence[Fact], linked: Sequence[Fact]) -> list[bool]:
-        """Delete memories in few transactions; return for each whether no claim of it is left."""
-        planned = [*zip((*linked, *named), self._deletions(named, linked), strict=True)]
-        gone: list[bool] = []
-        for part in sliced(planned, _DELETED_PER_TURN):
-            if await self._try_delete_in_one_transaction(part):
-                gone += [True] * len(part)
-            else:
-                # Each may fail on its own.
-                gone += await asyncio.gather(*[self._delete_whole(*one) for one in part])
-        return gone
-
-    async def _try_delete_in_one_transaction(self, part: Sequence[tuple[Fact, Operation]]) -> bool:
-        """Try to delete facts in a single transaction; return whether they were deleted.
-
-        Nothing is deleted if a claim has a higher trust than this session, or if the transaction is
-        refused.
-        """
-        if self._commit_steps is None or any(highest_trust(fact) > self._trust for fact, _ in part):
-            return False
-        try:
-            await self._commit_steps([step for _, step in part])
-        except (ConditionFailed, LimitExceeded):
-            # A claim came meanwhile, or the facts have more claims than a transaction holds.
-            return False
-        return True
-
-    async def _delete_whole(self, fact: Fact, deletion: Operation) -> bool:
-        """Delete a fact; returns whether no claim is left."""
-        try:
-            committed = await self._apply(deletion)
-        except ConditionFailed:
-            return False
-        return self._outcome(fact.id, "delete", "", fact, committed).action == "delete"
+        return await self._deleter().delete_matches(
+            where, after, limit, everybody=everybody, takes_linked=linked
+        )
 
     def _outcome(
         self,
@@ -1096,6 +1072,9 @@ class Facts(FactsRead):
         trust, and ends when either claim changes. A claim of higher trust is not replaced: the
         facts conflict instead, and the ``reason`` of the result says so.
 
+        A replacement outlasts the deletion or expiry of the newer fact. To withdraw it then, pass
+        ``"compatible"`` and the id that the older fact has in ``replaced_by``.
+
         Name each fact by its id, or pass the ``Fact`` that you have read: then the call raises
         ``ConditionFailed`` if its claims have changed since. Raises ``UnknownName`` if this scope
         lacks a fact, and ``ConditionFailed`` while a member runs a version without verdicts.
@@ -1105,9 +1084,13 @@ class Facts(FactsRead):
                 f"no relation is called {relation!r:.40}",
                 hint=f"name one of {', '.join(RELATIONS)}",
             )
-        sides = [
-            one if isinstance(one, Fact) else await self._require(one) for one in (fact, other)
-        ]
+        read = [one if isinstance(one, Fact) else await self.get(one) for one in (fact, other)]
+        sides = [*filter(None, read)]
+        if len(sides) < len(read):
+            absent = str(other if read[0] else fact)
+            if not (relation == COMPATIBLE and sides and absent in sides[0].replaced_by):
+                raise missing(absent)
+            return await self._withdraw_ending(await self._require(sides[0].id), absent)
         first, second = sides
         for side in sides:
             if not is_within(self.scopes, side.scopes):
@@ -1134,6 +1117,16 @@ class Facts(FactsRead):
                     f"the relation is {ruling.relation}"
                 )
         return Remembered(first.id, "update", reason, committed)
+
+    async def _withdraw_ending(self, fact: Fact, gone_id: str) -> Remembered:
+        """Remove a replacement whose newer fact is gone, also from the equals that share it."""
+        equals = await self._stored().ruled(lambda rulings: rulings.equals(fact.id))
+        steps = [withdrawal(self._space, name, gone_id) for name in (fact.id, *equals)]
+        committed = await self._apply_all(steps)
+        now = None if committed is None else await self.get(fact.id)
+        stays = now is not None and gone_id in now.replaced_by
+        reason = "the replacement stays: its verdict has higher trust" if stays else ""
+        return Remembered(fact.id, "update", reason, committed)
 
     async def judge(
         self,

@@ -1,29 +1,49 @@
-"""Finds the memories that are deleted together: a turn, its learned facts, and the replies to it.
+"""Decides which further memories a removal takes: the rule for every interface.
 
-A turn takes its facts along. A learned fact takes its turn, which would bring the matter back into
-prompts, but *spares* the other facts of that turn: deleting a pet must not delete an allergy. The
-replies go in both cases, since they nearly always repeat the turn.
+A user's turn, the facts that were learned from it and the replies to it are *linked*.
+
+- A deletion by filter, and an expiry, take no linked memory.
+- A deletion by id takes ``linked_to``: a turn's facts and replies, or a fact's turn and replies. It
+  *spares* the other facts of that turn, since deleting a pet must not delete an allergy. The
+  argument ``linked`` gives either kind of deletion the meaning of the other.
+- ``forget`` takes ``repetitions_of`` a fact and ``telling`` of these, and spares other facts too.
+- An edit deletes its turn by id, and also *withdraws* it: the facts that it replaced hold again.
+
+A fact that a program has stored is never linked, even if it cites a turn or repeats a learned fact.
 
 The deletion of a user's turn records the spared facts, so that ``orphans`` can tell them from facts
-that were learned concurrently.
+that were learned concurrently. A deletion without that record spares all facts.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from crdtmem.api.facts.fact import Claim, Fact
 from crdtmem.api.facts.reader import FactsRead
-from crdtmem.crdt.fact_ids import cited_facts
-from crdtmem.crdt.turns import ASSISTANT_TURN, LEARNED, SPEAKERS, USER_TURN, listed_in
+from crdtmem.api.facts.replies import replies_to
+from crdtmem.crdt.fact_ids import cited_facts, fact_id
+from crdtmem.crdt.turns import (
+    LEARNED,
+    MOST_LISTED,
+    NO_TURNS,
+    SPEAKERS,
+    USER_TURN,
+    learned_key,
+    listed_in,
+)
+from crdtmem.crdt.verdicts import SAME
 
 SPARED: Final = "spared"
 """The name, in the record of a turn's deletion, of the ids of the learned facts that stay."""
 
 LINKED: Final = "linked"
 """The name that marks the record of a memory which was deleted along with another one."""
+
+WITHDRAWN: Final = "withdrawn"
+"""The name that marks the record of a memory which an edit or a regeneration has deleted."""
 
 
 def highest_trust(fact: Fact) -> int:
@@ -41,6 +61,12 @@ def learned_ids(turn: Fact) -> list[str]:
     return listed_in(turn.metadata.get(LEARNED), "facts") if turn.source == USER_TURN else []
 
 
+def is_learned(fact: Fact) -> bool:
+    """Return whether a learner has stored a fact. Its id shows that, also once its turn is gone."""
+    keys = (learned_key(turn, at) for turn in cited_ids(fact)[:1] for at in range(MOST_LISTED))
+    return any(fact.id == fact_id(fact.scopes, "key", key) for key in keys)
+
+
 async def held(facts: FactsRead, ids: Iterable[str]) -> list[Fact]:
     """Return the facts that still exist of those with some ids."""
     return [*filter(None, await asyncio.gather(*map(facts.get, dict.fromkeys(ids))))]
@@ -51,29 +77,10 @@ async def learned_facts(facts: FactsRead, turn_id: str, ids: Iterable[str]) -> l
     return [fact for fact in await held(facts, ids) if turn_id in cited_ids(fact)]
 
 
-async def replies_to(facts: FactsRead, turn: Fact) -> list[Fact]:
-    """Return the assistant's turns that answer a user's turn.
-
-    In a session or run, one answer serves all questions in a row. Without these, the next question
-    may begin another conversation, so the answer has to follow directly.
-    """
-    where = {"source": {"in": [*SPEAKERS]}, "created_at_us": {"gte": _place(turn)[0]}}
-    listed = [one async for one in facts.every(where={**turn.scopes, **where}, everybody=True)]
-    replies: list[Fact] = []
-    for later in sorted(listed, key=_place):
-        if _place(later) <= _place(turn) or later.scopes != turn.scopes:
-            continue
-        is_same_message = later.recorded_at_us == turn.recorded_at_us
-        if later.source == ASSISTANT_TURN:
-            replies.append(later)
-        elif replies or not (turn.session or turn.run or is_same_message):
-            break
-    return replies
-
-
-def _place(turn: Fact) -> tuple[int, ...]:
-    """Return a turn's place in its conversation; an import, undo or update changes ``order``."""
-    return turn.created_at_us or turn.recorded_at_us, *turn.order
+async def of_same_owner(facts: FactsRead, near: Fact, where: Mapping[str, Any]) -> list[Fact]:
+    """Return the facts that match a filter, and have the user of ``near``, or else its scopes."""
+    owner = {"user": near.user} if near.user else {**near.scopes, "user": None}
+    return [one async for one in facts.every(where={**where, **owner}, everybody=True)]
 
 
 async def linked_to(facts: FactsRead, deleted: Sequence[Fact], trust: int) -> list[Fact]:
@@ -86,10 +93,43 @@ async def linked_to(facts: FactsRead, deleted: Sequence[Fact], trust: int) -> li
             turns[fact.id] = fact
         elif ids := cited_ids(fact):
             turns |= {one.id: one for one in await held(facts, ids) if fact.id in learned_ids(one)}
-    for turn in turns.values():
-        linked += [turn, *await replies_to(facts, turn)]
+    linked += [*turns.values(), *await replies_to(facts, turns.values())]
     named = {fact.id for fact in deleted}
     return [*{one.id: one for one in linked if one.id not in named}.values()]
+
+
+async def repetitions_of(facts: FactsRead, named: Fact) -> tuple[list[Fact], list[Fact]]:
+    """Return a fact with the repetitions that go with it, and those that a program has stored.
+
+    A repetition has the verdict ``same``, or an equal text. Naming a program's fact names its
+    copies in other conversations too, but not the same text for another day.
+    """
+    reached, texts = {named.id: named}, set[str]()
+    unvisited = [named]
+    for fact in unvisited:
+        same = [one.fact_id for one in fact.verdicts if one.relation == SAME]
+        found = await held(facts, [name for name in same if name not in reached])
+        if fact.text is not None and fact.text not in texts:
+            texts.add(fact.text)
+            found += await of_same_owner(facts, fact, {"text": {"eq": fact.text}, **NO_TURNS})
+        new = {one.id: one for one in found if one.id not in reached}
+        reached |= new
+        unvisited += new.values()
+    copied = None if is_learned(named) else (str(named), named.valid_at_us)
+    going, staying = list[Fact](), list[Fact]()
+    for fact in reached.values():
+        goes = (str(fact), fact.valid_at_us) == copied or is_learned(fact)
+        (going if goes else staying).append(fact)
+    return going, staying
+
+
+async def telling(facts: FactsRead, told: Sequence[Fact]) -> list[Fact]:
+    """Return the turns that some memories are or cite, after the replies to those turns."""
+    cited = await held(facts, [name for one in told for name in cited_ids(one)])
+    users = {one.user for one in told}
+    turns = {one.id: one for one in (*told, *cited) if one.source in SPEAKERS and one.user in users}
+    asked = [one for one in turns.values() if one.source == USER_TURN]
+    return [*({one.id: one for one in await replies_to(facts, asked)} | turns).values()]
 
 
 def deletion_record(fact: Fact, going: Collection[str], *, is_linked: bool) -> dict[str, Any]:
@@ -97,4 +137,4 @@ def deletion_record(fact: Fact, going: Collection[str], *, is_linked: bool) -> d
     record: dict[str, Any] = {LINKED: True} if is_linked else {}
     if fact.source == USER_TURN:
         record[SPARED] = [one for one in learned_ids(fact) if is_linked and one not in going]
-    return record and {"action": "delete", **record}
+    return record

@@ -1,27 +1,37 @@
-"""Finds *orphans*: learned facts that the deletion, undo or expiry of their turn has missed.
+"""Finds *orphans*: learned facts that the deletion or undo of their turn has missed.
 
 A region that deletes a turn cannot delete the facts that another region is learning from it. Once
 both writes have arrived, the turn's history shows them. A missing turn alone proves nothing, since
 its deletion may have spared the fact (see ``linked``), or an import may have left the turn out.
+The expiry of a turn takes no fact.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Final, NamedTuple
 
-from crdtmem.api.facts.fact import Fact
-from crdtmem.api.facts.linked import LINKED, SPARED, cited_ids, highest_trust, learned_facts
+from crdtmem.api.facts.fact import Claim, Fact, Verdict
+from crdtmem.api.facts.linked import SPARED, WITHDRAWN, cited_ids, highest_trust, learned_facts
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.versions import Version
 from crdtmem.crdt.datatypes.fact import CLAIM, DECISION, FactType
 from crdtmem.crdt.turns import LEARNED_FIELD, listed_in
+from crdtmem.crdt.verdicts import REPLACED_BY
 from crdtmem.errors import HistoryGap, UnknownName
 from crdtmem.replica.transaction import UNDOES
 
 _MOST_VERSIONS: Final = 1_000
+
+
+class Orphan(NamedTuple):
+    """A learned fact whose turn is gone."""
+
+    fact: Fact
+    is_withdrawn: bool
+    """Whether the turn was undone or edited, so that the facts which it replaced hold again."""
 
 
 async def versions_of(facts: FactsRead, fact_id: str) -> list[Version]:
@@ -49,38 +59,37 @@ def _records(version: Version, name: str) -> bool:
     return version.field == DECISION and isinstance(version.value, dict) and name in version.value
 
 
-async def was_deleted_as_linked(facts: FactsRead, fact_id: str) -> bool:
-    """Return whether a missing memory was deleted along with its turn or fact."""
-    return any(_records(one, LINKED) for one in _from_last_claim(await versions_of(facts, fact_id)))
+async def was_deleted_as(name: str, facts: FactsRead, fact_id: str) -> bool:
+    """Return whether the record of a memory's last deletion has ``LINKED`` or ``WITHDRAWN``."""
+    return any(_records(one, name) for one in _from_last_claim(await versions_of(facts, fact_id)))
 
 
-def _takes(version: Version, fact: Fact, now_us: int) -> bool:
+def _takes(version: Version, fact: Fact) -> bool:
     """Return whether a version has ended a turn in a way that also ends a fact of that turn."""
     if highest_trust(fact) > version.trust:
         return False
     if version.field != CLAIM:
         return _records(version, SPARED) and fact.id not in listed_in(version.value, SPARED)
-    if version.removed:
-        return UNDOES in version.metadata
-    if not version.superseded:
-        return False  # Only an update shortens a lifetime; an import or undo keeps that of each.
-    # A later claim has the turn's lifetime already, or one that its author has chosen.
-    is_expired = version.expires_at_us is not None and version.expires_at_us <= now_us
-    return is_expired and fact.recorded_at_us <= version.physical_us
+    return version.removed and UNDOES in version.metadata
 
 
-async def orphans_of(facts: FactsRead, turn_id: str) -> list[Fact]:
+async def orphans_of(facts: FactsRead, turn_id: str) -> list[Orphan]:
     """Return the orphans of a turn. While the turn exists, that takes one read."""
     if (await facts._backend.read(facts._space, FactType.code, turn_id)).exists:
         return []
-    versions, now_us = await versions_of(facts, turn_id), facts._backend.now_us()
-    learned = await learned_facts(facts, turn_id, marked_ids(versions))
-    last = _from_last_claim(versions)
-    return [fact for fact in learned if any(_takes(one, fact, now_us) for one in last)]
+    versions = await versions_of(facts, turn_id)
+    last, orphans = _from_last_claim(versions), []
+    for fact in await learned_facts(facts, turn_id, marked_ids(versions)):
+        if causes := [one for one in last if _takes(one, fact)]:
+            is_withdrawn = any(one.field == CLAIM or _records(one, WITHDRAWN) for one in causes)
+            orphans.append(Orphan(fact, is_withdrawn))
+    return orphans
 
 
-async def orphans_among(facts: FactsRead, shown: Iterable[Fact], checked: set[str]) -> set[str]:
-    """Return the ids of the orphans of the turns that some facts or their verdicts cite.
+async def orphans_among(
+    facts: FactsRead, shown: Iterable[Fact], checked: set[str]
+) -> dict[str, Orphan]:
+    """Return by id the orphans of the turns that some facts or their verdicts cite.
 
     The turns in ``checked`` are skipped, and the others are added to it.
     """
@@ -90,13 +99,22 @@ async def orphans_among(facts: FactsRead, shown: Iterable[Fact], checked: set[st
     if turns and "user" in facts.scopes and (joint := facts._backend._joint_recall) is not None:
         turns -= joint.existing(facts._space, facts.scopes, sorted(turns))
     found = await asyncio.gather(*[orphans_of(facts, name) for name in sorted(turns)])
-    return {fact.id for orphans in found for fact in orphans}
+    return {one.fact.id: one for orphans in found for one in orphans}
 
 
-def without_orphans(facts: Iterable[Fact], orphans: Collection[str]) -> list[Fact]:
+def without_orphans(facts: Iterable[Fact], orphans: Mapping[str, Orphan]) -> list[Fact]:
     """Return some facts as they will be once the orphans are deleted."""
+
+    def lasting(verdict: Verdict) -> Verdict | None:
+        if (orphan := orphans.get(verdict.fact_id)) is None:
+            return verdict
+        if orphan.is_withdrawn or verdict.relation != REPLACED_BY:
+            return None
+        origin = Claim(recorded_at_us=verdict.recorded_at_us, dot=verdict.claim.dot)
+        return replace(verdict, claim=origin, gone=True)
+
     return [
-        replace(fact, verdicts=tuple([one for one in fact.verdicts if one.fact_id not in orphans]))
+        replace(fact, verdicts=tuple(filter(None, map(lasting, fact.verdicts))))
         for fact in facts
         if fact.id not in orphans
     ]

@@ -3,7 +3,8 @@
 A verdict relates two facts, but the old card number also stands in the turn that the fact was
 learned from, and in the assistant's reply. Such a turn is shown with a verdict ``replaced_by`` of
 the judge ``evidence``. That verdict is derived and never stored, so it ends with an undo or an
-erasure of the change. It hides nothing, since a turn may say more than the replaced fact.
+erasure of the change. It hides nothing, since a turn may say more than the replaced fact. If the
+newer fact is gone, the turn stays outdated, and no fact holds in its place.
 
 Invariant: the result is a pure function of the given ids and of the facts that ``Rulings`` read.
 """
@@ -17,12 +18,11 @@ from typing import Final, NamedTuple
 
 from crdtmem.api.facts.fact import Claim, Fact, Verdict
 from crdtmem.crdt.fact_ids import CITATION_PREFIX
-from crdtmem.crdt.turns import ASSISTANT_TURN, LEARNED, SPEAKERS, listed_in, text_digest
+from crdtmem.crdt.turns import ASSISTANT_TURN, LEARNED, SPEAKERS, digests_in, listed_in, text_digest
 from crdtmem.crdt.verdicts import (
     JUDGED,
     REPLACED_BY,
     REPLACES,
-    SAME,
     Rulings,
     Value,
     began,
@@ -49,43 +49,37 @@ def changes_of(turn: Fact) -> dict[str, Claim]:
     return {one.fact_id: one.claim for one in verdicts if one.judge == BY_EVIDENCE}
 
 
-def derived_verdict(fact_id: str, claim: Claim) -> Verdict:
+def derived_verdict(fact_id: str, claim: Claim, *, gone: bool = False) -> Verdict:
     """Return the verdict that a claim holds in place of a turn."""
-    return Verdict(relation=REPLACED_BY, fact_id=fact_id, claim=claim, judge=BY_EVIDENCE)
+    return Verdict(relation=REPLACED_BY, fact_id=fact_id, claim=claim, judge=BY_EVIDENCE, gone=gone)
 
 
 def replacements(rulings: Rulings, key: str) -> list[str]:
     """Return the facts that hold in place of a fact, or of an equal one of at least its trust."""
-    fact = rulings.fact(key) or {}
-    if JUDGED not in fact:
+    if JUDGED not in (rulings.fact(key) or {}):
         return []
-    trust = fact["trust"]
-    equals = [
-        one for one in rulings.others(key, SAME) if (rulings.fact(one) or {})["trust"] >= trust
-    ]
-    return [holding for one in (key, *equals) for holding in rulings.holding(one)]
+    return [holding for one in (key, *rulings.equals(key)) for holding in rulings.holding(one)]
 
 
 class _Change(NamedTuple):
-    """A changed fact: its turn, the fact that holds now, and the words for ``_is_echo``."""
+    """A changed fact: its turn, the verdict on that turn, and the words for ``_is_echo``."""
 
     turn_id: str
     turn: Value
-    new_id: str
-    changed_at_us: int
+    verdict: Verdict
     former: set[str]
     ended: set[str]
 
 
-def outdated_turns(keys: Sequence[str], rulings: Rulings) -> dict[str, list[str]]:
-    """Return for each outdated turn among some facts the ids of the facts that hold instead."""
+def outdated_turns(keys: Sequence[str], rulings: Rulings) -> dict[str, list[Verdict]]:
+    """Return the derived verdicts of each outdated turn among some facts."""
     near = [groups for key in keys if (groups := _changes_near(rulings, key))]
     changed: dict[str, tuple[_Change, ...]] = {}
     for groups in zip(*near, strict=True):
         for group in groups:
             changed |= group
     changes = [one for own in changed.values() for one in own]
-    found: dict[str, dict[str, None]] = {}
+    found: dict[str, dict[str, Verdict]] = {}
     for key in keys if changes else ():
         turn = rulings.fact(key) or {}
         if turn.get("source") not in SPEAKERS:
@@ -93,8 +87,8 @@ def outdated_turns(keys: Sequence[str], rulings: Rulings) -> dict[str, list[str]
         said = _words(turn.get("text", "")) if turn["source"] == ASSISTANT_TURN else None
         for one in changes:
             if key == one.turn_id or (said and _is_echo(turn, said, one)):
-                found.setdefault(key, {})[one.new_id] = None
-    return {name: [*holding][:MOST_CHANGES] for name, holding in found.items()}
+                found.setdefault(key, {})[one.verdict.fact_id] = one.verdict
+    return {name: [*derived.values()][:MOST_CHANGES] for name, derived in found.items()}
 
 
 @remembered
@@ -123,8 +117,7 @@ def with_changes(facts: Sequence[Fact], rulings: Rulings) -> list[Fact]:
         return [*facts]
     outdated, shown = outdated_turns([fact.id for fact in facts], rulings), []
     for fact in facts:
-        keys = [key for key in outdated.get(fact.id, ()) if key not in fact.replaced_by]
-        derived = [derived_verdict(key, Claim.of(rulings.fact(key) or {})) for key in keys]
+        derived = [one for one in outdated.get(fact.id, ()) if one.fact_id not in fact.replaced_by]
         shown.append(replace(fact, verdicts=(*fact.verdicts, *derived)))
     return shown
 
@@ -132,16 +125,15 @@ def with_changes(facts: Sequence[Fact], rulings: Rulings) -> list[Fact]:
 @remembered
 def _changes(rulings: Rulings, key: str) -> tuple[_Change, ...]:
     changes = []
-    for source, old, new_id in _changed_texts(rulings, key):
-        turn, new = rulings.fact(source) or {}, rulings.fact(new_id) or {}
-        former, present = _words(old), _words(str(Claim.of(new)))
+    for source, old, verdict in _changed_texts(rulings, key):
+        former, present = _words(old), _words(str(verdict.claim))
         ended = {*map(str.casefold, _VALUE.findall(old))} - present or former - present
-        changes.append(_Change(source, turn, new_id, new["recorded_at_us"], former, ended))
+        changes.append(_Change(source, rulings.fact(source) or {}, verdict, former, ended))
     return tuple(changes)
 
 
-def _changed_texts(rulings: Rulings, key: str) -> Iterator[tuple[str, str, str]]:
-    """Yield for a changed fact the id of its turn, the old text, and the id of the new fact."""
+def _changed_texts(rulings: Rulings, key: str) -> Iterator[tuple[str, str, Verdict]]:
+    """Yield for a changed fact the id of its turn, the old text, and the derived verdict."""
     fact = rulings.fact(key) or {}
     for cited in fact.get("evidence") or ():
         if (source := cited.removeprefix(CITATION_PREFIX)) == cited:
@@ -152,10 +144,23 @@ def _changed_texts(rulings: Rulings, key: str) -> Iterator[tuple[str, str, str]]
         # Any author may cite a turn, but must not outdate one of higher trust by that.
         if fact["trust"] < turn["trust"] and key not in _learned(turn, "facts"):
             continue
-        if holding := [one for one in replacements(rulings, key) if one != key]:
-            yield from [(source, str(Claim.of(fact)), one) for one in holding]
+        if derived := _successors(rulings, key):
+            yield from [(source, str(Claim.of(fact)), one) for one in derived]
         elif _is_corrected(key, fact, turn):
-            yield source, turn.get("text", ""), key
+            yield source, turn.get("text", ""), derived_verdict(key, Claim.of(fact))
+
+
+def _successors(rulings: Rulings, key: str) -> list[Verdict]:
+    """Return a verdict for each fact that holds in place of a fact; or else for those that went."""
+    if JUDGED not in (rulings.fact(key) or {}):
+        return []
+    if holding := [one for one in replacements(rulings, key) if one != key]:
+        return [derived_verdict(one, Claim.of(rulings.fact(one) or {})) for one in holding]
+    return [
+        derived_verdict(one["fact_id"], Claim.of(one["claim"]), gone=True)
+        for name in (key, *rulings.chain(key, REPLACED_BY))
+        for one in rulings.endings(name)
+    ]
 
 
 def _learned(turn: Value, name: str) -> list[str]:
@@ -164,7 +169,7 @@ def _learned(turn: Value, name: str) -> list[str]:
 
 def _is_corrected(key: str, fact: Value, turn: Value) -> bool:
     """Return whether a fact was updated after it was learned; without a digest, by its times."""
-    digests = dict(zip(_learned(turn, "facts"), _learned(turn, "digests"), strict=False))
+    digests = digests_in(turn.get("metadata", {}).get(LEARNED))
     if key in digests:
         return digests[key] != text_digest(fact.get("text", ""))
     written_us: int = fact["recorded_at_us"]
@@ -179,10 +184,10 @@ def _is_echo(turn: Value, said: set[str], change: _Change) -> bool:
     The value is the numbers and names that only the old text has, or else all such words. One of
     them suffices in the conversation of the statement; elsewhere all are needed, and two words.
     """
-    source = change.turn
+    source, changed_at_us = change.turn, change.verdict.claim.recorded_at_us
     if change.ended.isdisjoint(said) or turn.get("user") != source.get("user"):
         return False
-    if turn["trust"] > source["trust"] or not began(source) <= began(turn) <= change.changed_at_us:
+    if turn["trust"] > source["trust"] or not began(source) <= began(turn) <= changed_at_us:
         return False
     is_whole = change.ended <= said and len(change.former & said) > 1
     return is_whole or turn.get("session") == source.get("session")

@@ -31,7 +31,7 @@ from typing import Any, Final, NamedTuple, cast
 
 from crdtmem.api.facts.fact import Claim, Fact, began_us, one_line, until
 from crdtmem.api.facts.hits import Recalled, Recollection, folded, unfolded
-from crdtmem.api.facts.outdated_turns import changes_of
+from crdtmem.api.facts.outdated_turns import BY_EVIDENCE, changes_of
 from crdtmem.api.facts.quoting import quoted_name, quoted_note, quoted_text
 from crdtmem.api.facts.repetitions import same_groups
 from crdtmem.api.facts.shared_fact import once_per_fact
@@ -43,7 +43,7 @@ from crdtmem.crdt.fact_ids import citation
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.turns import SPEAKERS
-from crdtmem.crdt.verdicts import CONFLICTS, SAME
+from crdtmem.crdt.verdicts import CONFLICTS, REPLACED_BY, SAME
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
 from crdtmem.older_pickles import reads_older_pickles
@@ -103,7 +103,7 @@ class Assembled:
 
     Every hit of the question is in exactly one of ``facts``, ``quoted`` and ``left_out``.
 
-    A replaced fact stays in the text, marked ``outdated``, if the filter excludes its replacement,
+    A replaced fact stays in the text, marked ``outdated``, if its replacement is filtered or gone,
     or if it has over 300 characters and so probably says several things. An assistant turn that
     seems to repeat a replaced number or name is marked too. A contested fact quotes up to three
     other claims of equal trust, as far as the budget and the filter allow. A text or author that
@@ -252,7 +252,8 @@ def holders_among(hits: Mapping[str, Fact]) -> dict[str, str]:
         if not fact.verdicts:
             continue
         equals = [one for one in _related(fact, hits, SAME) if one.trust >= fact.trust]
-        newer = [one for each in (fact, *equals) for one in each.replaced_by if one in hits]
+        verdicts = [one for each in (fact, *equals) for one in each.verdicts if not one.gone]
+        newer = [v.fact_id for v in verdicts if v.relation == REPLACED_BY and v.fact_id in hits]
         newer = [one for one in newer if one != name and one not in changes_of(fact)]
         if newer and len(str(fact)) <= _ONE_STATEMENT_LETTERS:
             successors[name] = newer[0]
@@ -266,6 +267,13 @@ def holders_among(hits: Mapping[str, Fact]) -> dict[str, str]:
         if last not in successors:
             ends |= dict.fromkeys(passed, last)
     return holders
+
+
+def hiding_ending(fact: Fact) -> str:
+    """Return the id of a replacement that is gone, if it keeps a fact out of an agent's prompt."""
+    says_more = fact.source not in SPEAKERS and len(str(fact)) > _ONE_STATEMENT_LETTERS
+    stored = [one.fact_id for one in fact.verdicts if one.gone and one.judge != BY_EVIDENCE]
+    return stored[0] if stored and not says_more else ""
 
 
 def _in_order_of_lines(hits: Mapping[str, Fact], holders: Mapping[str, str]) -> list[str]:

@@ -13,7 +13,8 @@ from functools import reduce
 from itertools import accumulate
 from typing import Any, Final, TypeVar
 
-from crdtmem.api.facts.facts import DeletedFacts, Facts
+from crdtmem.api.facts.deletion import DeletedFacts, total_of
+from crdtmem.api.facts.facts import Facts
 from crdtmem.api.facts.hits import Recalled, Recollection
 from crdtmem.api.facts.reader import Found, place_of
 from crdtmem.crdt.batch import SpaceName
@@ -152,12 +153,17 @@ class SpreadFacts:
         return best[0]
 
     async def delete_all(
-        self, *, where: Mapping[str, Any] | None = None, everybody: bool = False
+        self,
+        *,
+        where: Mapping[str, Any] | None = None,
+        everybody: bool = False,
+        linked: bool = False,
     ) -> DeletedFacts:
         """Delete the facts of several users: see ``Facts.delete_all``. Repeat it if it fails."""
-        answers = self._answers(where, lambda one: one.delete_all(where=where, everybody=everybody))
-        done = [one async for some in answers for one in some]
-        return DeletedFacts(sum(one.deleted for one in done), sum(one.kept for one in done))
+        answers = self._answers(
+            where, lambda one: one.delete_all(where=where, everybody=everybody, linked=linked)
+        )
+        return total_of([one async for some in answers for one in some])
 
 
 def _first_page(pages: list[Found], limit: int) -> Found:

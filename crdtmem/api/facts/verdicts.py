@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 from operator import methodcaller
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from crdtmem.api.facts.fact import Claim, Fact
+from crdtmem.api.facts.fact import Claim, Fact, began_us
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import claim_digest
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.subjects import with_persons
@@ -17,8 +19,10 @@ from crdtmem.crdt.text.spelling import is_within
 from crdtmem.crdt.verdicts import (
     COMPATIBLE,
     CONFLICTS,
+    HIDDEN,
     JUDGED,
     MOST_VERDICTS,
+    NO_CLAIM,
     REPLACED_BY,
     REPLACES,
     VERDICTS,
@@ -72,8 +76,9 @@ class StoredFacts:
             async with self._reads.setdefault(key, asyncio.Lock()):
                 if key not in self._values:
                     reading = await self._read(key)
-                    is_shown = reading.exists and is_within(self._scopes, reading.value)
-                    self._values[key] = reading.value if is_shown else None
+                    value = reading.value if reading.exists else None
+                    is_hidden = value is not None and not is_within(self._scopes, value)
+                    self._values[key] = HIDDEN if is_hidden else value
 
 
 def is_restatement(fact: Fact, claim: Mapping[str, Any]) -> bool:
@@ -100,7 +105,8 @@ class VerdictWrites:
         """Return the writes of a verdict, on the condition that both facts have these claims.
 
         A fact that replaces the end of its own chain of replacements holds again, so it also
-        replaces its successors: otherwise all facts of the circle would be outdated.
+        replaces its successors: otherwise all facts of the circle would be outdated. If a successor
+        is gone, the circle shows only in that an earlier fact replaces a later one.
         """
         steps = await self._pair((first.id, first), relation, (second.id, second), judge, version)
         for at, fact in enumerate((first, second)):
@@ -113,7 +119,18 @@ class VerdictWrites:
                 steps += await self._pair(
                     (first.id, first), REPLACES, (name, claim), judge, version
                 )
+        if relation == REPLACES and began_us(first) < began_us(second):
+            steps = await self.reviving(first) + steps
         return steps
+
+    async def reviving(self, fact: Fact) -> list[Operation]:
+        """Return the write that removes a fact's endings, and its links to equals that have any."""
+        if not (gone := [one.fact_id for one in fact.verdicts if one.gone]):
+            return []
+        for name in await self._stored.ruled(methodcaller("equals", fact.id)):
+            gone += [name] if await self._stored.ruled(methodcaller("endings", name)) else []
+        changes = {VERDICTS: dict.fromkeys(gone)}
+        return [self._operation(fact.id, "write", changes, options=Options())]
 
     async def settlement(self, winner: Side, losers: Mapping[str, Claim]) -> list[Operation]:
         """Return the writes by which a claim replaces others, and takes over their other rivals.
@@ -143,8 +160,9 @@ class VerdictWrites:
         ):
             return []
         holding = await self._stored.ruled(methodcaller("holding", restated.id))
-        steps: list[Operation] = []
-        for name in dict.fromkeys([*holding, *restated.replaced_by]):
+        successors = await self._stored.ruled(methodcaller("others", restated.id, REPLACED_BY))
+        steps = await self.reviving(restated)
+        for name in dict.fromkeys([*holding, *successors]):
             steps += await self._pair((restated.id, restated), CONFLICTS, await self._side(name))
         return steps
 
@@ -158,8 +176,8 @@ class VerdictWrites:
         twins, options = twin_writes(first, relation, second, self._trust, judge, version)
         steps = []
         for key, verdicts in twins.items():
-            ended = await self._stored.ruled(partial(_ended, key))
-            changes = {VERDICTS: {**dict.fromkeys(ended), **verdicts}}
+            lapsed = await self._stored.ruled(partial(_lapsed, key))
+            changes = {VERDICTS: {**dict.fromkeys(lapsed), **verdicts}}
             steps.append(self._operation(key, "write", changes, options=options))
         return steps
 
@@ -185,12 +203,36 @@ def twin_writes(
     }, options
 
 
-def _ended(key: str, rulings: Rulings) -> list[str]:
-    """Return the facts on which a fact's verdicts have ended, once it has no room for more.
+def withdrawal(space: SpaceName, replaced_id: str, newer_id: str) -> Operation:
+    """Return the write by which a fact holds again, since its replacement was a mistake."""
+    return Operation(space, FACT, replaced_id, "write", ({VERDICTS: {newer_id: None}},), Options())
+
+
+def withdrawals(space: SpaceName, mistaken: Iterable[Fact]) -> list[Operation]:
+    """Return a ``withdrawal`` for each fact that some facts replace."""
+    return [
+        withdrawal(space, one.fact_id, fact.id)
+        for fact in mistaken
+        for one in fact.verdicts
+        if one.relation == REPLACES
+    ]
+
+
+def ending(space: SpaceName, fact: Fact, unused_id: str, judge: str) -> Operation:
+    """Return the write that outdates a fact without a newer one, unless its claims have changed."""
+    digests = {"own": claim_digest(fact.as_value()), "other": NO_CLAIM}
+    verdict = {"relation": REPLACED_BY, "judge": judge, "version": "", **digests}
+    options = Options(fact.observed.dots, True, metadata=with_persons({}, fact.about))
+    return Operation(space, FACT, fact.id, "write", ({VERDICTS: {unused_id: verdict}},), options)
+
+
+def _lapsed(key: str, rulings: Rulings) -> list[str]:
+    """Return the facts on which a fact's verdicts have lapsed, once it has no room for more.
 
     Until then they stay, since the undo of a change of the other fact revives them.
     """
     others = {one["fact_id"] for one in (rulings.fact(key) or {}).get(JUDGED, ())}
     if len(others) < MOST_VERDICTS:
         return []
+    others -= {one["fact_id"] for one in rulings.endings(key)}
     return [other for other in sorted(others) if not rulings.between(key, other)]

@@ -147,7 +147,7 @@ class ConcurrentFacts:
     async def _check_former_relatives(self, deleted_id: str, *further_ids: str) -> None:
         """Report the lessons that only a deleted fact has related to each other.
 
-        If Lima replaced Oslo, and Oslo replaced Rome, then Rome holds again once Oslo is deleted.
+        If Lima replaced Oslo, and Oslo replaced Rome, then Rome holds again once Oslo is undone.
         The model has never seen Rome beside Lima.
         """
         reached, standing = [deleted_id, *further_ids], list[Lesson]()

@@ -15,7 +15,7 @@ from crdtmem.api.facts.orphans import versions_of
 from crdtmem.api.learning.marks import Mark
 from crdtmem.api.learning.turns import is_in_history
 from crdtmem.crdt.fact_ids import cited_facts
-from crdtmem.crdt.turns import LEARNED, LEARNED_FIELD, listed_in
+from crdtmem.crdt.turns import LEARNED, LEARNED_FIELD, learned_key, listed_in
 
 
 class OwnFacts(NamedTuple):
@@ -34,7 +34,7 @@ async def intact_facts(facts: Facts, turn: Fact) -> OwnFacts | None:
     corrected = {fact.id: await is_corrected(facts, fact, turn) for fact in own}
     beside = facts.of(**turn.scopes)
     # An undo takes the mark back too, so only the history knows of those facts.
-    if any(corrected.values()) or await is_in_history(beside, f"{turn.id} {len(ids)}"):
+    if any(corrected.values()) or await is_in_history(beside, learned_key(turn.id, len(ids))):
         return None
     return OwnFacts(own, [fact for fact in own if corrected[fact.id] is None])
 

@@ -14,12 +14,13 @@ from typing import Any, Final, Self
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.fact import Claim
+from crdtmem.api.facts.verdicts import withdrawals
 from crdtmem.crdt.fact_ids import citation
 from crdtmem.crdt.folds import awaited_context
-from crdtmem.crdt.turns import LEARNED, text_digest
+from crdtmem.crdt.turns import LEARNED, digests_in, text_digest
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidToken
-from crdtmem.replica.transaction import Options
+from crdtmem.replica.transaction import Operation, Options
 
 _MOST_VERSIONS: Final = 1_000
 
@@ -43,8 +44,8 @@ class Mark:
     def of(cls, value: Any) -> Self:
         """Return the mark of a stored value; any client may have written that."""
         match value:
-            case {"facts": [*ids], "digests": [*texts]}:
-                digests = dict(zip(map(str, ids), map(str, texts), strict=False))
+            case {"facts": [*_], "digests": [*_]}:
+                digests = digests_in(value)
                 with suppress(InvalidToken):
                     read, related = (
                         awaited_context(Context.of(value.get("read"))),
@@ -85,7 +86,7 @@ async def keep_one_answer(facts: Facts, turn: Fact) -> None:
     if len(values) < 2 or history.cursor is not None:
         return
     *others, best = map(Mark.of, sorted(values, key=_rank))
-    steps = []
+    steps: list[Operation] = []
     for fact_id in dict.fromkeys([name for mark in others for name in mark.digests]):
         fact = await facts.get(fact_id)
         if fact is None or citation(turn.id) not in fact.evidence:
@@ -97,6 +98,8 @@ async def keep_one_answer(facts: Facts, turn: Fact) -> None:
             and not best.lists(fact_id, claim)
             and any(mark.lists(fact_id, claim) for mark in others)
         ]
+        if fact.order[1] in doubled:
+            steps[:0] = withdrawals(facts._space, [fact])
         if doubled:
             steps.append(facts._operation(fact_id, "delete", options=Options(frozenset(doubled))))
     if Mark.of(turn.metadata.get(LEARNED)) != best:

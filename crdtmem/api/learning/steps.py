@@ -132,4 +132,5 @@ def statements_of(facts: Iterable[Fact]) -> Statements:
             *fact.rivals.items(),
             *fact.replaced_by.items(),
         )
+        if name == fact.id or str(claim)
     )

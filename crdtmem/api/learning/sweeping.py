@@ -17,7 +17,6 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any, Final
 
-from crdtmem.api.facts import Fact
 from crdtmem.api.facts.orphans import orphans_of
 from crdtmem.api.handles import Register
 from crdtmem.api.learning.authors import PreferredAuthor
@@ -123,9 +122,9 @@ async def _visit(session: Session, change: Change, author: PreferredAuthor) -> N
     backend = await backend_of(session._backend, change.space)
     if not change.removed and change.dot.startswith(f"{backend.replica_id:016x}:"):
         return
-    if orphans := await orphans_of(session.space(*change.space).facts, change.key):
-        await author.write(session, partial(_delete, change.space, orphans))
+    if await orphans_of(session.space(*change.space).facts, change.key):
+        await author.write(session, partial(_delete, change.space, change.key))
 
 
-async def _delete(space: SpaceName, orphans: list[Fact], writer: Session) -> None:
-    await writer.space(*space).facts._delete_together([], orphans)
+async def _delete(space: SpaceName, turn_id: str, writer: Session) -> None:
+    await writer.space(*space).facts._deleter().delete_orphans(turn_id)

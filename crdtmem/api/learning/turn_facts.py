@@ -21,7 +21,6 @@ from crdtmem.api.facts.choice.dialogue import as_question
 from crdtmem.api.facts.kinds import ALWAYS, of_kind
 from crdtmem.api.facts.model_calls import CallBudget
 from crdtmem.api.facts.nearest import BY_LIKENESS
-from crdtmem.api.facts.orphans import orphans_of
 from crdtmem.api.learning.authors import PreferredAuthor
 from crdtmem.api.learning.counts import Learned
 from crdtmem.api.learning.extractor import (
@@ -275,9 +274,9 @@ class TurnFacts:
         """Store the verdicts that a turn's mark lists; without the turn, delete its orphans."""
         turn = await facts.get(turn_id)
         if turn is None:
-            orphans = {"id": {"in": [one.id for one in await orphans_of(facts, turn_id)]}}
             await self._author.write(
-                self._session, lambda writer: self._facts(writer, owner).delete_all(where=orphans)
+                self._session,
+                lambda writer: self._facts(writer, owner)._deleter().delete_orphans(turn_id),
             )
             return []
         mark = turn.metadata.get(MARK, {})

@@ -21,7 +21,7 @@ from crdtmem.api.facts.repetitions import same_groups
 from crdtmem.api.facts.verdicts import twin_writes
 from crdtmem.api.learning.extractor import Answers, Extractor, NewFact
 from crdtmem.crdt.fact_ids import citation, normalised
-from crdtmem.crdt.turns import LEARNED, MESSAGE, text_digest
+from crdtmem.crdt.turns import LEARNED, MESSAGE, learned_key, text_digest
 from crdtmem.crdt.verdicts import CONFLICTS, REPLACED_BY, REPLACES, SAME, VERDICTS
 from crdtmem.replica.transaction import Operation, Options
 
@@ -73,7 +73,7 @@ class TurnWrites:
             for new in [*map(self._with_ids, found[:_MOST_FACTS])]:
                 verdicts = verdicts_of("", new, turn, known)
                 kind = await self._kind_of(new, known, verdicts)
-                fact = self._add(turn, f"{turn.id} {len(mark['facts'])}", new.text, kind)
+                fact = self._add(turn, learned_key(turn.id, len(mark["facts"])), new.text, kind)
                 mark["facts"].append(fact.id)
                 mark["digests"].append(text_digest(new.text))
                 mark["verdicts"] += [self._relate(fact, *one[1:]) for one in verdicts]
@@ -134,7 +134,9 @@ class TurnWrites:
             "evidence": [citation(turn.id)],
             "valid_at": began_us(turn),
             "tags": turn.tags,
-            "metadata": {name: one for name, one in labels.items() if name != MESSAGE},
+            "metadata": {
+                name: one for name, one in labels.items() if name not in (MESSAGE, LEARNED)
+            },
         }
         if turn.expires_at_us is not None:
             said["ttl_ms"] = max(1, (turn.expires_at_us - now_us) // 1_000)

@@ -18,7 +18,6 @@ from crdtmem.api.facts.messages import USER, Message, dated
 from crdtmem.api.session import OpenTransaction, Session
 from crdtmem.api.tasks.tasks import Task
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.fact_ids import citation
 from crdtmem.crdt.turns import ANSWER, ASSISTANT_TURN, USER_TURN
 from crdtmem.errors import LimitExceeded, UnknownName
 from crdtmem.replica.transaction import Committed, Transaction
@@ -170,8 +169,3 @@ async def is_in_history(facts: Facts, key: str) -> bool:
     except UnknownName:
         return False
     return True
-
-
-def learned_from(turn_id: str) -> dict[str, Any]:
-    """Return the filter for the facts that were learned from a turn."""
-    return {"evidence": {"contains": citation(turn_id)}}

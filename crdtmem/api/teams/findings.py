@@ -30,7 +30,7 @@ from crdtmem.crdt.datatypes.fact import CLAIM, FactType
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.fact_ids import normalised
 from crdtmem.crdt.turns import text_digest
-from crdtmem.crdt.verdicts import CONFLICTS
+from crdtmem.crdt.verdicts import COMPATIBLE, CONFLICTS, REPLACED_BY
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, UnknownName
 from crdtmem.replica.transaction import Operation
@@ -88,10 +88,10 @@ class Findings:
         await writer._commit_operation(
             Operation(self._team.space, FactType.code, name, "write", (changes,), options)
         )
-        for winner in held.replaced_by if held else ():
+        for lost in [one for one in held.verdicts if one.relation == REPLACED_BY] if held else ():
             # The topic has lost against a finding in other words, which may be gone by now.
             with suppress(UnknownName):
-                await self.facts.relate(name, CONFLICTS, winner)
+                await self.facts.relate(name, COMPATIBLE if lost.gone else CONFLICTS, lost.fact_id)
         return name
 
     def _outdates(self, said: Said, claim: Claim) -> bool:

@@ -24,6 +24,7 @@ from crdtmem.api.versions import Version
 from crdtmem.crdt.datatypes.fact import CLAIM, DECISION, KIND_FIELD, is_label, part_of
 from crdtmem.crdt.entries import Field
 from crdtmem.crdt.turns import USER_TURN
+from crdtmem.crdt.verdicts import other_of
 from crdtmem.replica.place_operations import Place, operation_at
 from crdtmem.replica.transaction import Options
 
@@ -49,6 +50,8 @@ def plan_fact(
     if not _plan_claims(claims, place, by, plan):
         is_turn = any(one.value.get("source") == USER_TURN for one in claims.ever_written())
         plan.ends_turn = is_turn and bool(plan.removals or not claims.live)
+        if claims.ever_written() and (plan.removals or not claims.live):
+            plan.replacements = tuple([(one, place.key) for one in map(other_of, fields) if one])
         return
     # Removals come first: a verdict that returns may need the room of one that goes.
     for field, held in sorted(fields.items(), key=lambda item: bool(item[1].without_writes)):

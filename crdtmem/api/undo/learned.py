@@ -8,6 +8,7 @@ from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.undo.places import UndoContext
 from crdtmem.api.undo.writes import AuthorWrites, NotUndone, UndoPlan, UndoStep, new_plan
 from crdtmem.crdt.datatypes.fact import CLAIM, FactType
+from crdtmem.crdt.verdicts import other_of
 from crdtmem.replica.transaction import Operation, Options
 
 
@@ -19,6 +20,9 @@ async def plan_learned(
     claims = [one for one in versions if one.field == CLAIM and not one.removed]
     if not (plan.removals or (claims and writes.include(claims[0]))):
         return  # The author has only corrected a turn whose deletion has spared these facts.
+    for name in marked_ids(versions):
+        related = {other_of(one.field) for one in await versions_of(facts, name)} - {""}
+        plan.replacements += tuple([(other, name) for other in sorted(related)])
     for fact in await learned_facts(facts, turn_id, marked_ids(versions)):
         outcome = plan.learned[fact.id] = new_plan()
         if reason := by.refusal([highest_trust(fact)]):

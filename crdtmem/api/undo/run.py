@@ -35,12 +35,14 @@ from crdtmem.api.undo.find import (
 from crdtmem.api.undo.keys import KeyPlanner, NewGap
 from crdtmem.api.undo.learned import plan_learned
 from crdtmem.api.undo.places import GAP_REASON, UndoContext
+from crdtmem.api.undo.replacements import plan_withdrawals
 from crdtmem.api.undo.writes import AuthorWrites, NotUndone, UndoPlan, UndoStep, new_plan
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, pack
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_space
+from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.text.counted import counted
 from crdtmem.crdt.text.timestamps import Moment
@@ -209,6 +211,8 @@ async def _undo_keys(
         report(done, len(names))
         is_quick = now_us() - began_us < _BATCH_US
         count = min(2 * count, _LARGEST_BATCH) if is_quick else max(count // 2, _FIRST_BATCH)
+    for keys in sliced([*run.lacking_older_facts], _FIRST_BATCH):
+        await run.undo([[key] for key in keys])
     return undone
 
 
@@ -234,6 +238,8 @@ class _Run:
     ) -> None:
         self.writes = writes
         self.has_new_gap = False
+        self.lacking_older_facts: dict[Key, None] = {}
+        """The undone facts that replace a deleted fact, which this run may yet restore."""
         self._memory = memory
         self._session = session
         self._tenant_of = tenant_of
@@ -314,6 +320,10 @@ class _Run:
         plan = await asyncio.to_thread(past.plan, *given) if past.is_slow else past.plan(*given)
         if plan.ends_turn:
             await plan_learned(self._session.space(*space).facts, key, self.writes, by, plan)
+        if plan.replacements:
+            await plan_withdrawals(memory, space, self.writes, by, plan)
+        if plan.replacements:
+            self.lacking_older_facts[space, key, datatype] = None
         return plan
 
     async def _is_decided_by_home(self, space: SpaceName, key: str) -> bool:

@@ -150,6 +150,8 @@ class UndoPlan:
     once: list[str]
     learned: dict[str, UndoPlan]
     """The outcomes for the facts of a turn, by their ids; ``removals`` has their operations."""
+    replacements: tuple[tuple[str, str], ...] = ()
+    """The ids of the older and the newer fact of each replacement that the undo must withdraw."""
     ends_turn: bool = False
     """Whether the key is a user's turn that would not exist without the writes."""
 

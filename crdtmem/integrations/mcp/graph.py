@@ -27,7 +27,7 @@ from crdtmem.api.facts.graph_keys import (
     relation_key,
 )
 from crdtmem.api.facts.linked import highest_trust
-from crdtmem.api.learning.forgetting import forget, is_from_conversation
+from crdtmem.api.learning.forgetting import TEXT_ONLY, forget, is_from_conversation
 from crdtmem.api.session import OpenTransaction, Session
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.slices import sliced
@@ -214,6 +214,7 @@ class KnowledgeGraph:
 
     async def forget(self, fact_id: str) -> Remembered:
         """Forget a fact. Raises ``InvalidValue`` for an entity, which has observations."""
+        text_only, fact_id = fact_id.endswith(TEXT_ONLY), fact_id.removesuffix(TEXT_ONLY)
         async with self._turns:
             fact = await self._require(fact_id)
             if ENTITY in fact.tags:
@@ -224,7 +225,11 @@ class KnowledgeGraph:
             facts = self._facts()
             may_delete = highest_trust(fact) <= self._session.options.trust
             if may_delete and await is_from_conversation(facts, fact):
-                return Remembered(fact_id, "delete", (await forget(facts, fact)).describe())
+                forgotten = await forget(facts, fact, text_only=text_only)
+                if forgotten.choices:
+                    return Remembered(fact_id, "noop", forgotten.next_steps())
+                along = tuple([one.id for one in forgotten.along])
+                return Remembered(fact_id, "delete", forgotten.next_steps(), linked=along)
             done = await facts.delete(fact_id)
             same = ", ".join([one.fact_id for one in fact.verdicts if one.relation == SAME])
             return replace(done, reason=done.reason or (same and f"its repetitions stay: {same}"))

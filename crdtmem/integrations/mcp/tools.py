@@ -297,8 +297,8 @@ def _shown(fact: Fact) -> dict[str, Any]:
         shown["true_until"] = as_text(fact.invalid_at_us)
     if fact.replaced_by:
         shown["replaced_by"] = [*fact.replaced_by]
-    if changes := changes_of(fact):
-        shown["now"] = [{"text": str(one), **_author_and_time(one)} for one in changes.values()]
+    if changes := [one for one in changes_of(fact).values() if str(one)]:
+        shown["now"] = [{"text": str(one), **_author_and_time(one)} for one in changes]
     if fact.kind:
         shown["kind"] = fact.kind
     return shown
@@ -386,9 +386,8 @@ async def _forget(caller: ToolContext, given: Any) -> Any:
 
 def _outcome(done: Remembered) -> dict[str, Any]:
     """Return the outcome of a write, with the reason if it is not what was asked for."""
-    return {
-        "id": done.id, "action": done.action, **({"reason": done.reason} if done.reason else {})
-    }  # fmt: skip
+    notes = {"reason": done.reason, "linked": [*done.linked]}
+    return {"id": done.id, "action": done.action} | {name: v for name, v in notes.items() if v}
 
 
 async def _recall(caller: ToolContext, given: Any) -> Any:

@@ -58,6 +58,7 @@ from crdtmem.replica.facts.rows import (
     FactRows,
     Listed,
     Row,
+    creation_period,
     exact_row,
     listed,
 )
@@ -487,6 +488,8 @@ class FactIndex:
         found: list[tuple[Position, str]] = []
         size = min(query.limit + 1, _SLICE)
         united = yield from self._positions_in_several_rows(space, query)
+        if united is None and (period := creation_period(query.where)):
+            united = yield from self._positions_in_period(space, query, period)
         while len(found) <= query.limit:
             ready = [] if united is not None else (yield from self._ready(space, query))
             former.catch_up()
@@ -522,6 +525,27 @@ class FactIndex:
         if len(rows) == 1 or held.size(rows) ** 2 > _TEST_COST * query.limit * len(held.rows):
             return None
         return (yield from held.positions(rows))
+
+    def _positions_in_period(
+        self, space: SpaceName, query: FactQuery, period: tuple[int, int]
+    ) -> Generator[None, None, list[Listed] | None]:
+        """Return the positions of a scope's facts that were created in a period, if few were."""
+        if self._is_about_all_users(space, query.scopes):
+            return None
+        found: list[Listed] = []
+        for one in self.users.spaces_for(space, query.scopes):
+            _pinned = self._state.table(one, FACT).slots
+            held = yield from self._catch_up(one)
+            rows = self._rows_of(one, held, query)
+            some: list[Listed] | None = None
+            if held.size(rows) <= query.limit:
+                some = yield from held.positions(rows)
+            elif len(rows) == 1:
+                some = yield from held.created_in(rows[0], period, _SLICE)
+            if some is None:
+                return None
+            found += some
+        return sorted(found)
 
     def ids_of_users(
         self, space: SpaceName, users: Sequence[str | None]

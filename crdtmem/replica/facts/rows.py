@@ -8,15 +8,20 @@ former ones: the reader of a row must check which position counts.
 Each prompt and each learned turn reads a user's facts that are no turns. So these have further
 rows: one for all, one for each kind, and one for each piece of evidence. Each message with an id
 looks for its earlier turns, so turns have a row for the mark of their message.
+
+A deletion looks for the turns that follow a turn. So a row can also be read by ``created_at_us``,
+in an order that the first such query builds.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Generator, Iterable, Iterator, Mapping
 from functools import partial
+from itertools import islice
 from typing import Any, Final
 from weakref import proxy
 
+from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.fact import CLAIM, KIND, KIND_FIELD, MESSAGE_FIELD, SCOPES
 from crdtmem.crdt.entries import EVIDENCE, Slot, as_siblings
@@ -52,6 +57,8 @@ _CITING: Final = "citing"
 _KIND_NAME: Final = f"metadata.{KIND}"
 _MESSAGE_NAME: Final = f"metadata.{MESSAGE}"
 _SORTED_AT_EACH_READ: Final = 48
+_CREATION_ORDERS: Final = 8
+_NEVER_US: Final = 1 << 62
 _NONE: Final[frozenset[str]] = frozenset()
 
 
@@ -116,18 +123,29 @@ def exact_row(scopes: Mapping[str, str] | None, where: Mapping[str, Any]) -> Row
     return _row_of_user(scopes["user"], kind) if len(where) == 1 + (type(kind) is str) else None
 
 
+def creation_period(where: Mapping[str, Any]) -> tuple[int, int] | None:
+    """Return the first time of creation that a filter admits, and a time after the last."""
+    match where:
+        case {"created_at_us": {"gte": int(first_us), "lt": int(end_us)}}:
+            return first_us, end_us
+        case {"created_at_us": {"gte": int(first_us)}}:
+            return first_us, _NEVER_US
+    return None
+
+
 class FactRows:
     """The rows of one space.
 
     ``stale`` holds the ids of changed facts, for which the reader must call ``look_again``.
     """
 
-    __slots__ = ("__weakref__", "_notes", "_orders", "_table", "rows", "sets", "stale")
+    __slots__ = ("__weakref__", "_created", "_notes", "_orders", "_table", "rows", "sets", "stale")
 
     def __init__(self, table: Table) -> None:
         self._table = table
         self._orders: dict[Row, LazyOrder[str, Listed]] = {}
         self._notes: dict[Row, int] = {}
+        self._created = BoundedDict[Row, LazyOrder[str, tuple[int, str]]](_CREATION_ORDERS)
         # Ids keep their order of arrival, so that recall looks up only the new ones.
         self.sets: dict[Row, dict[str, None]] = {}
         self.rows: dict[str, tuple[Row, ...]] = {}
@@ -166,6 +184,9 @@ class FactRows:
             for row in (ALL, *(before | now)):
                 if row in self._orders:
                     self._note(row, key)
+        for row in (ALL, *now) if self._created else ():
+            if row in self._created and not self._created[row].note((key,)):
+                del self._created[row]
 
     def _note(self, row: Row, key: str) -> None:
         """Note a change in a row's order; drop a short order before former positions fill it."""
@@ -219,6 +240,24 @@ class FactRows:
             items += [item for key in part for item in self._listed(key)]
             yield
         return (yield from sorted_in_slices(items))
+
+    def created_in(
+        self, row: Row, period: tuple[int, int], most: int
+    ) -> Generator[None, None, list[Listed] | None]:
+        """Return the positions of a row's facts of a ``creation_period``; ``None`` if too many."""
+        if (order := self._created.get(row)) is None:
+            rows = proxy(self)
+            order = LazyOrder(partial(FactRows.ids, rows, row), partial(FactRows._creations, rows))
+        self._created.put(row, order)
+        yield from order.catch_up()
+        found = [*islice(order.between((period[0], ""), (period[1], "")), most + 1)]
+        if len(found) > most:
+            return None
+        return sorted({item for _, key in found for item in self._listed(key)})
+
+    def _creations(self, key: str) -> list[tuple[int, str]]:
+        claims = as_siblings((self._table.slots.get(key) or {}).get(CLAIM))
+        return [(one["created_at_us"], key) for _, one, _ in claims if "created_at_us" in one]
 
     def catch_up(self, row: Row) -> Iterator[None]:
         """Update the order of a row, a slice at a time; short rows need none."""

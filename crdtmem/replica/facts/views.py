@@ -16,7 +16,7 @@ from crdtmem.crdt.datatypes.fact import (
 from crdtmem.crdt.entries import CONFIDENCE, EVIDENCE, SUBJECTS, Entry, Slot, as_siblings, as_slot
 from crdtmem.crdt.moves import first_position, without_pending
 from crdtmem.crdt.text.spelling import is_within
-from crdtmem.crdt.verdicts import COMPATIBLE, Rulings, may_conflict, other_of
+from crdtmem.crdt.verdicts import COMPATIBLE, HIDDEN, Rulings, may_conflict, other_of
 from crdtmem.replica.facts.rows import INDEXED
 from crdtmem.replica.facts.users import Finder
 from crdtmem.replica.read_results import SpaceReader
@@ -181,7 +181,11 @@ class FactViews:
 
     def _stored(self, key: str) -> dict[str, Any] | None:
         view = self.of(key)
-        return None if view is None else view.stored()
+        return self.unseen(key) if view is None else view.stored()
+
+    def unseen(self, key: str) -> dict[str, Any] | None:
+        """Return ``HIDDEN`` if a fact without a view exists in other scopes, else ``None``."""
+        return HIDDEN if _FACT.exists(self._find(key), self._reader) else None
 
     def _claimed(self, slot: Slot | None) -> tuple[Entry, ...]:
         """Return the live claims in the scopes."""

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from crdtmem import SyncMemory
+from crdtmem import Decision, SyncMemory
 from tests.support.faces import open_face
 from tests.support.processes import NodeProcess
 
@@ -65,3 +65,27 @@ def test_claim_starts_without_the_confidence_of_another_author(memory: SyncMemor
     bob.update(home.id, confidence=0.5)
     bob.update(home.id, object="Bergen")
     assert bob.get(home.id).confidence == 0.5
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("looks", "weak_hits", "count"),
+    [(True, None, 2), (False, False, 2), (False, True, 1), (False, None, 1)],
+)
+def test_policy_can_tell_or_exclude_weak_hits(caplog, looks, weak_hits, count):
+    class UpdatesBest:
+        name, version, similar = "best", 1, 3
+
+        async def decide(self, proposal, held):
+            if held and not (looks and held[0].id in proposal.weak):
+                return Decision("update", held[0].id)
+            return Decision("add", proposal.id)
+
+    if weak_hits is not None:
+        UpdatesBest.weak_hits = weak_hits
+    with SyncMemory.open("memory:") as memory:
+        facts = memory.space("team").facts.of(user="alice").decided_by(UpdatesBest())
+        for text in ("Drinks green tea.", "Drinks black tea.", "Owns a grey cat."):
+            facts.add(text)
+        assert facts.count() == count
+    assert ("weak_hits = False" in caplog.text) == (not looks and weak_hits is None)

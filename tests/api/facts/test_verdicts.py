@@ -432,10 +432,11 @@ async def test_cached_answer_ends_when_the_replacement_expires(memory):
     (rome,), oslo = await added(facts, ROME), (await facts.add(OSLO, ttl_ms=1_500)).id
     await facts.relate(oslo, "replaces", rome)
 
-    async def holds_again():
-        return await texts(facts, count=1) == [ROME] and "outdated" not in await prompt(facts)
+    async def has_expired():
+        return await texts(facts, count=1) == [ROME]
 
-    await eventually_answered(holds_again, "the expiry")
+    await eventually_answered(has_expired, "the expiry")
+    assert (await prompt(facts)).endswith(", outdated)")
 
 
 @in_both_layouts
@@ -446,7 +447,8 @@ async def test_reads_of_the_past_have_the_verdicts_of_their_moment(memory):
     await facts.relate(oslo, "replaces", rome)
     during, listed = await memory.joined(), (await facts.get_all()).facts
     await facts.delete(oslo)
-    assert await relations(facts, rome, as_of=before) == await relations(facts, rome) == {}
+    assert await relations(facts, rome, as_of=before) == {}
+    assert [one.gone for one in (await facts.get(rome)).verdicts] == [True]
     assert await relations(facts, rome, as_of=during) == {oslo: "replaced_by"}
     assert [one.verdicts for one in await facts.as_of(during)] == [one.verdicts for one in listed]
     assert await texts(facts, count=1, as_of=before) == [ROME]
@@ -724,7 +726,12 @@ def test_regions_agree_on_verdicts_and_both_facts_show_the_same_one(steps):
         listed = (await east.get_all()).facts
         assert listed == (await west.get_all()).facts
         assert await prompt(east) == await prompt(west)
-        shown = {(fact.id, v.fact_id): v.relation for fact in listed for v in fact.verdicts}
+        verdicts = [(fact.id, one) for fact in listed for one in fact.verdicts]
+        deleted = {ids[one] for _, _, step, one, _ in steps if step == "delete"}
+        assert all(
+            v.relation == "replaced_by" and v.fact_id in deleted for _, v in verdicts if v.gone
+        )
+        shown = {(name, v.fact_id): v.relation for name, v in verdicts if not v.gone}
         mirrored = {"replaces": "replaced_by", "replaced_by": "replaces"}
         assert shown == {pair[::-1]: mirrored.get(one, one) for pair, one in shown.items()}
         for fact in listed:

@@ -1,4 +1,4 @@
-"""Tests that a turn and its learned facts go together, by every verb and door."""
+"""Tests which of a turn, its learned facts and its reply each verb and door takes."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def forget_by_mcp(memory, name):
 VERBS = {
     "delete": lambda memory, name: facts_of(memory).delete(name),
     "delete without a scope": lambda memory, name: memory.space(*SPACE).facts.delete(name),
-    "delete_all": lambda memory, name: facts_of(memory).delete_all(where={"id": name}),
+    "delete_all": lambda memory, name: facts_of(memory).delete_all(where={"id": name}, linked=True),
     "transaction": delete_in_transaction,
     "tool": forget,
     "mcp": forget_by_mcp,
@@ -123,7 +123,7 @@ def only(name):
 DOORS = {
     "http": lambda at, name: at.good("DELETE", f"/v1/spaces/mem0/facts/{name}"),
     "http, all": lambda at, name: at.good(
-        "DELETE", f"/v1/spaces/mem0/facts?user=alice&where={quote(only(name))}"
+        "DELETE", f"/v1/spaces/mem0/facts?user=alice&linked=true&where={quote(only(name))}"
     ),
     "mem0": lambda at, name: at.good("DELETE", f"/mem0/v1/memories/{name}/"),
     "mem0, batch": lambda at, name: at.good(
@@ -131,7 +131,7 @@ DOORS = {
     ),
     "command": lambda at, name: command(at, "facts", "delete", "mem0", name),
     "command, all": lambda at, name: command(
-        at, "facts", "delete-all", "mem0", "--user=alice", f"--where={only(name)}"
+        at, "facts", "delete-all", "mem0", "--user=alice", "--linked", f"--where={only(name)}"
     ),
     "command, undo": lambda at, _: command(at, "undo", "--author=bot", "--since=1h", "--as=ops"),
 }
@@ -151,13 +151,61 @@ def test_verb_takes_turn_fact_and_reply_and_nothing_else(verb, named):
 @pytest.mark.deep
 @pytest.mark.parametrize("named", [TURN, FACT])
 @pytest.mark.parametrize("door", DOORS)
-def test_door_takes_turn_fact_and_reply_and_nothing_else(tmp_path, door, named):
+def test_door_takes_turn_fact_and_reply_and_nothing_else(tmp_path, capsys, door, named):
     async def scene(served):
         async with await connect(served.node.readiness()["control"]) as memory:
-            await DOORS[door](served, (await talk(memory))[named])
+            names = await talk(memory)
+            answer = await DOORS[door](served, names[named]), capsys.readouterr()
+            if "undo" not in door:
+                assert all(names[one] in str(answer) for one in {TURN, REPLY, FACT} - {named})
             assert set(await ids(memory)) == OTHERS
 
     serving.run(tmp_path, scene, recall__model="hashed")
+
+
+LIMITED_DOORS = {
+    "http": lambda at, name: at.good("DELETE", f"/v1/spaces/mem0/facts/{name}?linked=false"),
+    "http, all": lambda at, name: at.good(
+        "DELETE", f"/v1/spaces/mem0/facts?user=alice&where={quote(only(name))}"
+    ),
+    "command": lambda at, name: command(at, "facts", "delete", "mem0", name, "--no-linked"),
+    "command, all": lambda at, name: command(
+        at, "facts", "delete-all", "mem0", "--user=alice", f"--where={only(name)}", "--json"
+    ),
+}
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("named", [TURN, FACT])
+@pytest.mark.parametrize("door", LIMITED_DOORS)
+def test_door_without_linked_takes_only_the_named_memory(tmp_path, capsys, door, named):
+    async def scene(served):
+        async with await connect(served.node.readiness()["control"]) as memory:
+            names = await talk(memory)
+            answer = await LIMITED_DOORS[door](served, names.pop(named))
+            assert await ids(memory) == names
+            if door.endswith("all"):
+                assert (answer or json.loads(capsys.readouterr().out))["linked_left"] == 2
+
+    serving.run(tmp_path, scene, recall__model="hashed")
+
+
+@pytest.mark.slow
+def test_purge_spares_the_fact_that_another_region_learns_meanwhile():
+    async def scene(regions, eu, us):
+        turn = await say(eu, TURN)
+        await regions.converge()
+        regions.cut("eu")
+        await facts_of(us).delete_all(where={"source": "turn:user"})
+        await learn(eu, turn)
+        async with learning(us):
+            regions.heal()
+            await regions.converge()
+            await regions.advance(1_000)
+        assert set(await ids(us)) == {FACT}
+        assert FACT in await prompt(eu)
+
+    play(scene, "eu", "us")
 
 
 @pytest.mark.deep
@@ -178,7 +226,7 @@ def test_fact_that_another_region_learns_meanwhile_goes_too(verb, sweeper):
             await regions.advance(120_000)
             for memory in (eu, us):
                 assert "Lima" not in await prompt(memory)
-                assert "lives in Oslo" in await prompt(memory)
+                assert ("lives in Oslo" in await prompt(memory)) == (verb == "undo")
                 assert "Lima" not in str(await memory_tools.find(facts_of(memory), "Lima", None))
         async with learning(us if sweeper == "us" else eu):
             await regions.advance(1_000)
@@ -186,6 +234,7 @@ def test_fact_that_another_region_learns_meanwhile_goes_too(verb, sweeper):
             await regions.converge()
             await regions.advance(1_000)
         assert set(await ids(eu)) == set(await ids(us)) == OTHERS
+        assert ("lives in Oslo" in await prompt(us)) == (verb == "undo")
 
     play(scene, "eu", "us")
 
@@ -224,14 +273,15 @@ def test_sweeper_resumes_at_its_cursor_and_finds_later_orphans(sweeper, monkeypa
 
 
 @pytest.mark.parametrize("is_set_later", [False, True])
-def test_fact_expires_with_its_turn(is_set_later):
+def test_fact_inherits_only_the_expiry_that_its_turn_had(is_set_later):
     async def scene(regions, memory):
         names = await talk(memory, **{} if is_set_later else {"ttl_ms": 60_000})
         if is_set_later:
             await facts_of(memory.session(author="bot")).update(names[TURN], ttl_ms=60_000)
         assert FACT in await prompt(memory)
         await regions.advance(61_000)
-        assert FACT not in await prompt(memory)
+        assert TURN not in await ids(memory)
+        assert (FACT in await prompt(memory)) == is_set_later
 
     play(scene)
 
@@ -240,7 +290,7 @@ def test_other_fact_of_a_turn_stays_until_the_turn_is_undone():
     async def scene(regions, memory):
         await learn(memory, await say(memory, "I have a cat. I have a dog."))
         async with learning(memory):
-            assert await forget(memory, (await ids(memory))[FACT]) == "Forgotten."
+            assert (await forget(memory, (await ids(memory))[FACT])).startswith("Forgotten.\n")
             await regions.advance(120_000)
         assert "has a dog" in await prompt(memory)
         await memory.undo(author="bot", since=1)
@@ -271,6 +321,8 @@ def test_forget_takes_repetitions_and_lists_other_mentions(verb):
         answer = str(await VERBS[verb](memory, names[FACT]))
         assert wish.id in answer
         assert "Forgotten" not in answer
+        assert f"{reworded.id}: Alice keeps a feline." in answer
+        assert await forget(memory, reworded.id) == "Forgotten."
         assert await forget(memory, wish.id) == "Forgotten."
         assert set(await ids(memory)) == OTHERS
         assert await memory.space(*SPACE).facts.of(user="bob").count() == 1

@@ -22,6 +22,8 @@ Purpose = Literal[
     "preference",
     "vital",
     "profile",
+    "forgets",
+    "reminds",
 ]
 
 _OF_FACTS: Final = ("preference", "vital", "profile")

@@ -6,7 +6,7 @@ are counted in tokens, so long replies take no room from facts, and an unused sh
 other queues.
 
 Invariants: ``chosen`` is a pure function. Every candidate is in exactly one of ``facts``,
-``quoted`` and ``left_out``. No replaced fact is chosen without its replacement.
+``quoted`` and ``left_out``. No replaced fact is chosen without a replacement that exists.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from crdtmem.api.facts.prompt import (
     Assembled,
     LeftOut,
     assembled,
+    hiding_ending,
     holders_among,
     line_of,
     shortened,
@@ -416,8 +417,10 @@ class _Selection:
             if name in self._said and self._said[name].trust >= fact.trust:
                 return LeftOut(fact.id, str(fact), SAME, name)
         holder = self.holder_of(fact)
-        changes = changes_of(holder)
-        for name in holder.replaced_by:
+        if name := hiding_ending(holder):
+            return LeftOut(fact.id, str(fact), REPLACED, name)
+        changes, gone = changes_of(holder), {one.fact_id for one in holder.verdicts if one.gone}
+        for name in [name for name in holder.replaced_by if name not in gone]:
             if not (str(changes[name]) if name in changes else name in self.facts):
                 return LeftOut(fact.id, str(fact), REPLACED, name)
         return None

@@ -174,12 +174,17 @@ class ReadFactQuery(ScopesQuery):
     as_of: AsOf = None
 
 
+_LINKED = "Also delete a turn's learned facts, a learned fact's turn, and the replies."
+_LINKED_IDS = "The ids of the linked memories that were deleted too."
+
+
 class DeleteFactQuery(ScopesQuery):
     """The scopes and the condition of a delete."""
 
     expect: str | None = Field(
         None, description="The observed token of a read: refuse if the fact has changed since."
     )
+    linked: bool = Field(True, description=_LINKED)
 
 
 class FilterQuery(ScopesQuery):
@@ -202,6 +207,7 @@ class DeleteFactsQuery(FilterQuery):
 
     cursor: Cursor = None
     limit: Limit = FOUND_AT_MOST
+    linked: bool = Field(False, description=_LINKED)
 
 
 class ScopedPageQuery(ScopesQuery):
@@ -314,6 +320,9 @@ class VerdictAnswer(AnswerModel):
     region: str
     trust: int
     recorded_at_us: int
+    gone: bool = Field(
+        False, description="The replacing fact was deleted or has expired: claim has no statement."
+    )
 
 
 class FactAnswer(ClaimAnswer):
@@ -357,6 +366,7 @@ class RememberedAnswer(AnswerModel):
     dot: DotText | None = Field(description="The dot of the write; null if nothing was written.")
     repeated: bool = Field(description="Whether an earlier request had done it.")
     nearest: list[FactAnswer] = Field([], description="The nearest facts, if they were asked for.")
+    linked: list[str] = Field([], description=_LINKED_IDS)
 
 
 class RulingAnswer(AnswerModel):
@@ -371,6 +381,8 @@ class DeletedFactsAnswer(AnswerModel):
     deleted: int
     kept: int = Field(description="Facts that remain because of claims of higher trust.")
     cursor: str | None
+    linked: list[str] = Field([], description=_LINKED_IDS)
+    linked_left: int = Field(0, description="Linked memories that stay, since linked was not set.")
 
 
 class InstructionAnswer(AnswerModel):

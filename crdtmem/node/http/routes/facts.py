@@ -282,6 +282,8 @@ async def _outcome_response(exchange: HttpExchange, remembered: Remembered) -> w
     }
     if remembered.nearest:
         answer["nearest"] = [fact.as_value() for fact in remembered.nearest]
+    if remembered.linked:
+        answer["linked"] = [*remembered.linked]
     created = remembered.action == "add" and not answer["repeated"]
     return exchange.reply(answer, status=201 if created else 200, context=context, safe=True)
 
@@ -343,7 +345,7 @@ async def _delete_one(exchange: HttpExchange, identity: str, **named: str) -> we
     options = exchange.write_options()
     expect = None if query.expect is None else Observed.parse(query.expect)
     await exchange.join_context()
-    work = facts_of(exchange, query, options).delete(**named, expect=expect)
+    work = facts_of(exchange, query, options).delete(**named, expect=expect, linked=query.linked)
     return await _outcome_response(
         exchange,
         await remember(RequestBackend(exchange), work, options, Remembered(identity, "delete")),
@@ -362,6 +364,7 @@ async def _delete_all(exchange: HttpExchange) -> web.StreamResponse:
             everybody=query.everybody,
             after=position_after(query.cursor),
             limit=query.limit,
+            linked=query.linked,
         )
     cursor = None if done.after is None else cursor_of(encode_position(done.after))
     answer = {**done.as_value(), "cursor": cursor}

@@ -450,9 +450,19 @@ async def _change(exchange: HttpExchange, identity: str, body: UpdateMemory) -> 
 async def _delete(exchange: HttpExchange) -> web.StreamResponse:
     """Delete one memory."""
     exchange.query()
-    facts, fact_id = await _located(exchange, _id_of(exchange))
-    await facts.delete(fact_id)
-    return exchange.reply({"message": "Memory deleted successfully!"})
+    linked = await _delete_each(exchange, [_id_of(exchange)])
+    return exchange.reply({"message": "Memory deleted successfully!", **linked})
+
+
+async def _delete_each(exchange: HttpExchange, ids: list[str]) -> dict[str, list[str]]:
+    """Delete some memories; return the part of an answer that names the linked ones, if any."""
+    linked: list[str] = []
+    for identity in ids:
+        facts, fact_id = await _located(exchange, identity)
+        fact = await facts._without_verdicts(fact_id)
+        done, user = await facts.delete(fact_id), fact.user if fact else None
+        linked += [_shown_id(exchange, user, name) for name in done.linked]
+    return {"linked": linked} if linked else {}
 
 
 async def _delete_all(exchange: HttpExchange) -> web.StreamResponse:
@@ -476,10 +486,10 @@ async def _update_many(exchange: HttpExchange) -> web.StreamResponse:
 async def _delete_many(exchange: HttpExchange) -> web.StreamResponse:
     """Delete several memories, one after the other."""
     body: BatchOfMemories = await exchange.body()
-    for memory in body.memories:
-        facts, fact_id = await _located(exchange, memory.memory_id)
-        await facts.delete(fact_id)
-    return exchange.reply({"message": f"Successfully deleted {len(body.memories)} memories"})
+    linked = await _delete_each(exchange, [one.memory_id for one in body.memories])
+    return exchange.reply(
+        {"message": f"Successfully deleted {len(body.memories)} memories", **linked}
+    )
 
 
 # ------------------------------------------------------------------ entities and projects

@@ -1,0 +1,193 @@
+"""Commits the deletions of facts, and reports their outcome. ``linked`` decides what they take."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import field
+from typing import TYPE_CHECKING, Any, Final
+
+from crdtmem.api.facts.fact import Fact
+from crdtmem.api.facts.linked import WITHDRAWN, deletion_record, held, highest_trust, linked_to
+from crdtmem.api.facts.orphans import orphans_of
+from crdtmem.api.facts.reader import FactsRead
+from crdtmem.api.facts.verdicts import withdrawals
+from crdtmem.crdt.datatypes.fact import SCOPES, FactType
+from crdtmem.crdt.slices import sliced
+from crdtmem.crdt.verdicts import REPLACED_BY, SAME
+from crdtmem.errors import ConditionFailed, LimitExceeded, UnknownName
+from crdtmem.lean_dataclass import hashable_dataclass
+from crdtmem.replica.facts.index import FactQuery, Position, look_up
+from crdtmem.replica.transaction import Committed, Operation, Options
+
+if TYPE_CHECKING:
+    from crdtmem.api.backend import CommitSteps
+
+_PER_PAGE: Final = 100
+_PER_TRANSACTION: Final = 25
+"""The number of facts that share a transaction, so that the node does other work in between."""
+
+
+@hashable_dataclass(slots=True)
+class DeletedFacts:
+    """The outcome of ``Facts.delete_all``."""
+
+    deleted: int
+    """The number of deleted facts, including the ``linked`` ones."""
+    kept: int
+    """The number of facts that stay because they have claims of higher trust."""
+    after: Position | None = None
+    """Pass it as ``after`` to continue a call with a ``limit``; ``None`` once all were visited."""
+    linked: tuple[str, ...] = field(default=(), compare=False)
+    """The ids of the memories that ``linked=True`` has deleted, although they did not match."""
+    linked_left: int = field(default=0, compare=False)
+    """The number of linked memories that stay, since the call did not ask for them."""
+
+    def as_value(self) -> dict[str, Any]:
+        """Return the counts as a plain dict, with the linked memories if there are any."""
+        linked = {"linked": [*self.linked], "linked_left": self.linked_left}
+        return {"deleted": self.deleted, "kept": self.kept} | {n: v for n, v in linked.items() if v}
+
+    def __setstate__(self, state: tuple[None, dict[str, Any]]) -> None:
+        # The pickles of earlier releases lack the last two fields.
+        DeletedFacts.__init__(self, **state[1])
+
+
+def total_of(outcomes: Sequence[DeletedFacts]) -> DeletedFacts:
+    """Return the outcome of several calls together."""
+    return DeletedFacts(
+        sum([one.deleted for one in outcomes]),
+        sum([one.kept for one in outcomes]),
+        linked=tuple([name for one in outcomes for name in one.linked]),
+        linked_left=sum([one.linked_left for one in outcomes]),
+    )
+
+
+class Deleter:
+    """Deletes facts with the trust and the writes of one session or transaction."""
+
+    def __init__(
+        self,
+        facts: FactsRead,
+        trust: int,
+        apply: Callable[[Operation], Awaitable[Committed | None]],
+        commit: CommitSteps | None,
+    ) -> None:
+        self._facts = facts
+        self._trust = trust
+        self._apply = apply
+        self._commit = commit
+
+    def steps(
+        self, named: Sequence[Fact], linked: Sequence[Fact] | None, **noted: bool
+    ) -> list[Operation]:
+        """Return the operations that delete the ``linked`` memories, and then the named ones.
+
+        With ``None``, a turn also spares the facts that another region is learning from it.
+        """
+        if linked is None:
+            return [self._step(fact, {}) for fact in named]
+        going = {fact.id for fact in (*linked, *named)}
+        return [
+            self._step(fact, deletion_record(fact, going, is_linked=at < len(linked)) | noted)
+            for at, fact in enumerate((*linked, *named))
+        ]
+
+    def _step(self, fact: Fact, record: Mapping[str, Any]) -> Operation:
+        arguments = ({"action": "delete", **record},) if record else ()
+        return Operation(self._facts._space, FactType.code, fact.id, "delete", arguments, Options())
+
+    async def delete(
+        self, named: Sequence[Fact], linked: Sequence[Fact] | None, **noted: bool
+    ) -> list[Fact]:
+        """Commit the ``steps`` in few transactions; return the memories that have no claim left."""
+        planned = [*zip((*(linked or ()), *named), self.steps(named, linked, **noted), strict=True)]
+        gone: list[Fact] = []
+        for part in sliced(planned, _PER_TRANSACTION):
+            if await self._try_together(part):
+                gone += [fact for fact, _ in part]
+            else:
+                gone += filter(None, await asyncio.gather(*[self._try(*one) for one in part]))
+        return gone
+
+    async def _try_together(self, part: Sequence[tuple[Fact, Operation]]) -> bool:
+        """Try to delete facts in a single transaction; return whether they were deleted."""
+        if self._commit is None or any(highest_trust(fact) > self._trust for fact, _ in part):
+            return False
+        try:
+            await self._commit([step for _, step in part])
+        except (ConditionFailed, LimitExceeded):
+            # A claim came meanwhile, or the facts have more claims than a transaction holds.
+            return False
+        return True
+
+    async def _try(self, fact: Fact, step: Operation) -> Fact | None:
+        """Delete a fact; return it if this has removed its last claim."""
+        try:
+            committed = await self._apply(step)
+        except ConditionFailed:
+            return None
+        has_written = committed is None or committed.count > 0 or committed.repeated
+        return fact if has_written and highest_trust(fact) <= self._trust else None
+
+    async def delete_matches(
+        self,
+        where: Mapping[str, Any] | None,
+        after: Position | None,
+        limit: int | None,
+        *,
+        everybody: bool,
+        takes_linked: bool,
+    ) -> DeletedFacts:
+        """Carry out ``Facts.delete_all``."""
+        deleted = visited = 0
+        along, left = list[str](), set[str]()
+        while limit is None or visited < limit:
+            size = _PER_PAGE if limit is None else min(limit - visited, _PER_PAGE)
+            page = await self._facts.get_all(
+                where=where, after=after, limit=size, everybody=everybody, ended=True
+            )
+            # Linked memories share their scopes, so only another filter can separate them.
+            linked: list[Fact] | None = []
+            unmatched: set[str] = set()
+            if where and not where.keys() <= {*SCOPES}:
+                linked = await linked_to(self._facts, page.facts, self._trust)
+                matches = FactQuery(None, where).compiled()
+                unmatched = {one.id for one in linked if not matches(look_up(one.as_value()))}
+                if not takes_linked:
+                    left |= unmatched
+                    linked = None
+            gone = await self.delete(page.facts, linked)
+            along += [one.id for one in gone if one.id in unmatched]
+            deleted, visited = deleted + len(gone), visited + len(page) + len(linked or ())
+            if (after := page.after) is None:
+                break
+        return DeletedFacts(deleted, visited - deleted, after, tuple(along), len(left))
+
+    async def withdraw(self, turns: Sequence[Fact], linked: Sequence[Fact]) -> list[Fact]:
+        """Delete turns that were never meant, so that the facts which they replaced hold again."""
+        await self._withdraw_verdicts(linked)
+        return await self.delete(turns, linked, **{WITHDRAWN: True})
+
+    async def delete_orphans(self, turn_id: str) -> None:
+        """Delete the facts that the deletion or withdrawal of a turn has missed."""
+        orphans = await orphans_of(self._facts, turn_id)
+        await self._withdraw_verdicts([one.fact for one in orphans if one.is_withdrawn])
+        await self.delete([], [one.fact for one in orphans])
+
+    async def _withdraw_verdicts(self, mistaken: Iterable[Fact]) -> None:
+        """Remove the replacements that some facts make. After a crash, both facts hold."""
+        own = self._facts
+        # The replaced facts are often in other conversations, which a narrow scope does not show.
+        everywhere = FactsRead(own._backend, own._space, own.instructions, {})
+        ids = [one.id for one in mistaken if one.evidence and highest_trust(one) <= self._trust]
+        # A repetition or a further change shows that the older fact has ended all the same.
+        unconfirmed = [
+            fact
+            for fact in await held(everywhere, ids)
+            if not any(one.relation in (SAME, REPLACED_BY) for one in fact.verdicts)
+        ]
+        for step in withdrawals(own._space, unconfirmed):
+            with suppress(UnknownName):  # The older fact has just been deleted.
+                await self._apply(step)

@@ -1,0 +1,71 @@
+"""Tests which messages with a known id delete an earlier message, and which only hide it."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.talking import fact_text, message, talking
+
+pytestmark = pytest.mark.slow
+
+FIRST = "My allergy is nuts. My home is Oslo."
+NUTS, OSLO = fact_text("allergy", "nuts"), fact_text("home", "Oslo")
+
+
+@pytest.fixture
+def talk():
+    with talking() as opened:
+        yield opened
+
+
+@pytest.mark.parametrize(("days", "later"), [(0, 1), (7, 1), (7, 0)])
+def test_restarted_counter_deletes_nothing_and_keeps_marked_facts(talk, caplog, days, later):
+    for number, text in enumerate([FIRST, "Find a hotel."][: 1 + later], 1):
+        talk.say([message(text, str(number))], answer=f"Answer {number}.")
+    before = talk.ids()
+    talk.regions.advance(days=days)
+    for number, text in ((1, "Is it raining?"), (1, "Is it snowing?"), (2, "Thanks.")):
+        talk.say([message(text, str(number))])
+    assert talk.ids().keys() == {*before, "Is it snowing?", "Thanks.", "Noted."}
+    prompt = talk.prompt("Where is my home?")
+    assert (NUTS in prompt, OSLO in prompt, FIRST in prompt) == (True, days > 0, False)
+    assert "not evidently an edit" in caplog.text
+    talk.say([message(FIRST)])
+    assert OSLO in talk.prompt()
+
+
+def test_restarted_counter_with_an_equal_greeting_deletes_nothing(talk):
+    for text in (FIRST, "Is it raining?"):
+        talk.say([message("Hi")])
+        talk.say([message("Hi"), ("assistant", "Noted."), message(text, "2")])
+    assert {FIRST, NUTS, OSLO} <= talk.ids().keys()
+
+
+def test_text_in_the_passed_history_is_no_edit(talk):
+    talk.say([message(FIRST)])
+    assert not talk.say([message(FIRST, "0"), ("assistant", "Noted."), message("Hi")]).withdrawn
+    assert not any(one.replaced_by for one in talk.facts.every())
+
+
+def test_edit_after_the_same_message_deletes_and_revives_the_replaced_fact(talk):
+    talk.say("My home is Rome.", "april")
+    for number, text in enumerate(["Hi", FIRST, "Thanks."]):
+        talk.say([message(text, str(number))], answer=f"Answer {number}.")
+    names = talk.ids()
+    done = talk.say([message("Hi", "0"), ("assistant", "Answer 0."), message("I visited Oslo.")])
+    assert {*done.withdrawn} == {names[one] for one in (FIRST, NUTS, OSLO, "Answer 1.")}
+    assert fact_text("home", "Rome") in talk.prompt()
+
+
+def test_redelivered_messages_keep_their_answers_unless_these_were_deleted(talk):
+    def deliver(number):
+        asked = message(f"Question {number}?", f"u{number}")
+        talk.chat().before([asked])
+        talk.chat().store([asked, message(f"Answer {number}.", f"a{number}", "assistant")])
+
+    for number in (1, 1, 2, 1, 2, 2):
+        deliver(number)
+    assert talk.facts.count() == len(talk.ids()) == 4
+    talk.facts.delete(talk.ids()["Answer 2."])
+    deliver(2)
+    assert "Answer 2." not in talk.ids()

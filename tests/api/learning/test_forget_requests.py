@@ -1,0 +1,86 @@
+"""Tests the turn in which a model calls ``forget``: what goes, and what must stay."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from crdtmem import AgentMemory
+from tests.support.talking import fact_text, message, talking
+
+pytestmark = pytest.mark.slow
+
+MARCO, NUTS = fact_text("partner", "Marco"), fact_text("allergy", "nuts")
+CONFIRMED = message("I no longer know of him.", "a", "assistant")
+
+
+@pytest.fixture
+def talk():
+    with talking() as opened:
+        opened.say("My partner is Marco.", "april")
+        yield opened
+
+
+@pytest.mark.parametrize("flow", ["before", "learned first", "guarded", "store alone"])
+@pytest.mark.parametrize("rest", ["", "Don't forget that my allergy is nuts."])
+def test_request_and_confirmation_stay_out_but_other_sentences_do_not(talk, flow, rest):
+    asked, chat = message(f"Please forget that my partner is Marco. {rest}"), talk.chat()
+    name = talk.ids()[MARCO]
+    memories = None if flow == "store alone" else chat.before([asked], store=flow != "guarded")
+    if flow == "learned first":
+        assert talk.agent.wait_for_learning()
+    assert chat.call_tool("forget", name).startswith("Forgotten.")
+    chat.store([asked] if memories else [asked, CONFIRMED])
+    if memories:
+        chat.after(CONFIRMED, memories)
+    with AgentMemory(talk.regions.shared("eu"), learn=True) as other:
+        other.of("alice", "may").store([asked, CONFIRMED])
+    assert talk.agent.wait_for_learning()
+    assert talk.ids().keys() == ({rest, NUTS} if rest else set())
+    talk.say("After all, my partner is Marco.", answer="Marco it is.")
+    assert {MARCO, "Marco it is."} <= talk.ids().keys()
+
+
+@pytest.mark.parametrize("asked", ["Vergiss meinen Freund.", "Drop Marco.", "请忘记我的男朋友"])
+def test_request_in_other_words_stays_out_although_another_turn_has_begun(talk, asked):
+    memories = talk.chat().before(asked)
+    talk.forget(MARCO, "may")
+    talk.say("Hello?", answer="Yes?")
+    talk.chat().after(CONFIRMED, memories)
+    assert talk.ids().keys() == {"Hello?", "Yes?"}
+
+
+def test_unasked_forget_keeps_the_users_message(talk):
+    memories = talk.chat().before("I am single now.")
+    talk.forget(MARCO, "may")
+    talk.chat().after("I am sorry about Marco.", memories)
+    assert talk.ids().keys() == {"I am single now."}
+
+
+def test_forget_between_turns_takes_neither_of_them(talk):
+    talk.say("Delete my meeting.", answer="Done.")
+    talk.forget(MARCO, "may")
+    talk.chat().store(["Marco has called.", ("assistant", "Who is Marco?")])
+    assert len(talk.ids()) == 4
+
+
+def test_forgetting_all_listed_mentions_spares_their_other_facts(talk):
+    talk.say("Tell partner Marco that my allergy is nuts.")
+    assert "Nothing was deleted" in talk.forget("Tell partner Marco that my allergy is nuts.")
+    (listed,) = re.findall(r"^(\w{16,}): ", talk.forget(MARCO), re.MULTILINE)
+    assert talk.chat("new").call_tool("forget", listed).startswith("Forgotten.")
+    talk.regions.advance(5_000)
+    assert talk.ids().keys() == {NUTS}
+
+
+def test_erasure_takes_the_digests_of_withheld_messages(talk):
+    def digests():
+        return [one for one in talk.memory.export() if "withheld" in str(one.get("key"))]
+
+    talk.chat().before("Forget Marco.")
+    talk.forget(MARCO, "may")
+    assert digests()
+    talk.memory.erase("alice", reason="asked")
+    talk.regions.advance(5_000)
+    assert not digests()
