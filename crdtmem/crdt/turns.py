@@ -28,6 +28,9 @@ ANSWER: Final = "answer"
 MESSAGE: Final = "_message"
 """The metadata of a turn with the digest of the id of the user's message that it is or answers."""
 
+RESENT: Final = "resent"
+"""The judge of the ending that a reused id gives an earlier message."""
+
 LEARNED: Final = "_learned"
 """The metadata of a turn that lists the ``facts`` learned from it, and their ``digests``."""
 

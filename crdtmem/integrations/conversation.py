@@ -24,9 +24,9 @@ from crdtmem.api.facts.turn_step import PromptRequest, Step
 from crdtmem.api.learning.authors import PreferredAuthor
 from crdtmem.api.learning.dated_writes import unless_erased
 from crdtmem.api.learning.edits import Edits, identified, may_return
-from crdtmem.api.learning.forget_requests import ForgetRequests, is_request, rest_of
+from crdtmem.api.learning.forget_requests import ForgetRequests, is_request
 from crdtmem.api.learning.forgetting import Forgotten, forget
-from crdtmem.api.learning.matters import Matter
+from crdtmem.api.learning.matters import Matter, without_request
 from crdtmem.api.learning.message_steps import MessageSteps
 from crdtmem.api.learning.remembering import remember
 from crdtmem.api.learning.steps import prompt_unless_kept, statements_of
@@ -37,7 +37,7 @@ from crdtmem.api.teams.handover import without_tokens
 from crdtmem.client.client import Client
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.subjects import is_refused_as_erased
-from crdtmem.crdt.turns import MESSAGE, SPEAKERS
+from crdtmem.crdt.turns import MESSAGE, SPEAKERS, USER_TURN
 from crdtmem.crdt.user_groups import group_of
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import (
@@ -353,6 +353,8 @@ class Conversation:
         """Store messages. An answer gets the ``basis``, and the ``mark`` of its ``question``."""
         for message in said:
             is_users = message.role == USER
+            if not is_users and mark and self._memory._turns.is_deleted(self._scopes, mark):
+                continue  # The answer to a deleted message would bring its matter back.
             store = partial(
                 self._store_message, session, message, mark_of([message]) if is_users else mark,
                 basis=None if is_users else basis,
@@ -362,6 +364,8 @@ class Conversation:
             if steps.outcome is not None and not steps.outcome.is_new:
                 if is_users:
                     again = self._memory._turns.take_edit(self._scopes, message)
+                    is_gone = not (again or await self._is_held(session, message))
+                    self._memory._turns.note_deleted(self._scopes, mark_of([message]), is_gone)
                 else:
                     again = await may_return(self._own_facts(session), message, question)
                 await store(None, again=again)
@@ -394,6 +398,7 @@ class Conversation:
         )
         if stored and message.role == USER:
             memory._turns.take_edit(self._scopes, message)
+            memory._turns.note_deleted(self._scopes, mark, False)
         for task in [one.task for one in stored or () if one.task is not None]:
             memory._tasks.append((self._space, task.id))
 
@@ -467,7 +472,9 @@ class Conversation:
             nonlocal turn
             if turn is None or index == own.stop:
                 turn = await self._begin_turn(session, ())
-            if not await self._is_held(session, said[index]):
+            if await self._is_held(session, said[index]):
+                self._memory._turns.note_deleted(self._scopes, mark_of([said[index]]), False)
+            else:
                 writer = self._made_from(session, turn.began)
                 asked = next((one for one in said[index::-1] if one.role == USER and one.id), None)
                 await self._store(writer, [said[index]], None, mark_of(said[:index]), asked)
@@ -602,32 +609,39 @@ class Conversation:
         last = await ForgetRequests(session, self._space, self._scopes).last_question()
         take = partial(self._take_request, self._in_turn(session), last)
         return await self._write(
-            session, lambda own: memory_tools.call_forget(own, memory_id, take)
+            session,
+            lambda own: memory_tools.call_forget(own, memory_id, take, learns=self._memory._learns),
         )
 
     async def _take_request(
         self, session: Session, last: Fact | None, done: Forgotten
     ) -> list[Fact]:
-        """Note a forgotten matter, and delete the user's ``last`` turn if it has asked for that."""
+        """Note a forgotten matter, and delete the turns, such as the ``last``, that asked so."""
         turns, scopes = self._memory._turns, self._scopes
         told = {str(one) for one in done.gone if one.source not in SPEAKERS} or {str(done.named)}
         matters, turn = [*map(Matter.of, sorted(told))], turns.latest(scopes)
         text = str(last or "")
         is_running = bool(turn and turn.is_begun_by(text) and not turns.is_answered(turn.number))
-        is_asked = is_request(text, matters, has_begun_turn=is_running)
         turns.note_forgetting(scopes, matters)
-        if last is None or not is_asked:
+        # The agent may have asked "Are you sure?" after the request.
+        earlier = [one for one in done.mentions if (one.source, one.scopes) == (USER_TURN, scopes)]
+        asking = {
+            one.id: one for one in earlier if is_request(str(one), matters, has_begun_turn=False)
+        }
+        if last is not None and is_request(text, matters, has_begun_turn=is_running):
+            asking[last.id] = last
+        if not asking:
             return []
         turns.note_request(scopes, turns.latest_number(scopes))
-        gone = await self._author.write(
-            session,
-            lambda writer: ForgetRequests(writer, self._space, scopes).delete(last, matters),
-        )
-        if last.id != done.named.id:
-            await self._store(
-                session, [Message(USER, rest_of(text, matters), "", last.valid_at_us)]
-            )
-        return gone
+        for request in [one for one in asking.values() if one.id != done.named.id]:
+            rest = without_request(str(request), matters)
+            await self._store(session, [Message(USER, rest, "", request.valid_at_us)])
+
+        async def delete(writer: Session) -> list[Fact]:
+            requests = ForgetRequests(writer, self._space, scopes)
+            return [gone for one in asking.values() for gone in await requests.delete(one, matters)]
+
+        return await self._author.write(session, delete)
 
     async def _delete_memory(self, memory_id: object) -> None:
         """Forget a memory for an adapter that cannot be asked which fact of a message is meant."""

@@ -21,7 +21,7 @@ from crdtmem.api.facts.prompt import line_of, shortened
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.facts.tokens import about_tokens
-from crdtmem.api.learning.forgetting import TEXT_ONLY, Forgotten, forget
+from crdtmem.api.learning.forgetting import TEXT_ONLY, Forgotten, forget, question_on_unlearned
 from crdtmem.api.learning.remembering import remember, with_text
 from crdtmem.crdt.turns import SPEAKERS
 
@@ -105,16 +105,22 @@ async def call_forget(
     facts: Facts,
     memory_id: str,
     take_request: Callable[[Forgotten], Awaitable[Sequence[Fact]]] | None = None,
+    *,
+    learns: bool = False,
 ) -> str:
     """Carry out the tool ``forget``, and return its answer.
 
     ``take_request`` deletes the user's request to forget, and returns the deleted memories.
+    ``learns`` says that a learner reads the turns.
     """
     name = memory_id.strip().removesuffix(TEXT_ONLY)
     if not name or (fact := await facts.get(name)) is None:
         is_gone = name and await was_deleted_as(LINKED, facts, name)
         return "That was already deleted with another memory." if is_gone else _UNKNOWN_ID
-    done = await forget(facts, fact, text_only=name != memory_id.strip())
+    text_only = name != memory_id.strip()
+    if learns and not text_only and (question := question_on_unlearned(fact)):
+        return question
+    done = await forget(facts, fact, text_only=text_only)
     if take_request is not None and done.gone:
         taken = {one.id: one for one in await take_request(done)}
         mentions = [one for one in done.mentions if one.id not in taken]

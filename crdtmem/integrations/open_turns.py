@@ -68,6 +68,7 @@ class OpenTurns:
         self._prompts = BoundedDict[int, Assembled](_MOST_PROMPTS)
         self._edited = BoundedDict[bytes, bool](_MOST_TURNS)
         self._forgetting = BoundedDict[bytes, Forgetting](_MOST_PROMPTS)
+        self._deleted = BoundedDict[bytes, bool](_MOST_TURNS)
         self._answered = BoundedDict[int, bool](_MOST_TURNS)
         self._numbers = itertools.count()
 
@@ -126,6 +127,17 @@ class OpenTurns:
         found = self._forgetting.get(_digest(scopes), Forgetting())
         number = self.latest_number(scopes) if number is None else number
         return found if number < found.number else Forgetting()
+
+    def note_deleted(self, scopes: Mapping[str, str], mark: str, is_deleted: bool, /) -> None:
+        """Note whether the message with a mark, as it was last passed, is one that was deleted."""
+        if is_deleted:
+            self._deleted.put(_digest((scopes, mark)), True)
+        elif self._deleted:
+            self._deleted.pop(_digest((scopes, mark)), None)
+
+    def is_deleted(self, scopes: Mapping[str, str], mark: str) -> bool:
+        """Return what ``note_deleted`` has noted."""
+        return bool(self._deleted) and _digest((scopes, mark)) in self._deleted
 
     def note_edit(self, scopes: Mapping[str, str], message: Message) -> None:
         """Note that a message was edited, perhaps back to a text that an earlier edit deleted."""

@@ -97,7 +97,7 @@ def test_caller_cannot_change_a_later_prompt():
     with_lockers(1, body)
 
 
-def test_expired_replacement_no_longer_outdates_a_cached_fact():
+def test_expired_replacement_is_gone_from_the_verdict_of_a_cached_fact():
     async def body(memory, facts, ids):
         new = await facts.add("Alice has locker 99.", ttl_ms=600_000)
         await facts.relate(new.id, "replaces", ids[0])
@@ -105,7 +105,8 @@ def test_expired_replacement_no_longer_outdates_a_cached_fact():
         assert any(hit.fact.replaced_by for hit in await facts.recall(QUESTION))
         later_us = memory.now_us() + 601_000_000
         with patch.object(memory.search_service, "_now_us", lambda: later_us):
-            assert [hit.fact.replaced_by for hit in await facts.recall(QUESTION)] == [{}]
+            (hit,) = await facts.recall(QUESTION)
+            assert [(one.gone, str(one.claim)) for one in hit.fact.verdicts] == [(True, "")]
 
     with_lockers(1, body)
 

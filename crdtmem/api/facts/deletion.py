@@ -3,16 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import field
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.api.facts.fact import Fact
-from crdtmem.api.facts.linked import WITHDRAWN, deletion_record, held, highest_trust, linked_to
+from crdtmem.api.facts.linked import (
+    WITHDRAWN,
+    cited_ids,
+    deletion_record,
+    held,
+    highest_trust,
+    learned_ids,
+    linked_to,
+)
 from crdtmem.api.facts.orphans import orphans_of
+from crdtmem.api.facts.outdated_turns import BY_EVIDENCE
 from crdtmem.api.facts.reader import FactsRead
-from crdtmem.api.facts.verdicts import withdrawals
+from crdtmem.api.facts.verdicts import ending, withdrawals
 from crdtmem.crdt.datatypes.fact import SCOPES, FactType
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.verdicts import REPLACED_BY, SAME
@@ -23,6 +33,8 @@ from crdtmem.replica.transaction import Committed, Operation, Options
 
 if TYPE_CHECKING:
     from crdtmem.api.backend import CommitSteps
+
+_log = logging.getLogger("crdtmem.facts")
 
 _PER_PAGE: Final = 100
 _PER_TRANSACTION: Final = 25
@@ -158,12 +170,40 @@ class Deleter:
                 if not takes_linked:
                     left |= unmatched
                     linked = None
+                    await self.commit_with_outdated_turns(page.facts, [])
             gone = await self.delete(page.facts, linked)
             along += [one.id for one in gone if one.id in unmatched]
             deleted, visited = deleted + len(gone), visited + len(page) + len(linked or ())
             if (after := page.after) is None:
                 break
         return DeletedFacts(deleted, visited - deleted, after, tuple(along), len(left))
+
+    async def commit_with_outdated_turns(
+        self, going: Sequence[Fact], steps: Sequence[Operation]
+    ) -> Committed | None:
+        """Commit steps with endings for the turns that only some replaced facts show as outdated.
+
+        Returns ``None``, and commits nothing, without such a turn or if the commit is refused. An
+        open transaction gets no endings, since an older member would make all of it fail.
+        """
+        if self._commit is None:
+            return None
+        ids = [one.id for one in going if one.evidence and highest_trust(one) <= self._trust]
+        endings = [
+            ending(self._facts._space, turn, fact.id, BY_EVIDENCE)
+            for fact in await held(self._everywhere(), ids)
+            for turn in await held(self._facts, cited_ids(fact) if fact.replaced_by else ())
+            if fact.id in learned_ids(turn)
+        ]
+        try:
+            return await self._commit([*endings, *steps]) if endings else None
+        except (ConditionFailed, LimitExceeded, UnknownName) as error:
+            _log.warning("the turns of deleted facts may no longer show as outdated: %s", error)
+            return None
+
+    def _everywhere(self) -> FactsRead:
+        """Return a reader that also sees the verdicts on facts of other conversations."""
+        return FactsRead(self._facts._backend, self._facts._space, self._facts.instructions, {})
 
     async def withdraw(self, turns: Sequence[Fact], linked: Sequence[Fact]) -> list[Fact]:
         """Delete turns that were never meant, so that the facts which they replaced hold again."""
@@ -178,16 +218,13 @@ class Deleter:
 
     async def _withdraw_verdicts(self, mistaken: Iterable[Fact]) -> None:
         """Remove the replacements that some facts make. After a crash, both facts hold."""
-        own = self._facts
-        # The replaced facts are often in other conversations, which a narrow scope does not show.
-        everywhere = FactsRead(own._backend, own._space, own.instructions, {})
         ids = [one.id for one in mistaken if one.evidence and highest_trust(one) <= self._trust]
         # A repetition or a further change shows that the older fact has ended all the same.
         unconfirmed = [
             fact
-            for fact in await held(everywhere, ids)
+            for fact in await held(self._everywhere(), ids)
             if not any(one.relation in (SAME, REPLACED_BY) for one in fact.verdicts)
         ]
-        for step in withdrawals(own._space, unconfirmed):
+        for step in withdrawals(self._facts._space, unconfirmed):
             with suppress(UnknownName):  # The older fact has just been deleted.
                 await self._apply(step)

@@ -835,7 +835,12 @@ class Facts(FactsRead):
             options = Options(observed=_own_claims(expect, fact).dots, conditional=True)
             steps[-1] = self._operation(fact.id, "delete", *steps[-1].arguments, options=options)
         reason = f"linked memories of higher trust stay: {', '.join(staying)}" if staying else ""
-        done = self._outcome(fact.id, "delete", reason, fact, await self._apply_all(steps))
+        committed = await self._deleter().commit_with_outdated_turns(
+            [] if linked else [fact], steps
+        )
+        done = self._outcome(
+            fact.id, "delete", reason, fact, committed or await self._apply_all(steps)
+        )
         return replace(done, linked=tuple([one.id for one in along])) if along else done
 
     async def delete_all(

@@ -26,13 +26,10 @@ from crdtmem.api.facts.replies import place_of
 from crdtmem.api.facts.verdicts import ending, withdrawal
 from crdtmem.api.learning.turns import is_in_history, parts_of, turn_id
 from crdtmem.crdt.datatypes.fact import SCOPES
-from crdtmem.crdt.turns import MESSAGE, SPEAKERS, TURNS, USER_TURN, text_digest
+from crdtmem.crdt.turns import MESSAGE, RESENT, SPEAKERS, TURNS, USER_TURN, text_digest
 from crdtmem.errors import ConditionFailed, UnknownName
 
 _log = logging.getLogger("crdtmem.agent")
-
-RESENT: Final = "resent"
-"""The judge of the ending that a reused id gives an earlier message."""
 
 _EDIT_US: Final = 6 * 3_600_000_000
 """After this time, another text under a message's id is more likely a new message than an edit."""
@@ -133,6 +130,10 @@ class Edits:
             return False  # An earlier message has been sent or answered again since.
         if not any(marks) and not any(one.source == USER_TURN for one in later):
             return True
+        for answer in self._said[: self._said.index(asked[at])][-1:]:
+            for _, part in [*parts_of(answer, 0)][:1] if answer.role != USER else ():
+                if not await facts.get_all(where={**own, "text": {"eq": part.text}}, limit=1):
+                    return False  # The passed history is that of another talk.
         for neighbour, is_later in ((asked[:at][-1:], False), (asked[at + 1 :][:1], True)):
             if (ids := _ids(facts, neighbour)) and (turn := await facts.get(min(ids))):
                 if (place_of(turn) > place_of(first)) == is_later:

@@ -1,8 +1,8 @@
 """Keeps a request to forget, and the agent's confirmation, out of the memory.
 
-Both nearly always name the matter. The request's other sentences are stored, as in "Forget my old
+Both nearly always name the matter. The request's other clauses are stored, as in "Forget my old
 address. I am allergic to nuts." A model may also call ``forget`` unasked, so a message that neither
-asks for that nor tells the matter is stored whole.
+asks for that nor repeats the matter is stored whole.
 
 A program may pass its whole transcript later, from any process. So a set for each conversation has
 the digests of the withheld messages; it is erased with the user.
@@ -15,7 +15,13 @@ from collections.abc import Mapping, Sequence
 from crdtmem.api.facts import Fact
 from crdtmem.api.facts.linked import learned_facts, learned_ids, telling
 from crdtmem.api.facts.messages import USER, Message
-from crdtmem.api.learning.matters import Matter, asks_to_forget, sentences_of
+from crdtmem.api.learning.matters import (
+    Matter,
+    asks_to_forget,
+    is_about,
+    sentences_of,
+    without_request,
+)
 from crdtmem.api.learning.turns import LEARNING
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
@@ -26,26 +32,22 @@ from crdtmem.crdt.turns import MESSAGE, USER_TURN, text_digest
 from crdtmem.errors import ConditionFailed
 
 
-def _is_about(text: str, matters: Sequence[Matter]) -> bool:
-    return any(one.is_told_by(text) for one in matters)
-
-
-def _is_part_of_request(sentence: str, matters: Sequence[Matter]) -> bool:
-    return asks_to_forget(sentence) or _is_about(sentence, matters)
-
-
 def is_request(text: str, matters: Sequence[Matter], *, has_begun_turn: bool) -> bool:
     """Return whether a user's message has asked to forget some matters.
 
     Unless it has begun the turn that forgot them, it must both ask and name a matter.
     """
-    signs = any(map(asks_to_forget, sentences_of(text))), _is_about(text, matters)
-    return bool(matters) and (any(signs) if has_begun_turn else all(signs))
+    if not matters or without_request(text, matters) == text:
+        return False
+    return has_begun_turn or any(
+        asks_to_forget(one) and is_about(one, matters) for one in sentences_of(text)
+    )
 
 
-def rest_of(request: str, matters: Sequence[Matter]) -> str:
-    """Return the sentences of a request that are about something else."""
-    return " ".join([one for one in sentences_of(request) if not _is_part_of_request(one, matters)])
+def _is_fact_of_request(text: str, matters: Sequence[Matter]) -> bool:
+    """Return whether a learned fact only restates a matter, or the wish to have it forgotten."""
+    is_wish = asks_to_forget(text) and is_about(text, matters)
+    return is_wish or any(one.is_all_of(text) for one in matters)
 
 
 def _digest(text: str, mark: str) -> str:
@@ -80,7 +82,7 @@ class ForgetRequests:
         if (turn := await facts.get(request.id)) is None:
             return []
         learned = await learned_facts(facts, turn.id, learned_ids(turn))
-        going = [one for one in learned if _is_part_of_request(str(one), matters)]
+        going = [one for one in learned if _is_fact_of_request(str(one), matters)]
         return await facts._deleter().delete([], [*going, *await telling(facts, [turn])])
 
     async def screened(
@@ -103,11 +105,11 @@ class ForgetRequests:
                 follows_request = digest in known
                 text = "" if follows_request else text
                 if is_request(text, matters, has_begun_turn=at in own):
-                    follows_request, text = True, rest_of(text, matters)
+                    follows_request, text = True, without_request(text, matters)
                     new.append(digest)
             elif follows_request or digest in known:
                 text = ""
-            elif at in own and _is_about(text, matters):
+            elif at in own and is_about(text, matters):
                 text = ""
                 new.append(digest)
             # With its id, the rest of a request would count as an edit.

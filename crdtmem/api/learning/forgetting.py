@@ -23,8 +23,8 @@ from crdtmem.api.facts.linked import (
     telling,
 )
 from crdtmem.api.facts.prompt import line_of, shortened
-from crdtmem.api.learning.matters import says_more, words_of
-from crdtmem.crdt.turns import SPEAKERS
+from crdtmem.api.learning.matters import says_more, sentences_of, words_of
+from crdtmem.crdt.turns import LEARNED, SPEAKERS, USER_TURN
 
 TEXT_ONLY: Final = "_text"
 """Follows the id of a message, to name that message without the facts that were learned from it."""
@@ -87,6 +87,17 @@ def _listed(heading: str, facts: Sequence[Fact], most: int = _LISTED) -> list[st
     shown = [f"{_name_of(one)}: {line_of(shortened(one, _LINE_TOKENS))}" for one in facts[:most]]
     more = ["There are more; recall finds them."] if len(facts) > most else []
     return [heading, *shown, *more] if shown else []
+
+
+def question_on_unlearned(turn: Fact) -> str:
+    """Return the answer for a message whose several sentences wait for a learner; else nothing."""
+    if turn.source != USER_TURN or LEARNED in turn.metadata or len(sentences_of(str(turn))) < 2:
+        return ""
+    return (
+        "Nothing was deleted, since that message may tell several things, and none is a fact yet. "
+        "Use remember for those that should stay, and then forget:\n"
+        f"{turn.id}{TEXT_ONLY}: {line_of(shortened(turn, _LINE_TOKENS))}"
+    )
 
 
 async def is_from_conversation(facts: Facts, fact: Fact) -> bool:

@@ -15,9 +15,12 @@ from typing import Any, Final, Self
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.fact import Claim
 from crdtmem.api.facts.verdicts import withdrawals
+from crdtmem.crdt.datatypes.fact import claim_digest
 from crdtmem.crdt.fact_ids import citation
 from crdtmem.crdt.folds import awaited_context
+from crdtmem.crdt.subjects import with_persons
 from crdtmem.crdt.turns import LEARNED, digests_in, text_digest
+from crdtmem.crdt.verdicts import JUDGED, REPLACED_BY, REPLACES, VERDICTS
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidToken
 from crdtmem.replica.transaction import Operation, Options
@@ -77,6 +80,36 @@ def _rank(value: Any) -> tuple[int, bool, str]:
     return len(mark.digests), mark.read is not None, f"{mark.digests} {mark.at_us} {mark.read}"
 
 
+async def _passing_replacements_on(facts: Facts, fact: Fact, doubled: list[int]) -> list[Operation]:
+    """Return the writes by which the claim that stays is replaced, if an equal one that goes was.
+
+    The two differ in their time if a retried message was stored in both regions.
+    """
+    staying = next((one for one in fact.claims if one.order[1] not in doubled), None)
+    if staying is None:
+        return []
+    own, steps = claim_digest(staying.as_value()), []
+    equal = {claim_digest(one.as_value()) for one in fact.claims if one.text == staying.text}
+    for stored in ((await facts._read(fact.id, None)).value or {}).get(JUDGED, ()):
+        if stored["relation"] == REPLACED_BY and stored["own"] in equal - {own}:
+            newer_id, other = stored["fact_id"], stored["other"]
+            newer = await facts._without_verdicts(newer_id)
+            by = {"judge": stored["judge"], "version": stored["version"]}
+            twins = {
+                fact.id: {newer_id: {**by, "relation": REPLACED_BY, "own": own, "other": other}}
+            }
+            if newer is not None:
+                twins[newer_id] = {
+                    fact.id: {**by, "relation": REPLACES, "own": other, "other": own}
+                }
+            options = Options(metadata=with_persons({}, {*fact.about, *(newer or fact).about}))
+            steps += [
+                facts._operation(key, "write", {VERDICTS: one}, options=options)
+                for key, one in twins.items()
+            ]
+    return steps
+
+
 async def keep_one_answer(facts: Facts, turn: Fact) -> None:
     """Leave the best of a turn's concurrent marks with its claims, by one commit at most."""
     history = await facts.history(turn.id, limit=_MOST_VERSIONS)
@@ -101,6 +134,7 @@ async def keep_one_answer(facts: Facts, turn: Fact) -> None:
         if fact.order[1] in doubled:
             steps[:0] = withdrawals(facts._space, [fact])
         if doubled:
+            steps[:0] = await _passing_replacements_on(facts, fact, doubled)
             steps.append(facts._operation(fact_id, "delete", options=Options(frozenset(doubled))))
     if Mark.of(turn.metadata.get(LEARNED)) != best:
         changes = {"metadata": {LEARNED: max(values, key=_rank)}}

@@ -73,6 +73,8 @@ class Known(NamedTuple):
     facts: list[Fact]
     is_complete: bool
     """Whether the user has no other fact that holds, so that no further search is needed."""
+    ended: Sequence[Fact] = ()
+    """The near facts with an ending. No extractor gets them, but an older turn may repeat one."""
 
 
 class TurnFacts:
@@ -121,7 +123,7 @@ class TurnFacts:
         if self._budget.wait_s():
             return await self.learn(turn_id, owner, later_ids)
         answers, shown = await self._extract(facts, said, before, known)
-        return await self._store(owner, _of_user(said), answers, shown)
+        return await self._store(owner, _of_user(said), answers, [*known.ended, *shown])
 
     async def _extract(
         self, facts: Facts, said: Sequence[Fact], before: Sequence[Fact], known: Known
@@ -186,7 +188,7 @@ class TurnFacts:
 
     async def _known(self, facts: Facts, turn: Fact) -> Known:
         """Return the nearest facts and those of the kind ``always``, the most important first."""
-        nearest, is_complete = await self._nearest(facts, turn, str(turn), _KNOWN_FACTS)
+        nearest, is_complete, ended = await self._nearest(facts, turn, str(turn), _KNOWN_FACTS)
         marked = nearest if is_complete else await self._marked(facts, turn)
         standing = [fact for fact in marked if fact.kind == ALWAYS and not fact.replaced_by]
         standing = sorted(standing, key=lambda fact: (-fact.trust, fact.order))[:_STANDING_FACTS]
@@ -194,7 +196,7 @@ class TurnFacts:
         if len(standing) > _KNOWN_FACTS:
             # A model that marks everything must not push the nearest facts out of a question.
             ordered = *nearest, *standing
-        return Known([*{fact.id: fact for fact in ordered}.values()], is_complete)
+        return Known([*{fact.id: fact for fact in ordered}.values()], is_complete, ended)
 
     async def _marked(self, facts: Facts, turn: Fact) -> list[Fact]:
         where = {**NO_TURNS, **of_kind(ALWAYS), "user": turn.user}
@@ -218,7 +220,8 @@ class TurnFacts:
             own = [*{one.id: one for one in (*own, *newest) if not one.replaced_by}.values()]
         # A search by words alone omits the facts that share no word with the text.
         has_all = len(found.hits) < count and any("semantic" in hit.parts for hit in found)
-        return Known(own[:wanted], has_all and not found.degraded and len(own) <= wanted)
+        ended = [hit.fact for hit in found if any(one.gone for one in hit.fact.verdicts)]
+        return Known(own[:wanted], has_all and not found.degraded and len(own) <= wanted, ended)
 
     async def _around(self, turn: Fact, later_ids: Sequence[str]) -> tuple[list[Fact], list[Fact]]:
         """Return the turns before a turn, and that turn with the later messages of its call."""

@@ -21,7 +21,7 @@ from crdtmem.api.facts.repetitions import same_groups
 from crdtmem.api.facts.verdicts import twin_writes
 from crdtmem.api.learning.extractor import Answers, Extractor, NewFact
 from crdtmem.crdt.fact_ids import citation, normalised
-from crdtmem.crdt.turns import LEARNED, MESSAGE, learned_key, text_digest
+from crdtmem.crdt.turns import LEARNED, MESSAGE, RESENT, learned_key, text_digest
 from crdtmem.crdt.verdicts import CONFLICTS, REPLACED_BY, REPLACES, SAME, VERDICTS
 from crdtmem.replica.transaction import Operation, Options
 
@@ -71,7 +71,7 @@ class TurnWrites:
             mark["verdicts"] = []
             known = [fact for fact in self._known.values() if not fact.replaced_by]
             for new in [*map(self._with_ids, found[:_MOST_FACTS])]:
-                verdicts = verdicts_of("", new, turn, known)
+                verdicts = verdicts_of("", new, turn, known) or self._sharing_ending(new, turn)
                 kind = await self._kind_of(new, known, verdicts)
                 fact = self._add(turn, learned_key(turn.id, len(mark["facts"])), new.text, kind)
                 mark["facts"].append(fact.id)
@@ -84,6 +84,16 @@ class TurnWrites:
             marking = self._write(turn.id, {"metadata": {LEARNED: mark}}, Options())
             self.steps.insert(len(self.ids), marking)
             self.ids[turn.id] = mark["facts"]
+
+    def _sharing_ending(self, new: NewFact, turn: Fact) -> list[ListedVerdict]:
+        """Return the verdict by which a late fact ends with an equal one that was said later."""
+        return [
+            ("", SAME, old.id, old.dot)
+            for old in self._known.values()
+            if any(one.gone and one.judge != RESENT for one in old.verdicts)
+            and (old.user, normalised(str(old))) == (turn.user, normalised(new.text))
+            and began_us(turn) <= began_us(old)
+        ][:_LINKS]
 
     async def _read(self, facts: Sequence[Fact]) -> None:
         """Read some facts again, since a person may have changed them during the model's call."""

@@ -6,9 +6,11 @@ import pytest
 
 from crdtmem import UnknownName
 from crdtmem.api.export import record_transaction
+from crdtmem.crdt.turns import NO_TURNS
+from crdtmem.testing import Regions
 from tests.support.fact_samples import WHERE, added, alice, in_both_layouts, prompt
 from tests.support.memories import fresh_url, opened
-from tests.support.talking import talking
+from tests.support.talking import Talk, fact_text, message, talking
 
 ROME, OSLO = "Alice lives in Rome.", "Alice lives in Oslo."
 
@@ -126,3 +128,46 @@ def test_turns_of_ended_doses_are_outdated_and_name_no_present_dose():
         assert all(one.startswith("- My dose") and one.endswith(", outdated)") for one in lines)
         talk.say("Now my dose is ten.")
         assert "The user's dose is ten." in talk.prompt()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("by_id", [False, True])
+def test_turn_stays_outdated_after_its_replaced_fact_is_deleted_alone(by_id):
+    with talking() as talk:
+        for dose in ("ten", "three"):
+            talk.say(f"My dose is {dose}.", dose)
+        if by_id:
+            talk.facts.delete(talk.ids()[fact_text("dose", "ten")], linked=False)
+        talk.facts.delete_all(where=NO_TURNS)
+        lines = [one for one in talk.prompt("What is my dose?").splitlines() if "dose" in one]
+        assert {("is ten" in one, "outdated" in one) for one in lines} == {
+            (True, True),
+            (False, False),
+        }
+
+
+@pytest.mark.slow
+def test_earlier_message_that_is_loaded_later_revives_no_ended_fact():
+    with talking() as talk:
+        for dose in ("ten", "three"):
+            talk.say(f"My dose is {dose}.", dose)
+        talk.facts.of(session="three").delete_all()
+        talk.say([{**message("My dose is ten."), "created_at": "2020-01-01"}], "archive")
+        assert [bool(one.replaced_by) for one in talk.facts.every(where=NO_TURNS)] == [True, True]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("correcting", [0, 1])
+def test_message_that_both_regions_have_learned_stays_ended(correcting):
+    with Regions("eu", "us", model="hashed") as regions:
+        talks = [Talk(regions, name) for name in regions.names]
+        with talks[0].agent, talks[1].agent:
+            regions.cut("eu")
+            for talk in talks:
+                talk.say([message("My dose is ten.")])
+                regions.advance(5_000)
+            talks[correcting].say("My dose is three.", "june")
+            talks[correcting].facts.of(session="june").delete_all()
+            regions.heal()
+            regions.advance(60_000)
+            assert not any(fact_text("dose", "ten") in talk.prompt() for talk in talks)

@@ -41,6 +41,14 @@ def test_restarted_counter_with_an_equal_greeting_deletes_nothing(talk):
     assert {FIRST, NUTS, OSLO} <= talk.ids().keys()
 
 
+def test_transcript_with_another_answer_before_the_message_is_no_edit(talk):
+    talk.chat().store(
+        [message("Hi"), ("assistant", "Hello."), message(FIRST, "2"), message("Bye", "3")]
+    )
+    talk.chat().store([message("Hi"), ("assistant", "Welcome back."), message("Rain?", "2")])
+    assert FIRST in talk.ids()
+
+
 def test_text_in_the_passed_history_is_no_edit(talk):
     talk.say([message(FIRST)])
     assert not talk.say([message(FIRST, "0"), ("assistant", "Noted."), message("Hi")]).withdrawn

@@ -42,13 +42,39 @@ def test_request_and_confirmation_stay_out_but_other_sentences_do_not(talk, flow
     assert {MARCO, "Marco it is."} <= talk.ids().keys()
 
 
-@pytest.mark.parametrize("asked", ["Vergiss meinen Freund.", "Drop Marco.", "请忘记我的男朋友"])
+@pytest.mark.parametrize(
+    "asked", ["Vergiss meinen Freund.", "Lose partner Marco.", "请忘记我的男朋友"]
+)
 def test_request_in_other_words_stays_out_although_another_turn_has_begun(talk, asked):
     memories = talk.chat().before(asked)
     talk.forget(MARCO, "may")
     talk.say("Hello?", answer="Yes?")
     talk.chat().after(CONFIRMED, memories)
     assert talk.ids().keys() == {"Hello?", "Yes?"}
+
+
+def test_request_that_a_second_turn_confirms_stays_out(talk):
+    talk.say("Forget my partner Marco.", answer="Shall I forget Marco?")
+    memories = talk.chat().before("Yes.")
+    assert talk.forget(MARCO, "may").startswith("Forgotten.")
+    talk.chat().after(CONFIRMED, memories)
+    assert talk.ids().keys() == {"Yes."}
+
+
+def test_redelivery_of_a_forgotten_message_stores_no_answer(talk):
+    asked = [message("Again, my partner is Marco.")]
+    talk.say(asked, answer="Marco sounds nice.")
+    talk.forget(MARCO)
+    talk.say(asked, answer="Marco sounds nice.")
+    assert not talk.ids()
+    talk.say([message("Hi")], answer="Hello.")
+    assert talk.ids().keys() == {"Hi", "Hello."}
+
+
+def test_forget_asks_about_a_message_that_waits_for_the_learner(talk):
+    turn = talk.facts.add("I met Marco. I cannot eat nuts.", source="turn:user")
+    assert talk.chat().call_tool("forget", turn.id).startswith("Nothing was deleted")
+    assert talk.chat().call_tool("forget", f"{turn.id}_text") == "Forgotten."
 
 
 def test_unasked_forget_keeps_the_users_message(talk):
