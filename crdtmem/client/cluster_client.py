@@ -44,7 +44,7 @@ from crdtmem.crdt.operation_ids import RANDOM_BYTES, timed_operation_id
 from crdtmem.crdt.policy import TASK_HANDOVER, TASK_RETENTION
 from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.user_spaces import FACTS_PER_USER
-from crdtmem.crdt.verdicts import VERDICTS
+from crdtmem.crdt.verdicts import ENDINGS, VERDICTS
 from crdtmem.crdt.version_vector import AnyContext, Context, is_folded
 from crdtmem.errors import (
     Closed,
@@ -427,6 +427,7 @@ _CHECKED_BY_CLIENTS: Final = {
     TASK_HANDOVER: ("0.5.0", "task_handover"),
     TASK_RETENTION: ("0.5.0", "tasks_hours"),
     CLAIMS_FOR_PERSONS: ("0.5.0", "claims for one person"),
+    ENDINGS: ("0.7.0", "endings"),
 }
 """The features whose writes an earlier node would take and misread, with their release and name."""
 

@@ -85,3 +85,28 @@ def test_released_member_serves_reads_and_erases_what_an_agent_learns(tmp_path):
         asyncio.run(agree(old, new))
         for memory in (here, there):
             assert memory.mentions("Oslo") == memory.mentions("alice") == []
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(180)
+def test_ending_is_read_but_not_written_beside_a_released_member(tmp_path, caplog):
+    needs("releases")
+    with (
+        ReleasedNode(folder(tmp_path, "old"), "--region=old", version="0.6.0") as old,
+        NodeProcess(folder(tmp_path, "new"), f"--join={old.ready['listen']}") as new,
+        connect_sync(new.url, timeout_ms=60_000) as here,
+    ):
+        for node, talk, text in (
+            (old, "may", "I live in Rome."),
+            (new, "june", "I moved to Oslo."),
+        ):
+            asyncio.run(agree(old, new))
+            with AgentMemory(node.url, EXTRACTOR, timeout_ms=60_000) as agent:
+                for name, said in (("1", text), ("2", "Thanks."), ("1", "Is it raining?")):
+                    agent.of("alice", talk).before([{"role": "user", "content": said, "id": name}])
+                assert agent.wait_for_learning()
+        assert caplog.text.count("the earlier text stays in prompts") == 2
+        facts = here.space("memories").facts.of(user="alice")
+        facts.of(session="june").delete_all()
+        asyncio.run(agree(old, new))
+        assert [one.text for one in facts.every() if one.replaced_by] == ["The user lives in Rome."]

@@ -15,6 +15,7 @@ copied it:
   reason.
 - After a prompt with room for all: each fact that no verdict replaces or repeats has a line and is
   not called outdated, whether later texts change it or add to it.
+- After the deletion of a replacement: the older fact is still replaced.
 - After any wording and verdicts of a guest: the facts of a trusted author stay in the prompt.
 - After a conversation's prompt: all regions give the same text, and with room for all it has every
   fact that holds.

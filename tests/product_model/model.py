@@ -183,6 +183,7 @@ class Model:
         """Return the verdicts that must hold, and those that may, by the ids of both facts.
 
         Once a judged fact has been changed, the order of later undos decides whether one returns.
+        A replacement outlasts the deletion of the newer fact, but not its undo.
         """
         certain, possible = {}, {}
         for place, claims in self.judged.items():
@@ -190,6 +191,10 @@ class Model:
                 continue
             pair = tuple(place.key.split())
             shown = [self.live(Place(space, "fact", key, user)) for key in pair]
+            later = self.places[Place(space, "fact", pair[0], user)]
+            was_deleted = any(one.value == REMOVED and claims[0] in one.hides for one in later)
+            if was_deleted and self.stated[place] == "replaces" and shown[1] == [claims[1].value]:
+                possible[pair[::-1]] = "replaced_by"
             if shown != [[claim.value] for claim in claims]:
                 continue
             is_untouched = not any(claim.was_hidden for claim in claims)

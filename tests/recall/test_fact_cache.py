@@ -105,8 +105,8 @@ def test_expired_replacement_is_gone_from_the_verdict_of_a_cached_fact():
         assert any(hit.fact.replaced_by for hit in await facts.recall(QUESTION))
         later_us = memory.now_us() + 601_000_000
         with patch.object(memory.search_service, "_now_us", lambda: later_us):
-            (hit,) = await facts.recall(QUESTION)
-            assert [(one.gone, str(one.claim)) for one in hit.fact.verdicts] == [(True, "")]
+            verdicts = [one for hit in await facts.recall(QUESTION) for one in hit.fact.verdicts]
+            assert [(one.gone, str(one.claim)) for one in verdicts] == [(True, "")] * 2
 
     with_lockers(1, body)
 

@@ -186,9 +186,9 @@ class Deleter:
         Returns ``None``, and commits nothing, without such a turn or if the commit is refused. An
         open transaction gets no endings, since an older member would make all of it fail.
         """
-        if self._commit is None:
+        ids = [one.id for one in going if cited_ids(one) and highest_trust(one) <= self._trust]
+        if self._commit is None or not ids:
             return None
-        ids = [one.id for one in going if one.evidence and highest_trust(one) <= self._trust]
         endings = [
             ending(self._facts._space, turn, fact.id, BY_EVIDENCE)
             for fact in await held(self._everywhere(), ids)

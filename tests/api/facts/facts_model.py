@@ -239,7 +239,7 @@ class Model:
             claim = {**_as_said_by(speaker, shown), **changes}
             if say.repeats(claim, claims, until_us, labels):
                 return
-            say.claim(claim, claims, until_us)
+            say.claim(claim, claims, until_us, ends_fact=expires_at_us is not None)
         elif say.labels_stand(labels):
             return
         say.label(labels)
@@ -291,12 +291,21 @@ class _Saying:
         """End words without a new value."""
         self._say(part, None, ends, None)
 
-    def claim(self, claim: Any, seen: Iterable[Word], until_us: int | None) -> None:
+    def claim(
+        self, claim: Any, seen: Iterable[Word], until_us: int | None, *, ends_fact: bool = False
+    ) -> None:
         """Write a claim that replaces the observed ones, as far as the author's trust allows.
 
-        Equal claims of other authors stay, because a fact keeps all its authors.
+        Equal claims of other authors stay, because a fact keeps all its authors. With ``ends_fact``
+        they stay only if they expire in time.
         """
-        self._say("claim", claim, self._ended(claim, seen), until_us)
+        longer = [
+            word
+            for word in (seen if ends_fact else ())
+            if word.speaker.trust <= self._speaker.trust
+            and (word.expires_at_us is None or word.expires_at_us > until_us)
+        ]
+        self._say("claim", claim, self._ended(claim, seen) + longer, until_us)
 
     def _ended(self, claim: Any, seen: Iterable[Word]) -> list[Word]:
         speaker = self._speaker

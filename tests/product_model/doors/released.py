@@ -97,6 +97,9 @@ class Released(Door):
         if parts_of(call).name == "facts.get" and self.name == "0.4.0" and answer:
             if any(verdict["trust"] < answer["trust"] for verdict in answer["verdicts"]):
                 raise NotOffered
+        # These calls read verdicts in the client, which knows no endings before 0.7.0.
+        if parts_of(call).name in ("facts.get", "facts.as_of") and "0.4" < self.name < "0.7":
+            return Answer(answer, lambda found: _known(answer, _without_endings(found)))
         if links_of(call)[0].name == "export":
             # Clients of releases have tuples where an export has lists.
             return in_json(as_json(answer))
@@ -115,6 +118,12 @@ class Released(Door):
         if method == "recall" and self.name == "0.4.0":
             return Answer(answer, lambda found: _known(answer, _without_guesses(found)))
         return Answer(answer, partial(_known, answer))
+
+
+def _without_endings(found: Any) -> Any:
+    if isinstance(found, list):
+        return [*map(_without_endings, found)]
+    return found and replace(found, verdicts=tuple(v for v in found.verdicts if not v.gone))
 
 
 def _without_streams(keys: dict[str, list[str]]) -> dict[str, list[str]]:

@@ -10,6 +10,7 @@ from typing import Any
 
 from crdtmem import Closed
 from tests.product_model.calls import IT, MEMORY, items, within
+from tests.product_model.model import REMOVED
 from tests.product_model.rules.facts import (
     add_fact,
     check_facts,
@@ -55,6 +56,11 @@ def relate_facts(step: Step) -> None:
     assert not {old, new} <= {fact.id for fact in step.read(assemble).facts}
     check_whole_prompt(step, "Where does the boat lie?", step.user)
     check_reranking(step, facts, "Where does the boat lie?")
+    if relation == "replaces":
+        step.write(facts.delete(new))
+        note_fact(step, new, REMOVED)
+        step.expect([*step.read(facts.get(old)).replaced_by], [new])
+        check_facts(step, step.labels, step.user)
 
 
 @rule
