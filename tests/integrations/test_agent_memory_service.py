@@ -50,6 +50,8 @@ class Said:
     town: str
     id: str
     is_removed: bool = False
+    is_set_aside: bool = False
+    """Whether its id was used again without an evident edit, so that only its text is hidden."""
 
     @property
     def text(self):
@@ -64,15 +66,27 @@ async def held(service, region, user):
     return list(await service.regions[region].space("memories").facts.of(user=user).get_all())
 
 
+async def is_last_and_recent(service, region, said):
+    turns = [one for one in await held(service, region, said.user) if one.source]
+    last = max(turns, key=lambda one: one.created_at_us)
+    age_s = abs(service.regions[region].now_us() - last.created_at_us) / 1e6
+    return said.town in last.text and age_s <= 6 * 3_600
+
+
 async def act(service, log, region, action):
     """Carry out an action. With no message to edit or forget, the user sends a new one."""
     chat = (await service.workers(region))[action.worker].of(action.user, "chat")
     ids = {str(fact): fact.id for fact in await held(service, region, action.user)}
-    earlier = [one for one in reversed(log) if one.text in ids and not one.is_removed]
+    earlier = [
+        one for one in reversed(log) if one.text in ids and not (one.is_removed or one.is_set_aside)
+    ]
     name = f"m{len(log)}"
     if earlier and action.verb != "say":
         chosen = earlier[action.back % len(earlier)]
-        chosen.is_removed, name = True, chosen.id
+        chosen.is_removed = action.verb != "edit" or await is_last_and_recent(
+            service, region, chosen
+        )
+        chosen.is_set_aside, name = not chosen.is_removed, chosen.id
         if action.verb != "edit":
             by_fact = action.verb == "forget fact" and chosen.fact in ids
             answer = await chat.acall_tool("forget", ids[chosen.fact if by_fact else chosen.text])
@@ -115,14 +129,19 @@ async def check_prompts_have_only_kept_messages(service, log, region):
             prompt = await prompt_of(service, region, user, f"What did I say of {said.town}?")
             shown = set(TOWN.findall(prompt))
             assert shown <= kept, prompt
+            if said.is_set_aside:
+                assert said.text not in prompt
+                continue
             assert said.town in shown or said.town not in kept or said.kind == "home", prompt
 
 
-async def check_opposite_facts_are_marked(service, _, region):
+async def check_opposite_facts_are_marked(service, log, region):
     for user in USERS:
         homes = [one for one in await held(service, region, user) if "lives in" in str(one)]
         standing = [one for one in homes if not one.replaced_by]
-        assert standing or not homes
+        moves = [one for one in log if (one.user, one.kind) == (user, "home")]
+        # Without its latest home, a user has none: an earlier one stays ended.
+        assert standing or not homes or moves[-1].is_removed or moves[-1].is_set_aside
         prompt = await prompt_of(service, region, user, "Where do I live?")
         for one, other in combinations(standing, 2):
             assert one.rivals, (str(one), str(other), prompt)
@@ -170,6 +189,7 @@ CASES = {
     "middle home forgotten apart": [EU, EU, WAIT, CUT, US, at("eu", "forget fact")],
     "forgotten while learned": [at("eu", model_s=20), CUT, at("us", "forget turn"), WAIT, WAIT],
     "edited while learned": [at("eu", model_s=0.4), CUT, at("us", "edit"), WAIT],
+    "earlier id used again": [EU, EU, EU, WAIT, at("eu", "edit", back=1)],
     "edited on both sides": [EU, WAIT, CUT, at("eu", "edit"), at("us", "edit")],
     "refused turn edited": [at("eu", kind="refused"), WAIT, at("eu", "edit")],
     "crash after refusal": [at("eu", kind="refused"), at("eu", model_s=0.4), Fault("crash", "eu")],
