@@ -107,6 +107,10 @@ def test_ending_is_read_but_not_written_beside_a_released_member(tmp_path, caplo
                 assert agent.wait_for_learning()
         assert caplog.text.count("the earlier text stays in prompts") == 2
         facts = here.space("memories").facts.of(user="alice")
-        facts.of(session="june").delete_all()
+        asyncio.run(agree(old, new))
+        with connect_sync(old.url, timeout_ms=60_000) as there:
+            june = there.space("memories").facts.of(user="alice", session="june")
+            reply = june.add("Noted.", source="turn:assistant")
+            assert reply.id in june.delete(june.search("lives in Oslo")[0].id).linked
         asyncio.run(agree(old, new))
         assert [one.text for one in facts.every() if one.replaced_by] == ["The user lives in Rome."]

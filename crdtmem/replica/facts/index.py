@@ -29,7 +29,7 @@ from collections.abc import (
     Sequence,
     Sized,
 )
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from heapq import merge
 from itertools import chain, islice
 from typing import Any, Final
@@ -52,13 +52,13 @@ from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.replica.facts.everybody import NewestOfUsers, UserScan, Viewed, views_in
 from crdtmem.replica.facts.rows import (
     AS_WRITTEN,
+    EARLIEST,
     EXPIRING,
     SEVERAL,
     UNCERTAIN,
     FactRows,
     Listed,
     Row,
-    creation_period,
     exact_row,
     listed,
 )
@@ -433,6 +433,14 @@ class FactIndex:
 
         With ``ids_only`` the values may be empty.
         """
+        match query.where:
+            case {"created_at_us": {"gte": int(first_us)}} if (
+                type(query.where.get(EARLIEST)) is int
+            ):
+                where = dict(query.where)
+                count, query = where.pop(EARLIEST), replace(query, where=where)
+                if page := (yield from self._earliest(space, query, first_us, count, reader_of)):
+                    return page
         wanted = query.compiled()
         moment = sum(self._state.vector.values())
         after, begun = _parse_cursor(query.after, moment)
@@ -488,8 +496,6 @@ class FactIndex:
         found: list[tuple[Position, str]] = []
         size = min(query.limit + 1, _SLICE)
         united = yield from self._positions_in_several_rows(space, query)
-        if united is None and (period := creation_period(query.where)):
-            united = yield from self._positions_in_period(space, query, period)
         while len(found) <= query.limit:
             ready = [] if united is not None else (yield from self._ready(space, query))
             former.catch_up()
@@ -526,26 +532,32 @@ class FactIndex:
             return None
         return (yield from held.positions(rows))
 
-    def _positions_in_period(
-        self, space: SpaceName, query: FactQuery, period: tuple[int, int]
-    ) -> Generator[None, None, list[Listed] | None]:
-        """Return the positions of a scope's facts that were created in a period, if few were."""
-        if self._is_about_all_users(space, query.scopes):
+    def _earliest(
+        self, space: SpaceName, query: FactQuery, first_us: int, count: int, reader_of: ReaderOf
+    ) -> Generator[None, None, FactPage | None]:
+        """Find the first matches by creation, with all that are as old as the last of them.
+
+        Returns ``None`` if they exceed a page or a slice, so that the caller lists all matches.
+        """
+        if query.after is not None or self._is_about_all_users(space, query.scopes):
             return None
-        found: list[Listed] = []
-        for one in self.users.spaces_for(space, query.scopes):
-            _pinned = self._state.table(one, FACT).slots
-            held = yield from self._catch_up(one)
-            rows = self._rows_of(one, held, query)
-            some: list[Listed] | None = None
-            if held.size(rows) <= query.limit:
-                some = yield from held.positions(rows)
-            elif len(rows) == 1:
-                some = yield from held.created_in(rows[0], period, _SLICE)
-            if some is None:
+        ready, wanted = (yield from self._ready(space, query)), query.compiled()
+        lists = []
+        for held, row in ready:
+            lists.append((yield from held.created_since(row, first_us, _SLICE + 1)))
+        views = self._views(space, query.scopes, reader_of())
+        found, last_us = dict[str, FactView](), 0
+        for at, (created_us, key) in enumerate(merge(*lists)):
+            if len(found) >= count and created_us > last_us:
+                break
+            if at == _SLICE or len(found) == query.limit:
                 return None
-            found += some
-        return sorted(found)
+            view = views.of(key)
+            if view is not None and view.look("created_at_us") == created_us and wanted(view.look):
+                found[key], last_us = view, created_us
+        newest = sorted(found, key=lambda key: found[key].position, reverse=True)
+        facts, looked_at = yield from _values([(key, found[key]) for key in newest], wanted)
+        return FactPage(facts, None) if looked_at == len(found) else None
 
     def ids_of_users(
         self, space: SpaceName, users: Sequence[str | None]

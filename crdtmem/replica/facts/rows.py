@@ -51,6 +51,8 @@ UNCERTAIN: Final[Row] = ("", "uncertain")
 """The users' facts whose source or kind depends on the reader: see ``exact_row``."""
 EXPIRING: Final[Row] = ("", "expiring")
 """The users' other facts whose claim expires."""
+EARLIEST: Final = "$earliest"
+"""Lets a listing with ``created_at_us: {"gte": …}`` end after about so many earliest matches."""
 _NO_TURN_OF: Final = "no turn of"
 _OF_KIND: Final = "kind:"
 _CITING: Final = "citing"
@@ -58,7 +60,6 @@ _KIND_NAME: Final = f"metadata.{KIND}"
 _MESSAGE_NAME: Final = f"metadata.{MESSAGE}"
 _SORTED_AT_EACH_READ: Final = 48
 _CREATION_ORDERS: Final = 8
-_NEVER_US: Final = 1 << 62
 _NONE: Final[frozenset[str]] = frozenset()
 
 
@@ -123,16 +124,6 @@ def exact_row(scopes: Mapping[str, str] | None, where: Mapping[str, Any]) -> Row
     return _row_of_user(scopes["user"], kind) if len(where) == 1 + (type(kind) is str) else None
 
 
-def creation_period(where: Mapping[str, Any]) -> tuple[int, int] | None:
-    """Return the first time of creation that a filter admits, and a time after the last."""
-    match where:
-        case {"created_at_us": {"gte": int(first_us), "lt": int(end_us)}}:
-            return first_us, end_us
-        case {"created_at_us": {"gte": int(first_us)}}:
-            return first_us, _NEVER_US
-    return None
-
-
 class FactRows:
     """The rows of one space.
 
@@ -184,7 +175,7 @@ class FactRows:
             for row in (ALL, *(before | now)):
                 if row in self._orders:
                     self._note(row, key)
-        for row in (ALL, *now) if self._created else ():
+        for row in (ALL, *(before | now)) if self._created else ():
             if row in self._created and not self._created[row].note((key,)):
                 del self._created[row]
 
@@ -241,19 +232,21 @@ class FactRows:
             yield
         return (yield from sorted_in_slices(items))
 
-    def created_in(
-        self, row: Row, period: tuple[int, int], most: int
-    ) -> Generator[None, None, list[Listed] | None]:
-        """Return the positions of a row's facts of a ``creation_period``; ``None`` if too many."""
+    def created_since(
+        self, row: Row, first_us: int, most: int
+    ) -> Generator[None, None, list[tuple[int, str]]]:
+        """Return a row's first ids from a time of creation on; an id may have a former time."""
         if (order := self._created.get(row)) is None:
             rows = proxy(self)
             order = LazyOrder(partial(FactRows.ids, rows, row), partial(FactRows._creations, rows))
         self._created.put(row, order)
-        yield from order.catch_up()
-        found = [*islice(order.between((period[0], ""), (period[1], "")), most + 1)]
-        if len(found) > most:
-            return None
-        return sorted({item for _, key in found for item in self._listed(key)})
+        while True:
+            yield from order.catch_up()
+            found = [*islice(order.after((first_us, "")), most)]
+            if not (deleted := [one for one in found if one[1] not in self.rows]):
+                return found
+            order.discard(deleted)
+            yield
 
     def _creations(self, key: str) -> list[tuple[int, str]]:
         claims = as_siblings((self._table.slots.get(key) or {}).get(CLAIM))

@@ -87,6 +87,7 @@ class Side:
         self.items += new
 
     def remember(self, chat, topics):
+        self.say(chat, topics)
         for fact in self.of("learned", topic=min(topics), ended_by=set())[:1]:
             if not self.of("stored", text=fact.text):
                 self.talk.chat("").remember(fact.text)
@@ -151,6 +152,11 @@ class Side:
         self.talk.facts.update(item.id, ttl_ms=500)
         self.drop([item])
 
+    def forget_fact(self, item):
+        """Forget the newest learned fact, preferably one that a program has stored too."""
+        both = [one for one in self.of("learned") if self.of("stored", text=one.text)]
+        self.forget([item, *self.of("learned"), *both][-1])
+
     def forget(self, item):
         answer = self.talk.chat("new").call_tool("forget", item.id)
         if self.of("learned", turn=item):
@@ -185,7 +191,9 @@ _SPEECH = st.tuples(
     st.sampled_from(["may", "june"]),
     st.dictionaries(st.sampled_from([*MARKED, "home"]), st.booleans(), min_size=1),
 )
-_REMOVALS = "delete delete_alone filter filter_with_linked purge delete_chat expire forget"
+_REMOVALS = (
+    "delete delete_alone filter filter_with_linked purge delete_chat expire forget forget_fact"
+)
 _REMOVAL = st.tuples(st.sampled_from(_REMOVALS.split()), st.integers(0, 40))
 
 
