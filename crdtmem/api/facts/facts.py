@@ -716,14 +716,14 @@ class Facts(FactsRead):
                 operation = made_from(operation, fact.context)
             is_last = expect is None and attempt == _ATTEMPTS - 1
             beside = await self._marking_repetitions(fact, said)
-            beside += self._withdrawals(fact, operation)
+            beside += (revivals := self._withdrawals(fact, operation))
             if said.get("ttl_ms") is not None:
                 beside += self._removing_longer_claims(fact, operation)
             written = await self._commit(operation, beside, is_last=is_last)
             if not isinstance(written, Context):
                 for step in beside if self._in_transaction else ():
                     await self._apply(made_from(step, fact.context))
-                return self._outcome(fact_id, "update", "", fact, written)
+                return self._outcome(fact_id, "update", _note_on(revivals), fact, written)
             since = written
             if expect is not None:
                 raise _condition_failed(await self._require(fact_id, since))
@@ -1243,6 +1243,12 @@ def _own_claims(expect: AnyObserved, fact: Fact) -> Observed:
     """Return a token without the claims of a fact's rivals, which ``conflicts`` adds to it."""
     rivals = {parse_dot(claim.dot) for claim in fact.rivals.values()}
     return Observed(Observed.of(expect).dots - rivals)
+
+
+def _note_on(revivals: Sequence[Operation]) -> str:
+    """Return a note on the facts that hold again, since their replacement was reworded."""
+    ids = ", ".join([step.key for step in revivals])
+    return ids and f"it no longer replaces {ids}; relate them again if it should"
 
 
 def _condition_failed(fact: Fact) -> ConditionFailed:

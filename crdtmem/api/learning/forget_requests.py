@@ -17,6 +17,7 @@ from crdtmem.api.facts.linked import learned_facts, learned_ids, telling
 from crdtmem.api.facts.messages import USER, Message
 from crdtmem.api.learning.matters import (
     Matter,
+    asks_only_to_forget,
     asks_to_forget,
     is_about,
     sentences_of,
@@ -35,12 +36,12 @@ from crdtmem.errors import ConditionFailed
 def is_request(text: str, matters: Sequence[Matter], *, has_begun_turn: bool) -> bool:
     """Return whether a user's message has asked to forget some matters.
 
-    Unless it has begun the turn that forgot them, it must both ask and name a matter.
+    Unless it has begun the turn that forgot them, it must name a matter, and ask for nothing else.
     """
     if not matters or without_request(text, matters) == text:
         return False
     return has_begun_turn or any(
-        asks_to_forget(one) and is_about(one, matters) for one in sentences_of(text)
+        asks_only_to_forget(one, matters) and is_about(one, matters) for one in sentences_of(text)
     )
 
 

@@ -50,7 +50,7 @@ def says_more(message: str, fact: str) -> bool:
 
 def asks_to_forget(text: str) -> bool:
     """Return whether a text has a word such as "forget" or "delete"."""
-    return has_cue(text, "forgets") and not has_cue(text, "reminds")
+    return (has_cue(text, "forgets") or has_cue(text, "deletes")) and not has_cue(text, "reminds")
 
 
 def sentences_of(text: str) -> list[str]:
@@ -89,13 +89,32 @@ class Matter(NamedTuple):
     def is_repeated_by(self, clause: str, asking: str) -> bool:
         """Return whether a clause has all terms, or all by which ``asking`` names the matter.
 
-        A clause with a further name or number, such as a new dose, is a statement of its own.
+        A clause with a further word, as in "My son has epilepsy", is a statement of its own.
         """
         terms, named = {*_terms(clause)}, self.terms.intersection(_terms(asking))
-        if not (self.terms and _names(clause) <= self.terms):
+        if not self.terms:
             return False
         is_named = bool(named) and named <= terms and not has_cue(clause, "vital")
-        return is_named or self.terms <= terms or self.is_all_of(clause)
+        is_told = is_named or self.terms <= terms or self.is_all_of(clause)
+        return is_told and not _further_words(clause, [self])
+
+
+def _further_words(clause: str, matters: Sequence[Matter]) -> int:
+    """Return how many words a clause has besides those of some matters and of a request."""
+    known = frozenset[str]().union(*[one.terms for one in matters])
+    rest = _TERM.sub(lambda word: "" if known.intersection(_terms(word[0])) else word[0], clause)
+    return topic_words(rest, "forgets", "deletes", "disowns")
+
+
+def asks_only_to_forget(clause: str, matters: Sequence[Matter]) -> bool:
+    """Return whether a clause asks to forget or delete, and names little besides some matters."""
+    return asks_to_forget(clause) and _further_words(clause, matters) <= 1
+
+
+def _is_request(clause: str, matters: Sequence[Matter]) -> bool:
+    """Return whether a clause asks to forget, unlike "Remove the nuts from all my recipes"."""
+    is_plain = asks_to_forget(clause) and has_cue(clause, "forgets")
+    return is_plain or asks_only_to_forget(clause, matters)
 
 
 def is_about(text: str, matters: Sequence[Matter]) -> bool:
@@ -106,8 +125,8 @@ def is_about(text: str, matters: Sequence[Matter]) -> bool:
 def without_request(message: str, matters: Sequence[Matter]) -> str:
     """Return a message without the clauses that ask to forget some matters, or repeat them."""
     sentences = [[*filter(None, _CLAUSE_END.split(one))] for one in sentences_of(message)]
-    cued = [one for clauses in sentences for one in clauses if asks_to_forget(one)]
-    # Beside "Forget Tom", "Remove satay from my order" is another request.
+    cued = [one for clauses in sentences for one in clauses if _is_request(one, matters)]
+    # Beside "Forget Tom", "Forget the table" is another request.
     asking = [one for one in cued if is_about(one, matters)] or cued[:1]
     kept, is_whole = list[str](), True
     for clauses in sentences:

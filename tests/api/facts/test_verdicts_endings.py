@@ -82,7 +82,7 @@ async def test_undo_of_the_newer_fact_revives_the_older_one_that_it_restores(mem
 @in_both_layouts
 async def test_deletion_of_a_reworded_replacement_ends_nothing(memory):
     facts, rome, oslo = await moved(memory)
-    await facts.update(oslo, text="Her son lives in Oslo.")
+    assert rome in (await facts.update(oslo, text="Her son lives in Oslo.")).reason
     await facts.delete(oslo)
     assert await is_current(facts, rome)
 

@@ -61,6 +61,15 @@ def test_request_that_a_second_turn_confirms_stays_out(talk):
     assert talk.ids().keys() == {"Yes."}
 
 
+@pytest.mark.parametrize("verb", ["Delete", "Forget"])
+def test_earlier_request_for_other_work_stays_with_its_answer(talk, verb):
+    earlier = f"{verb} the flowers for partner Marco and order insulin."
+    talk.say(earlier, answer="Ordered, code KX41.")
+    talk.chat().before("Now forget my partner Marco.")
+    assert earlier in talk.forget(MARCO, "may")
+    assert talk.ids().keys() == {earlier, "Ordered, code KX41."}
+
+
 def test_redelivery_of_a_forgotten_message_stores_no_answer(talk):
     asked = [message("Again, my partner is Marco.")]
     talk.say(asked, answer="Marco sounds nice.")

@@ -7,6 +7,7 @@ import pytest
 from crdtmem.api.learning.matters import Matter, without_request
 
 DOSE, PARTNER = "The user takes 10 mg of warfarin.", "The user's partner is Tom."
+NUTS, EPILEPSY = "The user is allergic to nuts.", "The user has epilepsy."
 
 
 @pytest.mark.parametrize(
@@ -27,9 +28,21 @@ DOSE, PARTNER = "The user takes 10 mg of warfarin.", "The user's partner is Tom.
             "Forget that.",
             "I live at 4 Mill Road in Leeds.",
         ),
-        ("The user has epilepsy.", "Delete my diagnosis. Nobody must know of my epilepsy.", ""),
-        ("The user has epilepsy.", "Bitte vergiss, dass ich Epilepsie habe.", ""),
+        (EPILEPSY, "Delete my diagnosis. Nobody must know of my epilepsy.", ""),
+        (EPILEPSY, "Bitte vergiss, dass ich Epilepsie habe.", ""),
         (PARTNER, "Vergiss bitte, dass mein Freund Tom heißt.", ""),
+        (PARTNER, "Forget all that I told you about my time with Tom last summer.", ""),
+        (PARTNER, "Please remove everything about Tom.", ""),
+        (PARTNER, "", "Tom is gone. Remove nuts from all my recipes because of my allergy."),
+        ("The user has gallstones.", "", "The surgeon had to remove my gallbladder."),
+        ("The user has a cat.", "", "Delete the cat food order and order my insulin."),
+        (NUTS, "", "Actually it's my daughter who is allergic to nuts."),
+        (NUTS, "Forget that.", "I am allergic to nuts only when they are raw."),
+        (DOSE, "Forget the warfarin,", "my doctor replaced warfarin with apixaban."),
+        (EPILEPSY, "Forget the epilepsy.", "My son has epilepsy, not me."),
+        (EPILEPSY, "I told you on Monday that I have epilepsy. Please forget that.", ""),
+        (EPILEPSY, "Forget what I told you, that I have had epilepsy since 2019.", ""),
+        (EPILEPSY, "I have epilepsy. That is private, forget it.", ""),
     ],
 )
 def test_request_loses_only_the_clauses_on_the_matter(fact, dropped, kept):

@@ -23,6 +23,8 @@ Purpose = Literal[
     "vital",
     "profile",
     "forgets",
+    "deletes",
+    "disowns",
     "reminds",
 ]
 
@@ -44,11 +46,11 @@ def has_cue(text: str, purpose: Purpose) -> bool:
     return _pattern(purpose).search(literal) is not None
 
 
-def topic_words(text: str) -> int:
+def topic_words(text: str, *ignored: Purpose) -> int:
     """Return about how many words of a message name a topic: none in "Yes, please do"."""
     rest = _folded(text[:_READ_LETTERS])
-    for pattern in (_pattern("resumes"), _pattern("continues"), _pattern("filler")):
-        rest = pattern.sub(" ", rest)
+    for purpose in (*ignored, "resumes", "continues", "filler"):
+        rest = _pattern(purpose).sub(" ", rest)
     rest, letters = _UNSPACED.subn(" ", rest)
     return len({*_WORD.findall(rest)}) + (letters + 1) // _LETTERS_PER_WORD
 
