@@ -88,6 +88,8 @@ from crdtmem.replica.wait_queue import (
     erased_meanwhile_error,
     is_full,
     key_ended_meanwhile_error,
+    lost_in,
+    lost_needs,
     no_longer_writes,
     not_a_member,
     not_covered,
@@ -190,8 +192,8 @@ class Replica(ReadSide):
         pending.gather_needs()
         if not pending.covered(self.state.vector):
             pending.erasures = len(self.erased.erasures)
-            if deadline_us <= now_us:
-                return [Reply(ticket, error=not_covered())]
+            if (lost := lost_needs(pending, self.inbox.ends)) or deadline_us <= now_us:
+                return [Reply(ticket, error=not_covered(lost))]
             if ticket is not None and self._waiting.is_crowded(transaction, self.limits):
                 return [Reply(ticket, error=overloaded())]
             self._waiting.park(pending)
@@ -210,8 +212,8 @@ class Replica(ReadSide):
             vector = self.shard.lowered(vector, self.state.vector)
         if self.state.vector.dominates(vector):
             return [Reply(ticket, self.context)]
-        if deadline_us <= now_us:
-            return [Reply(ticket, error=not_covered())]
+        if (lost := lost_in(vector, self.inbox.ends)) or deadline_us <= now_us:
+            return [Reply(ticket, error=not_covered(lost))]
         if self._waiting.readers >= self.limits.waiters:
             return [Reply(ticket, error=overloaded())]
         self._waiting.expect(ticket, vector, deadline_us)
@@ -792,7 +794,7 @@ class Replica(ReadSide):
 
     def _wake(self, now_us: int) -> list[Effect]:
         """Queue transactions whose dots have arrived; refuse those past their deadline."""
-        ready, effects = self._waiting.wake(self.state.vector, now_us)
+        ready, effects = self._waiting.wake(self.state.vector, now_us, self.inbox.ends)
         for pending in ready:
             has_api_key_ended = pending.transaction.has_api_key_ended
             if self.erased.is_erased_while_waiting(pending):

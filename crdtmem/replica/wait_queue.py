@@ -3,7 +3,8 @@
 A write that supersedes a dot must not be staged before this replica has joined the dot, or the
 supersession would be lost. A reader may require a context that it has seen elsewhere. Both name the
 dots that they need. After every publication, and at their deadlines, covered ones continue and
-overdue ones are refused with ``NotCovered``.
+overdue ones are refused with ``NotCovered``. So are, at once, those that need a *lost* dot: one
+beyond the last sequence of its replica that can ever be joined (``Inbox.ends``).
 
 Queues are bounded by number and by bytes. Parked transactions may wait for a day, so they take at
 most half of the room.
@@ -34,6 +35,7 @@ from crdtmem.replica.transaction import Transaction
 
 _RETRY_MS: Final = 200
 _CATCH_UP_MS: Final = 1_000
+_NO_ENDS: Final[Mapping[int, int]] = {}
 
 
 def needs_in_slices(transaction: Transaction) -> Generator[None, None, VersionVector]:
@@ -146,7 +148,9 @@ class WaitingRoom:
             or 2 * (self.size + transaction.size) > limits.queue_bytes
         )
 
-    def wake(self, vector: VersionVector, now_us: int) -> tuple[list[Pending], list[Effect]]:
+    def wake(
+        self, vector: VersionVector, now_us: int, ends: Mapping[int, int] = _NO_ENDS
+    ) -> tuple[list[Pending], list[Effect]]:
         """Remove and return the covered transactions; also return the answers that are due."""
         ready: list[Pending] = []
         answers: list[Effect] = []
@@ -155,16 +159,16 @@ class WaitingRoom:
         for pending in self.take_parked():
             if pending.covered(vector):
                 ready.append(pending)
-            elif pending.deadline_us <= now_us:
-                answers.append(Reply(pending.ticket, error=not_covered()))
+            elif (lost := lost_needs(pending, ends)) or pending.deadline_us <= now_us:
+                answers.append(Reply(pending.ticket, error=not_covered(lost)))
             else:
                 self.park(pending)
         readers, self._readers = self._readers, {}
         for number, (ticket, wanted, deadline_us) in readers.items():
             if vector.dominates(wanted):
                 answers.append(Reply(ticket, Context(vector)))
-            elif deadline_us <= now_us:
-                answers.append(Reply(ticket, error=not_covered()))
+            elif (lost := lost_in(wanted, ends)) or deadline_us <= now_us:
+                answers.append(Reply(ticket, error=not_covered(lost)))
             else:
                 self._readers[number] = (ticket, wanted, deadline_us)
         return ready, answers
@@ -220,8 +224,33 @@ def excluded() -> ReplicaHalted:
     )
 
 
-def not_covered() -> NotCovered:
-    """Return the error for dots that were not joined before the deadline."""
+def lost_in(wanted: Mapping[int, int], ends: Mapping[int, int]) -> dict[int, int]:
+    """Return the replicas of which a vector names lost dots, each with its last valid sequence."""
+    return {one: ends[one] for one, last in wanted.items() if last > ends.get(one, last)}
+
+
+def lost_needs(pending: Pending, ends: Mapping[int, int]) -> dict[int, int]:
+    """Return the same as ``lost_in``, for all that a transaction waits for."""
+    if not ends:
+        return {}
+    lost = {
+        replica: ends[replica]
+        for dot in pending.needs
+        if dot & SEQUENCE_MASK > ends.get(replica := dot >> SEQUENCE_BITS, SEQUENCE_MASK)
+    }
+    return lost | lost_in(pending.after, ends)
+
+
+def not_covered(lost: Mapping[int, int] = _NO_ENDS) -> NotCovered:
+    """Return the error for dots that were not joined before the deadline, or that are ``lost``."""
+    if lost:
+        return NotCovered(
+            "this operation stands on writes that will never arrive: their node has lost them, or "
+            "was removed from the cluster before it had passed them on",
+            hint="read again, and go on with the new context; a node that still holds such writes "
+            "lists them in `crdtmem rescue list`",
+            lost={f"{replica:016x}": last for replica, last in sorted(lost.items())},
+        )
     return NotCovered(
         "the writes that this operation stands on had not arrived here by its deadline",
         hint="wait longer, or use the node that has them; a read may leave out at_least, "
