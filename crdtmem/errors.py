@@ -162,6 +162,11 @@ class NotCovered(LocalError):
 
     Wait longer, or ask another node. If the only node that had them is lost,
     ``client.forget_seen()`` accepts the older state.
+
+    ``details["lost"]`` means that the writes can never arrive, as after an eviction or a restore.
+    It maps replica ids to their last valid sequence. A client raises this once and goes on, so
+    repeat the call. A token that you passed keeps failing: pass ``details["resume"]`` instead,
+    which is the token without those writes, or read again.
     """
 
     code = "not_covered"

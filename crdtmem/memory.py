@@ -60,11 +60,13 @@ from crdtmem.crdt.text.timestamps import Moment
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.engine import Engine
+from crdtmem.errors import NotCovered
 from crdtmem.history.time_travel import HistoryReader
 from crdtmem.history.timeline import history_gap
 from crdtmem.html_tables import Results
 from crdtmem.local.former_names import BatchFeed as BatchFeed
 from crdtmem.local.former_names import FormerNames
+from crdtmem.local.lone_store import explained, refuse_if_lost
 from crdtmem.local.reads import LocalReads
 from crdtmem.local.writes import RESERVED_IDS as RESERVED_IDS
 from crdtmem.local.writes import LocalWrites, answered
@@ -339,12 +341,17 @@ class Memory(MemoryBase, FormerNames):
 
     async def wait_for(self, context: AnyContext, *, timeout_ms: int = 10_000) -> Context:
         self.runtime.check_alive()
-        wanted = Context.of(context).vector
+        context = Context.of(context)
+        wanted = context.vector
+        refuse_if_lost(self.engine, context)
         ticket: asyncio.Future[Context] = self.runtime.ticket()
         now = self.runtime.now_us()
         deadline_us = now + timeout_ms * 1_000
         self.runtime.apply(self.engine.wait(ticket, awaited(wanted), now, deadline_us))
-        joined = await answered(self.runtime, ticket)
+        try:
+            joined = await answered(self.runtime, ticket)
+        except NotCovered as error:
+            raise explained(error, self.engine, context) from None
         # With marks and other shards' writes: a client waits until the answer covers its question.
         return joined if joined.vector.dominates(wanted) else joined.merge(Context(wanted))
 

@@ -247,8 +247,9 @@ def not_covered(lost: Mapping[int, int] = _NO_ENDS) -> NotCovered:
         return NotCovered(
             "this operation stands on writes that will never arrive: their node has lost them, or "
             "was removed from the cluster before it had passed them on",
-            hint="read again, and go on with the new context; a node that still holds such writes "
-            "lists them in `crdtmem rescue list`",
+            hint="read again without the token, which is at_least or X-Context, or with the one in "
+            "the detail resume; a node that still holds such writes lists them in "
+            "`crdtmem rescue list`",
             lost={f"{replica:016x}": last for replica, last in sorted(lost.items())},
         )
     return NotCovered(

@@ -67,6 +67,7 @@ from crdtmem.crdt.version_vector import (
 )
 from crdtmem.errors import CrdtmemError, LimitExceeded, MalformedFrame, NotCovered
 from crdtmem.history.written_keys import AuthorWrites, Key
+from crdtmem.local.lone_store import refuse_if_lost
 from crdtmem.memory import Memory
 from crdtmem.node.access.covered_parts import CoveredParts
 from crdtmem.node.access.grant import Grant
@@ -290,6 +291,7 @@ class _MemoryVerbs:
         check_task_writes(transaction, memory.engine, request.grant, request.has_left)
         needs = await memory.turns.run(needs_in_slices(transaction))
         if not (self._has_joined(Context(needs)) and self._has_joined(options.after)):
+            refuse_if_lost(memory.engine, options.after)
             request.release_admission()
         tracing = tracer()
         span = None if tracing is None else NodeSpan(tracing, parent, options.durability)
@@ -305,6 +307,7 @@ class _MemoryVerbs:
             cancel_when_key_ends(transaction, request.grant)
         check_task_writes(transaction, memory.engine, request.grant, request.has_left)
         if self._needs_missing_deltas(transaction, options):
+            refuse_if_lost(memory.engine, options.after)
             request.release_admission()
         span = None if tracing is None else NodeSpan(tracing, parent, options.durability)
         # The request itself is the engine's ticket, which saves a task and a future.

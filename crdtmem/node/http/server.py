@@ -23,6 +23,7 @@ import hmac
 import logging
 from collections import Counter
 from collections.abc import Callable, Coroutine, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
@@ -35,10 +36,13 @@ from crdtmem.errors import (
     Closed,
     ConfigError,
     CrdtmemError,
+    InvalidToken,
     LimitExceeded,
+    NotCovered,
     Overloaded,
     Unauthenticated,
 )
+from crdtmem.local.lone_store import explained
 from crdtmem.node.access.gate import LOOK_S, Credential, Gate, no_key_yet
 from crdtmem.node.access.tokens import KEY_PREFIX
 from crdtmem.node.handlers.request import Handler
@@ -269,6 +273,9 @@ class HttpFace:
         self, request: web.BaseRequest, error: CrdtmemError | Refusal
     ) -> web.Response:
         """Return an error as the answer, and count it."""
+        if isinstance(error, NotCovered) and (sent := request.headers.get(CONTEXT)):
+            with suppress(InvalidToken):  # A route that takes no context has not read it.
+                error = explained(error, self.node.memory.engine, Context.parse(sent))
         status, problem, headers = problem_of(error)
         self.errors[problem["code"]] += 1
         return await problem_answer(request, status, problem, headers)
