@@ -31,6 +31,7 @@ from functools import reduce
 from typing import Final
 
 from crdtmem.api.backend import NO_ERASURES, ChangeFeed
+from crdtmem.api.lost_writes import goes_on
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.crdt.batch import SpaceName
@@ -123,6 +124,7 @@ class Follower:
         # removal may come late from a region that is cut off.
         self._expiries: dict[TypedKey, int] = {}
 
+    @goes_on
     async def run(
         self, *, once: bool = False, give_up_s: float | None = None, verify: bool = False
     ) -> None:

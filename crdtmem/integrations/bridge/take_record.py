@@ -17,7 +17,9 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.bridge_records import BRIDGES, RECORD, is_record
+from crdtmem.api.lost_writes import log_loss, lost_of, without_lost
 from crdtmem.api.session import MemoryProtocol, OpenTransaction, Session
+from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import ConditionFailed, ConfigError, LeaseLost, NotCovered
 from crdtmem.integrations.bridge.comparing import checksum_of
 from crdtmem.integrations.bridge.sink import Sink, read_latest_write
@@ -67,18 +69,29 @@ class TakeRecord:
         self.position: str | None = None
         self.done = PAGE_START
         """How much of the page after the position is written."""
+        self.was_set_back = False
+        """Whether the memory has proved that it has lost a part of what was taken."""
 
     def _register(self, *labels: str) -> Any:
         return self._memory.space(*self._bridges_space, *labels).register(self._name)
 
     async def read(self, joined: str = "") -> None:
-        """Load the position, once the node has joined a context. Raises ``NotCovered``."""
+        """Load the position, once the node has joined all of a context that is not lost.
+
+        Raises ``NotCovered``.
+        """
         try:
             position, held = await read_latest_write(self._register(), at_least=joined or None)
         except NotCovered as error:
+            context = Context.parse(joined or Context())
+            if (rest := without_lost(context, lost_of(error))) is not context:
+                log_loss(lost_of(error))
+                self.was_set_back = True
+                await self.read(rest)
+                return
             raise NotCovered(
                 "this node has not received all that another bridge has taken",
-                hint="it will go on then; if those writes are lost, choose another --name",
+                hint="it will go on then, or once the node that has those writes is evicted",
             ) from error
         self.position, self._observed = position, held.observed
         part, _ = await read_latest_write(self._register("parts"))

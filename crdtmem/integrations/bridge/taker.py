@@ -24,6 +24,7 @@ from dataclasses import replace
 from typing import Final
 
 from crdtmem.api.bridge_records import BRIDGES
+from crdtmem.api.lost_writes import goes_on
 from crdtmem.api.session import MemoryProtocol, OpenTransaction, Session
 from crdtmem.crdt.entries import WRITTEN
 from crdtmem.crdt.space_names import space_text
@@ -32,6 +33,7 @@ from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.crdt.version_vector import Context, complete_text
 from crdtmem.errors import (
     ConditionFailed,
+    ConfigError,
     Forbidden,
     FrameTooLarge,
     InvalidValue,
@@ -117,6 +119,7 @@ class Taker:
             verify_every_s if isinstance(source, CheckedSource) else 0
         )
 
+    @goes_on
     async def run(
         self, *, once: bool = False, give_up_s: float | None = None, verify: bool = False
     ) -> None:
@@ -165,8 +168,21 @@ class Taker:
         if isinstance(self._memory, Session) and self._memory.options.durability != "local":
             # The source forgets the last page now, whose write may have timed out.
             await self._commit(record.position, record.done)
-        await self._source.open(record.position)
+        try:
+            await self._source.open(record.position)
+        except ConfigError as error:
+            if not (record.was_set_back and "position" in error.details):
+                raise
+            await self._skip_lost_pages(error.details["position"])
+        record.was_set_back = False
         self._report_progress()
+
+    async def _skip_lost_pages(self, position: str) -> None:
+        """Go on at the position of a table that cannot repeat what the memory has lost."""
+        detail = "the memory has lost changes that it had taken; another --name takes all rows anew"
+        lost = Difference("lost", self._name, "left", detail)
+        await self._commit(position, PAGE_START, lost=[lost])
+        await self._source.open(position)
 
     def _report_progress(self, state: str = "takes") -> None:
         progress = self.progress

@@ -187,6 +187,7 @@ class PostgresSource:
                 f"the memory has {number} pages of {self._table}, and {page} were taken: one of "
                 "the two was set back",
                 hint="choose another --name, which takes all rows anew",
+                **({"position": str(page - bool(ids))} if number < page else {}),
             )
         shape = await self._ensure_recording()
         if number == page:
