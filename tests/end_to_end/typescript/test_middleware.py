@@ -17,6 +17,7 @@ from aiohttp.test_utils import RawTestServer
 
 from crdtmem.client.client import connect
 from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import NotCovered
 from tests.support.capabilities import ROOT
 from tests.support.cluster import clients_of, converge
 from tests.support.linked import LinkedNodes, linked_nodes
@@ -277,3 +278,23 @@ def test_middleware_writes_blobs_and_keeps_a_given_context_and_the_last_refusal(
         assert first.statuses == [200, 412, 412, 412, 412]
 
     play(project, scene)
+
+
+def test_client_fails_once_after_the_eviction_of_its_node(project: Path) -> None:
+    async def scene(pair: LinkedNodes, client: Driver, *_: Relay) -> None:
+        await client.data("POST", COUNTER, INCREMENT)
+        await converged(pair)
+        pair.part()
+        lost = Context.parse((await client.data("POST", COUNTER, INCREMENT))["context"])
+        async with await connect(pair.a.url) as first:
+            replica = first.replica_id
+        pair.a.kill()
+        async with await connect(pair.b.url) as second:
+            await second.call("evict", (replica, True))
+            with pytest.raises(NotCovered):
+                await second.wait_for(lost, timeout_ms=2_000)
+        refused = await client.ask("GET", COUNTER, options_of())
+        assert list(refused["error"]["lost"]) == [f"{replica:016x}"]
+        assert (await client.data("GET", COUNTER))["value"] == 1
+
+    play(project, scene, relayed=False)
