@@ -22,6 +22,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
+from crdtmem.api.lost_writes import goes_on
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.crdt.entries import SUBJECTS, parse_dot
 from crdtmem.crdt.subjects import with_persons
@@ -124,6 +125,7 @@ class Settler(ABC, Generic[P, C]):
         """Settle the conflicts that are open now; return the number that were settled."""
         return sum([await self._settle(place) for place in await self._present()])
 
+    @goes_on
     async def follow(self) -> int:
         """Settle present and future conflicts, until the call is cancelled or the feed fails."""
         await self.settle_present()

@@ -18,6 +18,7 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar
 
+from crdtmem.api.lost_writes import goes_on
 from crdtmem.backoff import Backoff
 from crdtmem.daemon_threads import DaemonThreads
 from crdtmem.errors import (
@@ -211,6 +212,7 @@ class Worker(ABC):
         self._idle: set[asyncio.Task[Any] | None] = set()
         self._is_waiting_for_node = False
 
+    @goes_on
     async def run(self, stop: StopFlag | None) -> None:
         """Work until ``stop`` is set or, without one, until SIGTERM."""
         with stop_flag(stop) as flag:

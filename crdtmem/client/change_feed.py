@@ -9,7 +9,8 @@ If no node is found within the client's time-out, the reader gets ``Unreachable`
 continues the search. Delivered changes count as seen by the client, so a later read finds them.
 
 Each change is delivered once, in causal order, or ``HistoryGap`` names the missing ones. A
-cancelled reader loses nothing.
+cancelled reader loses nothing. If delivered changes are lost, one ``HistoryGap`` says so, and the
+next read goes on behind those that still count.
 """
 
 from __future__ import annotations
@@ -18,13 +19,22 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 
+from crdtmem.api.lost_writes import log_loss, lost_detail, lost_of, without_lost
 from crdtmem.api.wire.feeds import decode_part
 from crdtmem.api.wire.values import encode_context
 from crdtmem.client.connection import AnswerParts, NodeConnection
 from crdtmem.client.failover import CallBackoff, Nodes, is_at_limit
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import Closed, MalformedFrame, Overloaded, Unreachable, WrongShard
+from crdtmem.errors import (
+    Closed,
+    HistoryGap,
+    MalformedFrame,
+    NotCovered,
+    Overloaded,
+    Unreachable,
+    WrongShard,
+)
 from crdtmem.replica.changes import ChangeReader, Lagging, Part
 
 
@@ -72,7 +82,11 @@ class ClientFeed(ChangeReader):
     async def open(self, after: Context | None) -> None:
         """Subscribe to the changes after a cursor, or to those published from now on."""
         self._after = after
-        await self._begin()
+        try:
+            await self._begin()
+        except HistoryGap as gap:
+            await self._rewind_if_lost(gap)
+            raise
         assert self._after is not None
         self.cursor = self._after
 
@@ -81,11 +95,43 @@ class ClientFeed(ChangeReader):
         if self._successor is None:
             try:
                 return await self._following()
+            except HistoryGap as gap:
+                await self._rewind_if_lost(gap)
+                raise
             except WrongShard:
                 if self._after_split is None:
                     raise
             self._successor = await self._after_split(self._after)
         return await self._successor.following()
+
+    async def _rewind_if_lost(self, gap: HistoryGap) -> None:
+        """Move the cursor back if a gap resumes before it, and name the lost writes in the gap."""
+        if self._after is None or "resume" not in gap.details:
+            return
+        resume = Context.of(gap.details["resume"])
+        after, kept = self._after.vector.copy(), resume.vector.copy()
+        if "lost" not in gap.details and after != kept and after.dominates(kept):
+            gap.details["lost"] = lost_detail({one: kept.get(one, 0) for one in after.beyond(kept)})
+        if lost := lost_of(gap):
+            log_loss(lost)
+            self.cursor = self._after = resume
+            self._pieces.clear()
+            await self._disconnect()
+
+    async def _require_cursor(self, connection: NodeConnection, deadline_s: float) -> None:
+        """Raise ``HistoryGap`` if another replica than before proves a part of the cursor lost."""
+        if self._after is None or self._replica_id in (0, connection.replica_id):
+            return
+        try:
+            await connection.call("wait", (encode_context(self._after), 0), deadline_s)
+        except NotCovered as error:
+            if lost := lost_of(error):
+                raise HistoryGap(
+                    "this feed has delivered changes that are lost",
+                    hint="read the state again; the feed goes on behind the changes that remain",
+                    resume=str(without_lost(self._after, lost)),
+                    lost=lost_detail(lost),
+                ) from error
 
     async def _following(self) -> Part | Lagging:
         while True:
@@ -138,6 +184,7 @@ class ClientFeed(ChangeReader):
         pauses = CallBackoff(deadline_s)
         while True:
             try:
+                await self._require_cursor(await nodes.live(deadline_s), deadline_s)
                 first = await self._subscribe(await nodes.apart(deadline_s), deadline_s)
             except (Closed, Overloaded, Unreachable) as error:
                 if nodes.closed or not self._client.retry or is_at_limit(error):

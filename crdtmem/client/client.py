@@ -162,8 +162,11 @@ class Client(ClusterClient):
     def forget_seen(self) -> None:
         """Allow the client to use nodes that lack what it has read and written.
 
-        Call it if the only node with those writes is lost for good, so that calls raise
-        ``NotCovered``. Reads may then show an older state than before.
+        Call it if calls raise ``NotCovered`` because the only node with those writes is away, and
+        you cannot wait for it. Reads may then show an older state than before.
+
+        It is not needed once that node is evicted, or a lone store was set back. Then one call
+        raises ``NotCovered`` with ``details["lost"]``, and the client gives up only those writes.
         """
         for nodes in self._all_nodes:
             nodes.forget_seen()

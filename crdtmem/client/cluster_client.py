@@ -239,10 +239,12 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
         """Ask the node, and add the context of its answer to ``seen``: see ``VerbReads``."""
         declared = VERBS[verb]
         body, at = declared.pack(*values), declared.timeout_at
-        wait_ms = 0 if at is None else values[at]
+        wait_ms, losses = 0 if at is None else values[at], self.nodes.losses.count
 
         def ask(connection: NodeConnection, deadline_s: float, left_ms: int) -> Awaitable[Any]:
             sent = body
+            if losses != self.nodes.losses.count and verb == "await_task":
+                left_ms = 0  # The request may be among the lost writes, and then gets no answer.
             if at is not None and left_ms != wait_ms:
                 sent = (*body[:at], left_ms, *body[at + 1 :])
             return connection.call(verb, sent, deadline_s)

@@ -3,8 +3,10 @@
 Every read and write returns a context; their union is what the client has *seen*. A node is used
 only after it has joined all of that, so read-your-writes and monotonic reads hold across nodes
 (Terry et al., "Session Guarantees"). A node that cannot catch up in time is skipped; if none
-can, calls raise ``NotCovered`` until ``forget_seen``. After a loss the nodes are tried in order,
-the lost one last, with jittered pauses between rounds; a client does not move back by itself.
+can, calls raise ``NotCovered`` until ``forget_seen``. Only writes that a node proves to be lost
+are given up without that call: see ``client.losses``. After a lost connection the nodes are tried
+in order, the lost one last, with jittered pauses between rounds; a client does not move back by
+itself.
 
 ``Calls`` repeats a call where its error allows that, until the call's deadline. A caller's
 ``timeout_ms`` fixes that deadline. Without one, the time that the call has spent on a slow link
@@ -17,16 +19,19 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
+from crdtmem.api.lost_writes import lost_of, without_lost
 from crdtmem.api.wire.values import decode_context, encode_context
 from crdtmem.backoff import Backoff
 from crdtmem.client.address import Address, is_key
 from crdtmem.client.connection import AnswerParts, NodeConnection, copy_error
+from crdtmem.client.losses import Losses
 from crdtmem.client.tls import ClientTls
 from crdtmem.client.transport import open_connection
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.entries import shard_of_replica
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import (
@@ -56,6 +61,9 @@ _LEAST_PATIENCE_MS: Final = 1_000
 """Least silence that counts as a loss: a busy node may need almost as long."""
 
 _LONE_PATIENCE_MS: Final = 10_000
+
+_ASK_AGAIN_MS: Final = 500
+"""How long one request waits for a node to catch up. Its refusal may prove a loss."""
 
 _TRANSIENT = (Closed, NotCovered, Overloaded, Unreachable)
 """Errors that may pass with time: the node is unreachable, stopping, busy or behind."""
@@ -96,7 +104,8 @@ class CallBackoff(Backoff):
 class Nodes:
     """The nodes of one client, and the connection to the node in use.
 
-    ``timeout_ms`` bounds one search for a usable node; ``None`` stands for ``SILENCE_MS``.
+    ``timeout_ms`` bounds one search for a usable node; ``None`` stands for ``SILENCE_MS``. The
+    shards of a client share their ``losses``.
     """
 
     def __init__(
@@ -107,6 +116,7 @@ class Nodes:
         seen: Context,
         key: str | None = None,
         tls: ClientTls | None = None,
+        losses: Losses | None = None,
     ) -> None:
         self.bound_ms = timeout_ms
         """The caller's bound of every call; ``None`` if only silence counts."""
@@ -118,6 +128,8 @@ class Nodes:
         self.tls = tls
         self.timeout_ms = timeout_ms
         self.seen = seen
+        self.losses = losses or Losses()
+        self.losses.keepers.append(self)
         self.limits = Limits()
         self.region = ""
         self.replica_id = 0
@@ -169,11 +181,17 @@ class Nodes:
         while True:
             try:
                 await self._round()
-                return
             except Overloaded as error:
                 if is_at_limit(error):
                     raise
                 await pauses.after(error)
+            else:
+                return self.require_given_seen()
+
+    def require_given_seen(self) -> None:
+        """Raise ``NotCovered`` if the first connection has found a part of ``seen`` lost."""
+        if self.losses.unreported:
+            raise self.losses.take_error('connect with seen=error.details["resume"], or without it')
 
     async def close(self) -> None:
         """Close the connection; open calls raise ``Closed``. Idempotent."""
@@ -228,6 +246,7 @@ class Nodes:
         """Clear ``seen``, so that the client accepts a node with an older state."""
         self.seen, self.behind = Context(), None
         self._refusals.clear()
+        self.losses.unreported.clear()
         if self._attempt is not None:
             self._attempt.cancel()
 
@@ -414,11 +433,16 @@ class Nodes:
         while not self.seen <= joined:
             left_ms = max(0, int((deadline_s - loop.time()) * 1_000))
             seen = self.seen
-            body = (encode_context(seen), left_ms)
+            body = (encode_context(seen), min(left_ms, _ASK_AGAIN_MS))
             try:
                 # The node keeps the deadline; the later one here only catches a hung node.
                 answer = await connection.call("wait", body, deadline_s + self._catch_up_ms / 1_000)
             except NotCovered as error:
+                if self._proves_loss(lost := lost_of(error), seen):
+                    self.losses.accept(lost)
+                    continue
+                if left_ms > _ASK_AGAIN_MS and not lost:
+                    continue
                 raise NotCovered(
                     f"the node {connection.shown} has not joined all that this client has seen",
                     hint="wait until the nodes that hold it are back; or, to continue with an "
@@ -429,6 +453,15 @@ class Nodes:
             if context is None:
                 raise MalformedFrame("the node answered no context", hint="is it a newer one?")
             joined = context
+
+    def _proves_loss(self, lost: Mapping[int, int], seen: Context) -> bool:
+        """Return whether the cuts that a node has named lower ``seen``, and count for all nodes.
+
+        A node that has nothing of it is of another memory, and says nothing about the other nodes.
+        """
+        rest = without_lost(seen, lost)
+        is_related = any(self.shard in (None, shard_of_replica(one)) for one in rest.vector)
+        return rest is not seen and (is_related or not self.has_several_nodes)
 
 
 def _read_greeting(connection: NodeConnection) -> tuple[int, str, Limits]:
@@ -517,6 +550,9 @@ class Calls:
             if connection is None:
                 connection = await self._find(deadline_s, refusal)
                 left_ms = self._left_ms(wait_ms, deadline_s - loop.time())
+            # A write that may have been executed must learn its outcome, so the next call reports.
+            if nodes.losses.unreported and not in_doubt:
+                nodes.losses.report()
             try:
                 try:
                     return await ask(connection, deadline_s, left_ms)
@@ -588,8 +624,9 @@ class Calls:
         """
         self.nodes.check_owner()
         deadline_s = asyncio.get_running_loop().time() + self._timeout_ms / 1_000
+        connection = await self.nodes.live(deadline_s)
+        self.nodes.losses.report()
         if not apart:
-            connection = await self.nodes.live(deadline_s)
             return connection.events(verb, body, idle_ms=idle_ms)
         connection = await self.nodes.apart(deadline_s)
         events = connection.events(verb, body, idle_ms=idle_ms, owned=True)

@@ -14,6 +14,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
+from crdtmem.api.lost_writes import lost_of, without_lost
 from crdtmem.api.shards.answers import own_parts
 from crdtmem.api.shards.tenants import united
 from crdtmem.client.change_feed import ClientFeed
@@ -115,6 +116,11 @@ class RoutedFeed(ChangeReader):
 
     def _whole_gap(self, gap: HistoryGap) -> HistoryGap:
         """Return the gap of one shard, with a place to resume that keeps those of the others."""
+        if lost := lost_of(gap):
+            self.cursor = self._whole = without_lost(self._whole, lost)
+            for one in self._feeds.values():
+                one.position = without_lost(one.position, lost)
+                one.opened_at = without_lost(one.opened_at, lost)
         if "resume" in gap.details:
             gap.details["resume"] = str(self._whole.merge(Context.of(gap.details["resume"])))
         return gap

@@ -139,6 +139,7 @@ class Router:
                 seen=self.seen,
                 key=first_nodes.key,
                 tls=first_nodes.tls,
+                losses=first_nodes.losses,
             )
             nodes.shard, nodes.acts_as = number, first_nodes.acts_as
             client = self.clients[number] = ShardClient(nodes, retry=self._retry)

@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Any, Final, Generic, Protocol, TypeVar
 
+from crdtmem.api.lost_writes import wait_unless_lost
 from crdtmem.bounded_dict import BoundedDict
 from crdtmem.client.cluster_client import ON_WRITE, ClusterClient
 from crdtmem.client.failover import Nodes
@@ -69,16 +70,16 @@ class Standbys(Generic[C]):
 
     @asynccontextmanager
     async def serving(self, client: C, space: SpaceName, user: str) -> AsyncIterator[None]:
-        """Note a block's writes as a user's. Raises ``NotCovered`` if earlier ones are lost."""
+        """Note a block's writes as a user's. Raises ``NotCovered`` while earlier ones are away."""
         writer, written = self._written.get((space, user), (client, Context()))
         if writer is not client:
             try:
-                await (await client._connected_at(space)).wait_for(written, timeout_ms=_CATCH_UP_MS)
+                await wait_unless_lost(await client._connected_at(space), written, _CATCH_UP_MS)
             except NotCovered as error:
                 raise NotCovered(
                     "the node that has this user's last write is lost, and the next node lacks it",
-                    hint="wait until that node is back, or go on without the write by the client's "
-                    'forget_seen(); durability="majority" prevents this',
+                    hint="wait until that node is back or evicted, or go on without the write by "
+                    'the client\'s forget_seen(); durability="majority" prevents this',
                     context=str(written),
                 ) from error
 
@@ -103,7 +104,7 @@ class Standbys(Generic[C]):
 
 
 def _is_stranded(shards: Sequence[Nodes]) -> bool:
-    # A lone node that is behind was restored or replaced, which is for an operator to accept.
+    # A lone node that is behind may still catch up, and no other node could serve meanwhile.
     return any(one.behind and one.has_several_nodes and not one.closed for one in shards)
 
 

@@ -248,6 +248,7 @@ class _Attached(Client):
         self.nodes.check_owner()
         deadline_s = asyncio.get_running_loop().time() + self.nodes.timeout_ms / 1_000
         warn_of_other_shards((await self.nodes.live(deadline_s)).greeting)
+        self.nodes.require_given_seen()
 
     async def _ask(self, *args: Any, **kwargs: Any) -> Any:
         """Call the host; without one, the error says why this process cannot open the store."""

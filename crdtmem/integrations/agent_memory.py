@@ -120,12 +120,16 @@ class AgentMemory(BackgroundLearning):
     two nodes):
 
     - Users whose last turn or tool call exists only on the lost node get ``NotCovered``, or no
-      memories with ``if_unreachable="continue"``. Call
-      ``shared.run(lambda client: client.forget_seen())`` to serve them without those writes.
+      memories with ``if_unreachable="continue"``, until that node returns or is evicted. Call
+      ``shared.run(lambda client: client.forget_seen())`` to serve them sooner, without those
+      writes.
     - Other users are served, but without the lost node's unreplicated writes, including deletions
       and erasures.
     - Calls in progress, and calls through the ``Shared`` object that bypass ``AgentMemory``, get
       ``NotCovered``.
+
+    Writes that can never arrive, as after an eviction, a restore or a failover of PostgreSQL, fail
+    no call: a warning is logged, and all users are served without them.
     """
 
     _memory: UsersMemory

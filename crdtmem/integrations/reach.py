@@ -12,10 +12,11 @@ import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import Future
-from functools import wraps
+from functools import partial, wraps
 from os import PathLike, fspath
 from typing import Any, Self, TypeVar, cast
 
+from crdtmem.api.lost_writes import goes_on
 from crdtmem.api.session import MemoryBase, MemoryProtocol, Session
 from crdtmem.client.address import environment_key
 from crdtmem.client.client import Client
@@ -135,6 +136,7 @@ class AdapterMemory:
         Raises ``TimeoutError`` after ``timeout_s``, which includes the opening of the memory.
         """
         result: T
+        call = partial(_serve, call)
         if timeout_s is None:
             result = self._reach.run(call) if can_block() else await self._reach.ask(call)
         elif can_block():
@@ -206,6 +208,11 @@ class UsersMemory(AdapterMemory):
                 if refusal := nodes.behind:
                     raise copy_error(refusal) from None
             raise
+
+
+@goes_on
+async def _serve(call: Callable[[Any], Awaitable[T]], memory: Any) -> T:
+    return await call(memory)
 
 
 def check_durability(durability: str | None) -> None:

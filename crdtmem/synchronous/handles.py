@@ -2382,7 +2382,8 @@ class SyncChangeFeed(SyncFeed[Change]):
     then open a feed after the context in ``details["resume"]``. It raises ``Closed`` once the feed
     or its memory is closed. The feed of a client survives lost connections, at another node if
     necessary. If it finds no node within the client's time-out, reading raises ``Unreachable`` and
-    may be repeated.
+    may be repeated. If changes that it has delivered are lost, it raises one ``HistoryGap`` with
+    ``details["lost"]``, and the next read goes on.
     """
 
     @property

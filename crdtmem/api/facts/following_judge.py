@@ -22,6 +22,7 @@ from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.judge_lease import Lease
 from crdtmem.api.facts.judging import Judged, Judging
 from crdtmem.api.facts.model_calls import CallBudget
+from crdtmem.api.lost_writes import goes_on
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.backoff import Backoff
 from crdtmem.crdt.batch import SpaceName
@@ -69,6 +70,7 @@ class FollowingJudge:
         self._progress = progress
         self._pauses = Backoff(lease.pause_s, _LONGEST_PAUSES * lease.pause_s)
 
+    @goes_on
     async def run(self) -> None:
         """Judge until cancelled, or until the memory is closed or refuses the caller."""
         try:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
+from crdtmem.api.lost_writes import wait_unless_lost
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.api.streams.groups import StreamPlace
 from crdtmem.crdt.entries import ORIGIN, unpack_dot
@@ -75,7 +76,7 @@ async def _stored_event(place: StreamPlace, taken: Taken) -> Event | None:
     after = joined(taken.before, {dot.replica: dot.sequence - 1})
     # After a failover the event may still be on its way.
     with concerning([place.space]):
-        await place.backend.wait_for(Context({dot.replica: dot.sequence}))
+        await wait_unless_lost(place.backend, Context({dot.replica: dot.sequence}))
     while not after.covers(taken.dot):
         selected: dict[str, Any] = {"after": Context(after), "buckets": [taken.bucket], "limit": 20}
         try:

@@ -16,7 +16,9 @@ from math import ceil
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from crdtmem.api.backend import CommitSteps
+from crdtmem.api.lost_writes import goes_on, lost_of, wait_unless_lost
 from crdtmem.api.places import page_size
+from crdtmem.api.shards.tenants import concerning
 from crdtmem.api.streams.groups import StreamPlace, count_events
 from crdtmem.api.streams.rejected import REJECTED_SUFFIX, reject
 from crdtmem.api.streams.subscription import Subscription, cursor_before
@@ -34,6 +36,7 @@ from crdtmem.errors import (
     HistoryGap,
     InvalidToken,
     InvalidValue,
+    NotCovered,
 )
 from crdtmem.replica.transaction import Operation
 
@@ -135,6 +138,10 @@ class SharedSubscription(Subscription):
         self._keeper: asyncio.Task[None] | None = None
         # The context of the last write, until a read of the group has covered it.
         self._written: Context | None = None
+        # The cursor that a new group begins at, and the context of the write that joined it.
+        self._start: str | None = None
+        self._joined = Context()
+        self._replica = backend.replica_id
         # The commit of a transaction that has ended, until it is noted under the lock.
         self._outcome: tuple[Change, bool] | None = None
         # The calls under way, and for how long there was none.
@@ -160,6 +167,7 @@ class SharedSubscription(Subscription):
 
     # ------------------------------------------------------------------ events
 
+    @goes_on
     async def take(self, max_events: int = 100, *, timeout_ms: int = 30_000) -> list[Event]:
         """Return up to ``max_events`` next events of this consumer's buckets, as a plain one does.
 
@@ -267,6 +275,7 @@ class SharedSubscription(Subscription):
         """Let some events come again, with the later ones of their buckets; no attempt counts."""
         self._state.give_back({parse_dot(event.dot) or 0 for event in events})
 
+    @goes_on
     async def fail(
         self, event: Event | str, error: str | BaseException, *, retry_ms: int = 1_000
     ) -> bool:
@@ -354,6 +363,7 @@ class SharedSubscription(Subscription):
 
     # ------------------------------------------------------------------ commits
 
+    @goes_on
     async def _commit_alone(self) -> None:
         state = self._state
         async with self._call(), self._locked():
@@ -391,6 +401,7 @@ class SharedSubscription(Subscription):
 
     # ------------------------------------------------------------------ the lease
 
+    @goes_on
     async def refresh(self) -> None:
         """Do now what the background task does each second: renew, hand over and take over."""
         async with self._call(), self._locked():
@@ -413,6 +424,7 @@ class SharedSubscription(Subscription):
     ) -> None:
         await self._close(died=isinstance(error, Exception))
 
+    @goes_on
     async def _close(self, *, died: bool) -> None:
         if self._is_closed:
             return
@@ -426,25 +438,41 @@ class SharedSubscription(Subscription):
                 await self._write(self._state.leaving(died=died))
 
     async def _join(self, after: AnyContext | None) -> None:
-        start = None if after is None else str(Context.of(after))
+        self._start = None if after is None else str(Context.of(after))
         if after is not None:
             # A cursor that no read accepts must not become the group's.
             await self._has_events_after(Context.of(after).vector)
-        change = self._state.joining()
-        joining = self._stream.operation("share", self.group, *change, start)
-        self._state.note_written(change, self._now_us())
-        self._written = (await self._steps([joining])).context
+        await self._write_joining()
         await self._observe()
+
+    async def _write_joining(self) -> None:
+        change = self._state.joining()
+        joining = self._stream.operation("share", self.group, *change, self._start)
+        self._state.note_written(change, self._now_us())
+        self._joined = self._written = (await self._steps([joining])).context
+
+    async def _rejoin_or_end(self, error: ConditionFailed) -> None:
+        """Join again if the group refuses this consumer because its joining is lost; else end."""
+        with concerning([self._stream.space]):
+            rest = await wait_unless_lost(self._stream.backend, self._joined, 0)
+        if rest is self._joined:
+            self._ended = error
+            raise error from None
+        self._state.leave_buckets()
+        await self._write_joining()
 
     async def _attend(self, *, at_once: bool = False) -> None:
         """Read the group and renew the lease, each if it is due."""
+        if (replica := self._stream.backend.replica_id) != self._replica:
+            # Another node may lack this consumer's lease, and would refuse its next commit.
+            self._replica, self._state.is_stale = replica, True
         if self._state.is_look_due(self._now_us()):
             await self._observe()
         if self._state.is_renewal_due(self._now_us(), at_once=at_once):
             try:
                 await self._write(self._state.renewal(), locally=True)
             except ConditionFailed as error:
-                raise self._end_for(error) from None
+                await self._rejoin_or_end(error)
             await self._observe()
 
     async def _write(self, change: Change, *more: Operation, locally: bool = False) -> None:
@@ -454,9 +482,16 @@ class SharedSubscription(Subscription):
         self._state.note_written(change, now_us)
 
     async def _observe(self) -> None:
-        # If a failover has lost the last write, only one read fails for it.
+        # If the node lacks the last write after a failover, only one read fails for it.
         at_least, self._written = self._written, None
-        found = await self._stream.read_states("group", self.group, at_least=at_least)
+        try:
+            found = await self._stream.read_states("group", self.group, at_least=at_least)
+        except NotCovered as error:
+            if at_least is None or not lost_of(error):
+                raise
+            with concerning([self._stream.space]):
+                rest = await wait_unless_lost(self._stream.backend, at_least)
+            found = await self._stream.read_states("group", self.group, at_least=rest)
         group = found[0] if found else None
         has_work = bool(self._state.in_hand) or (
             group is not None and await self._has_events_after(group.floor)
@@ -464,7 +499,8 @@ class SharedSubscription(Subscription):
         try:
             self._state.observe(group, self._now_us(), has_work=has_work)
         except ConditionFailed as error:
-            raise self._end_for(error) from None
+            await self._rejoin_or_end(error)
+            await self._observe()
 
     async def _has_events_after(self, position: VersionVector) -> bool:
         """Return whether any event follows a position."""
@@ -473,10 +509,6 @@ class SharedSubscription(Subscription):
         except HistoryGap:
             return True
         return bool(page.events) or not page.ended
-
-    def _end_for(self, error: ConditionFailed) -> ConditionFailed:
-        self._ended = error
-        return error
 
     @asynccontextmanager
     async def _locked(self) -> AsyncIterator[None]:
@@ -503,6 +535,7 @@ class SharedSubscription(Subscription):
     def _keep_lease(self) -> None:
         self._keeper = asyncio.create_task(self._keep(), name=f"crdtmem group {self.group}")
 
+    @goes_on
     async def _keep(self) -> None:
         """Attend to the group until the subscription ends, or is not used for too long."""
         failure = ""

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
 from crdtmem.api.backend import InternalBackend
+from crdtmem.api.lost_writes import goes_on, wait_unless_lost
 from crdtmem.api.places import page_size
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.api.streams.groups import StreamPlace, count_events
@@ -15,7 +16,7 @@ from crdtmem.crdt.entries import parse_dot, unpack_dot
 from crdtmem.crdt.folds import short_between
 from crdtmem.crdt.streams.event import Event, EventsRead
 from crdtmem.crdt.version_vector import AnyContext, Context, VersionVector, is_folded
-from crdtmem.errors import HistoryGap, InvalidValue, LocalError
+from crdtmem.errors import HistoryGap, InvalidValue, LocalError, NotCovered
 from crdtmem.event_loops import retrieve_error
 from crdtmem.replica.transaction import Operation, Transaction
 
@@ -76,7 +77,7 @@ class Subscription:
         self._backend = backend
         # The erasures that were known before the events in hand were read, and when that was asked.
         self._erasures, self._asked_us = 0, 0
-        self._read = read
+        self._read_stream, self._has_read = read, False
         self._commit = commit
         # A page, how many of its events were handed out, and the cursor behind it.
         self._page: list[Event] = []
@@ -93,6 +94,7 @@ class Subscription:
         self.skipped: Context | None = None
         """The cursor from which it last skipped ahead because of ``max_lag``, else ``None``."""
 
+    @goes_on
     async def take(self, max_events: int = 100, *, timeout_ms: int = 30_000) -> list[Event]:
         """Return up to ``max_events`` next events; an empty list if none comes in ``timeout_ms``.
 
@@ -118,6 +120,20 @@ class Subscription:
         taken = self._page[self._taken : self._taken + max_events]
         self._taken += len(taken)
         return taken
+
+    async def _read(self, **selection: Any) -> EventsRead:
+        """Read a page. A cursor that earlier reads have led to goes on without lost events."""
+        page: EventsRead
+        try:
+            page = await self._read_stream(**selection)
+        except NotCovered:
+            after = selection.get("after")
+            if after is None or not self._has_read or self._backend is None:
+                raise
+            rest = await wait_unless_lost(self._backend, after, 0)
+            page = await self._read_stream(**{**selection, "after": rest})
+        self._has_read = True
+        return page
 
     async def _drop_erased(self) -> None:
         """Drop the prefetched events if a person was erased since they were read."""
@@ -240,6 +256,7 @@ class Subscription:
             raise InvalidValue("this subscription has no group", hint="subscribe with group=")
         self._check_usable()
 
+    @goes_on
     async def _commit_alone(self) -> None:
         self._check_can_commit()
         cursor = self.cursor

@@ -37,13 +37,16 @@ _WITHDRAWING: Final[set[asyncio.Task[None]]] = set()
 
 
 async def await_settled(reads: TaskReads, space: SpaceName, key: str, timeout_ms: int) -> Awaited:
-    """Return a request once it is answered, or a task once it has ended, or else at a time-out."""
+    """Return a request once it is answered, or a task once it has ended, or else at a time-out.
+
+    The wait also ends once a read shows that the request is gone, as after lost writes.
+    """
     clock = asyncio.get_running_loop().time
     ends_s = clock() + timeout_ms / 1_000
     while True:
         awaited = await reads.settled(space, key, min(timeout_ms, _LONGEST_WAIT_MS))
         timeout_ms = int((ends_s - clock()) * 1_000)
-        if timeout_ms < 1 or is_settled(key, awaited[0]):
+        if timeout_ms < 1 or awaited[0] is None or is_settled(key, awaited[0]):
             return awaited
 
 

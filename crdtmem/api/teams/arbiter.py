@@ -17,6 +17,7 @@ from crdtmem.api.facts import Fact
 from crdtmem.api.facts.judging import PairJudge
 from crdtmem.api.learning.authors import PreferredAuthor
 from crdtmem.api.learning.extractor import Extractor
+from crdtmem.api.lost_writes import goes_on
 from crdtmem.api.session import Session
 from crdtmem.api.teams.findings import SETTLED, Findings
 from crdtmem.api.teams.team import Rule, Team
@@ -31,6 +32,7 @@ _RULE_AUTHOR: Final = "rule"
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 1.0, 600.0
 
 
+@goes_on
 async def arbitrate(
     session: Session, team: Team, extractor: Extractor | None, calls_per_hour: int
 ) -> None:

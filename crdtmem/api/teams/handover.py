@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from functools import reduce
 from typing import Final
 
+from crdtmem.api.lost_writes import wait_unless_lost
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.crdt.batch import SpaceName
@@ -35,10 +36,9 @@ async def await_handovers(
     try:
         context = reduce(Context.merge, map(Context.parse, tokens))
         with concerning(spaces):
-            await session._backend.wait_for(context, timeout_ms=timeout_ms)
+            return await wait_unless_lost(session._backend, context, timeout_ms) is context
     except (InvalidToken, NotCovered):
         return False
-    return True
 
 
 def without_tokens(text: str) -> str:

@@ -121,7 +121,7 @@ class Consumer:
         """
         lease = None if group is None else group.leases.get(self.name)
         if group is None or (lease is not None and lease.instance != self._identity[1]):
-            self._drop(list(self.cursors))
+            self.leave_buckets()
             what = "was forgotten" if group is None else f"has another consumer {self.name!r:.60}"
             raise ConditionFailed(
                 f"the group {self.group.name!r:.60} {what}",
@@ -155,6 +155,10 @@ class Consumer:
             now_us,
             False,
         )
+
+    def leave_buckets(self) -> None:
+        """Forget all about the buckets that this consumer holds."""
+        self._drop(list(self.cursors))
 
     def _drop(self, buckets: Collection[int]) -> None:
         """Forget all about some buckets; their events in hand are lost."""

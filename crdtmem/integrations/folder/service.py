@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Final, Protocol
 
 from crdtmem.api.backend import ChangeFeed
+from crdtmem.api.lost_writes import lost_of
 from crdtmem.client.client import Client
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.errors import (
@@ -151,7 +152,8 @@ async def keep_equal(
                 reason = (
                     "the node lacks changes that the folder has seen: it is sent the files again"
                 )
-                memory.forget_seen()
+                if not lost_of(error):
+                    memory.forget_seen()
             report("waiting", f"{reason}; next attempt in {pause_s:.0f} s")
             await asyncio.sleep(pause_s)
 

@@ -50,6 +50,7 @@ from crdtmem.api.checkpoints.threads import (
     Threads,
     history_entries,
 )
+from crdtmem.api.lost_writes import lost_of
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning, with_answering_shards
 from crdtmem.bounded_dict import BoundedDict
@@ -497,10 +498,14 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
             try:
                 await self._wait_for_handover(memory, config)
             except NotCovered as error:
+                hint = "retry later, or in the region where it ran"
+                if lost_of(error):
+                    hint = f"it never will: go on without {_AT_LEAST} in the config"
                 raise NotCovered(
                     f"the thread {named.get('thread_id')!r:.80} was handed over, and has not "
                     "arrived here in time",
-                    hint="retry later, or in the region where it ran",
+                    hint=hint,
+                    **error.details,
                 ) from error
         writer = self.writer(memory, author=self._author)
         return await call(Threads(memory, self._root, writer, self._ttl_ms))

@@ -31,6 +31,7 @@ from mcp.shared.exceptions import MCPError
 from pydantic import ValidationError
 
 from crdtmem.api.export import to_json
+from crdtmem.api.lost_writes import goes_on
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.batch import SpaceName
@@ -182,6 +183,7 @@ class MemoryServer:
             return _failed(_explained(error))
         return types.CallToolResult(content=[types.TextContent(type="text", text=text)])
 
+    @goes_on
     async def _run(self, ctx: Any, spec: ToolSpec, arguments: Mapping[str, Any]) -> Any:
         """Run a tool for the client that calls it; raises ``CrdtmemError``, ``ValidationError``.
 

@@ -22,6 +22,7 @@ from contextlib import aclosing, contextmanager
 from functools import reduce
 from typing import Any, Final, NamedTuple
 
+from crdtmem.api.lost_writes import as_service
 from crdtmem.api.select import decode_query
 from crdtmem.api.wire.feeds import encode_part
 from crdtmem.api.wire.queries import encode_mention
@@ -225,7 +226,8 @@ class Forwarding:
         client.open_requests[to] += 1
         self._open_bytes += size_bytes
         try:
-            yield client
+            with as_service():
+                yield client
         except NotCovered:
             # A shard may have been restored. Over HTTP, only ``X-Context`` carries what was seen.
             client.forget_seen()
