@@ -546,12 +546,10 @@ class Calls:
         pauses: CallBackoff | None = None
         refusal: CrdtmemError | None = None
         while True:
-            connection = nodes.current
-            if connection is None:
+            if (connection := nodes.current) is None:
                 connection = await self._find(deadline_s, refusal)
                 left_ms = self._left_ms(wait_ms, deadline_s - loop.time())
-            # A write that may have been executed must learn its outcome, so the next call reports.
-            if nodes.losses.unreported and not in_doubt:
+            if nodes.losses.unreported and not in_doubt:  # A write in doubt needs its outcome.
                 nodes.losses.report()
             try:
                 try:
