@@ -101,3 +101,21 @@ def test_objects_of_the_pool_are_valid() -> None:
         "Service memory-pool",
     ):
         kubernetes_validate.validate(rendered(_CHANGES)[name], "1.33", strict=True)
+
+
+@pytest.mark.parametrize(
+    ("changes", "warning"),
+    [
+        ({"pool": _POOL, "replicas": 1}, "the pool has only one lasting node"),
+        ({"pool": _POOL, "replicas": 0}, "the pool has no lasting node"),
+        ({"pool": _POOL, "replicas": 2}, ""),
+        ({"replicas": 1}, ""),
+    ],
+)
+def test_chart_warns_and_installs_if_a_pool_has_fewer_than_two_lasting_nodes(
+    changes: dict[str, Any], warning: str
+) -> None:
+    done = helm("install", "memory", CHART, "--dry-run=client", values=VALUES | changes)
+    notes = done.stdout.rpartition("NOTES:")[2]
+    assert (done.returncode, "WARNING" in notes) == (0, bool(warning)), done.stderr
+    assert warning in notes

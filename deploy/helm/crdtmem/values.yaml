@@ -86,6 +86,7 @@ clients:
 
 # Agents that scale up and down, as the Deployment RELEASE-pool. Each pod has a short-lived node without a lasting
 # disk, which joins the nodes above and retires when the pod ends. Needs Kubernetes 1.29. Not with shards.
+# Set `replicas` above to 2 or more: a pod that ends while it reaches no lasting node loses its unsent writes.
 pool:
   # -- The agents' containers; empty for no pool. They get the node's socket as clients.sidecars do.
   containers: []

@@ -34,6 +34,8 @@ spec:
           restartPolicy: Always
           image: {{ include "crdtmem.image" $ }}
           imagePullPolicy: {{ $.Values.image.pullPolicy }}
+          # A node that takes writes with it exits with 4, and the pod's status then has the reason.
+          terminationMessagePolicy: FallbackToLogsOnError
           # A node's name has at most 32 characters, so it takes only the end of the pod's.
           command:
             - sh
