@@ -165,7 +165,8 @@ def node_command(
     Prints one line when it is ready: its region, replica id, address for peers, control socket,
     and its addresses for HTTP and Kafka; with --json one object. Logs go to standard error, in UTC.
     SIGHUP reloads the log's level and format and the key ring. A second node on the same store or
-    control socket is refused.
+    control socket is refused. With retire_on_stop, the exit code is 4 if the node could not retire,
+    and its store has writes that no lasting member is known to hold: keep that store.
 
     If only backups are left of a cluster, no member can admit the restored nodes. Start one of
     them once with --found, which founds the cluster again, and the other nodes as usual: they join

@@ -71,6 +71,7 @@ from crdtmem.node.settings import Settings
 from crdtmem.node.shards.catch_up import ShardCatchUp
 from crdtmem.node.shards.copy_source import connect_as_node, copy_source_if_due
 from crdtmem.node.shards.keeper import ShardKeeper
+from crdtmem.node.stranded_writes import stranded_writes_error
 from crdtmem.replica.shard import Shard
 from crdtmem.runtime.admission import AdmissionControl
 from crdtmem.runtime.allocator import keep_pages_of_answers, resident_bytes
@@ -131,6 +132,8 @@ class Node:
         self.history = OwnHistory(memory, settings.history, self.history_fetch)
         self.stopping = asyncio.Event()
         self._is_retiring = False
+        self.stranded: NotCovered | None = None
+        """Set by the stop if the node could not retire, and writes would be lost with its store."""
         memory.runtime.on_defect.append(self.stopping.set)
         self.started_at_us = elapsed_us()
         """The monotonic time, for durations: the wall clock may be set."""
@@ -338,7 +341,13 @@ class Node:
             self.stopping.set()
         elif not self._is_retiring:
             self._is_retiring = True
+            self.runtime.before_close.append(self._check_for_stranded_writes)
             self.runtime.spawn(retire_and_stop(self))
+
+    async def _check_for_stranded_writes(self) -> None:
+        self.stranded = await stranded_writes_error(self.runtime)
+        if self.stranded is not None:
+            _log.error("%s", self.stranded)
 
     def _report_free_memory(self) -> None:
         """Tell the engine how much memory is left for replication, and recall for its indexes."""
@@ -501,6 +510,8 @@ async def _run(
         _log.info("stopped after %.0f s", (elapsed_us() - node.started_at_us) / 1e6)
     if node.runtime.defect is not None:
         raise node.runtime.defect
+    if node.stranded is not None:
+        raise node.stranded
 
 
 def _import_late_modules() -> None:
@@ -524,7 +535,8 @@ def run_node(
 
     The line is ``ready region=… replica=… listen=… control=… pid=…`` and each face's url, or
     one JSON object. Raises ``StoreError``s and ``ConfigError`` when it cannot start, and ``Defect``
-    when the node stopped itself: the command line then exits with 7.
+    when the node stopped itself: the command line then exits with 7. Raises ``NotCovered`` (exit
+    code 4) if ``retire_on_stop`` has left writes that no lasting member is known to hold.
     """
 
     def announce(ready: dict[str, Any]) -> None:

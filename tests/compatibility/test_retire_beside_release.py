@@ -31,3 +31,16 @@ def test_node_beside_an_older_member_hands_its_rights_over_and_stays_a_member(
         with connect_sync(old.url) as client:
             rights = client.space("s").bounded_counter("tokens").get()["rights"]
         assert rights == {old.ready["replica"]: 10}
+
+
+@pytest.mark.slow
+def test_node_beside_an_older_member_that_is_down_exits_with_a_failure(tmp_path: Path) -> None:
+    needs("releases")
+    with ReleasedNode(folder(tmp_path, "old"), "--region=eu", version="0.5.0") as old:
+        flags = ["--region=us", f"--join={old.ready['listen']}", "--set=retire_on_stop=true"]
+        flags += ["--set=short_lived=true", "--set=retire_timeout_ms=200"]
+        with NodeProcess(folder(tmp_path, "new"), *flags) as new, connect_sync(new.url) as client:
+            client.space("s").put("admitted", True)
+            old.stop()
+            client.space("s").put("result", 2)
+            assert new.stop() == 4
