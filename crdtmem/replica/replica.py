@@ -550,6 +550,8 @@ class Replica(ReadSide):
         route_facts(transaction, self.facts.users, flight.overlay, self.policy)
         stage = TransactionStage(batch, flight.overlay, transaction, stamps, self.policy)
         stage.users = self.facts.users
+        if transaction.check_growth is not None:
+            stage.journalled = True
         # Quotas do not bind the replica's own transactions.
         if pending.ticket is not None and self._policies.has_quotas:
             quotas = self._policies.quotas(
@@ -565,6 +567,8 @@ class Replica(ReadSide):
         quota_check, batch = stage.quota_check, stage.batch
         if quota_check is not None:
             quota_check.require_room(stage)
+        if pending.transaction.check_growth is not None:
+            pending.transaction.check_growth(stage, pending.transaction)
         if not stage.finish(self.limits):
             stage.take_back()
             return False

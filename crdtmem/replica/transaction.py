@@ -463,6 +463,7 @@ class Transaction:
         "_last",
         "_prolonged",
         "author",
+        "check_growth",
         "features",
         "gathered",
         "has_implied",
@@ -505,6 +506,8 @@ class Transaction:
         self.gathered: Any = None
         # Returns whether the writer's API key was revoked or has expired; called after a wait.
         self.has_api_key_ended: Callable[[], bool] | None = None
+        # Set by a full node: gets the stage and this transaction, and may refuse what was staged.
+        self.check_growth: Callable[[Any, Transaction], None] | None = None
 
     def put(self, space: SpaceName, datatype: int, key: str, value: Any) -> None:
         """Add a plain write of a register."""
