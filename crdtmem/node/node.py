@@ -124,6 +124,9 @@ all peers, so a thread imports them in advance.
 class Node:
     """A running node, made by ``Node.start``. ``stopping`` is set once the node is to stop."""
 
+    stranded: NotCovered | None = None
+    """Set by the stop if the node could not retire, and writes would be lost with its store."""
+
     def __init__(self, settings: Settings, memory: Memory, key: NodeKey | None = None) -> None:
         self.settings = settings
         self.memory = memory
@@ -132,8 +135,6 @@ class Node:
         self.history = OwnHistory(memory, settings.history, self.history_fetch)
         self.stopping = asyncio.Event()
         self._is_retiring = False
-        self.stranded: NotCovered | None = None
-        """Set by the stop if the node could not retire, and writes would be lost with its store."""
         memory.runtime.on_defect.append(self.stopping.set)
         self.started_at_us = elapsed_us()
         """The monotonic time, for durations: the wall clock may be set."""
