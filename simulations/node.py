@@ -18,9 +18,9 @@ from typing import Any, Final
 
 from crdtmem.crdt.entries import as_siblings
 from crdtmem.errors import CrdtmemError, Overloaded, StoreCorrupt, StoreError
+from crdtmem.local.full_node import admit_while_full
 from crdtmem.membership.node_info import NodeInfo
 from crdtmem.replica.effects import Disconnect, Send
-from crdtmem.replica.staging.quotas import only_removes
 from crdtmem.replica.transaction import Transaction
 from crdtmem.runtime.admission import AdmissionControl, Bounds
 from crdtmem.runtime.allowance import Squeeze
@@ -114,9 +114,9 @@ class MachineMemory:
         Squeeze(runtime, self.limit_bytes).make_room(self.used_bytes())
 
     def admit(self, transaction: Transaction) -> None:
-        """Raise ``Overloaded`` for a write that adds something while memory is short."""
-        if self._admission.full and not only_removes(transaction.steps):
-            self._admission.require_memory()
+        """Have a write refused with ``Overloaded`` if it grows the state while memory is short."""
+        if self._admission.full:
+            admit_while_full(self._admission, self._machine.engine.replica, transaction)
 
 
 _REDIAL_US: Final = (250_000, 10_000_000)

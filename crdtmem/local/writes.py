@@ -35,6 +35,7 @@ from crdtmem.crdt.streams.rules import RULE, with_readable_terms
 from crdtmem.crdt.user_spaces import is_user_space
 from crdtmem.crdt.version_vector import AnyContext, Context, token_entries
 from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue, LocalError
+from crdtmem.local.full_node import admit_while_full
 from crdtmem.local.memory_parts import MemoryParts
 from crdtmem.local.older_policies import with_current_writer, with_unknown_settings
 from crdtmem.local.topic_cuts import note_of_cut, topic_cuts
@@ -46,7 +47,6 @@ from crdtmem.replica.replica import Replica
 from crdtmem.replica.shard import require_one_tenant
 from crdtmem.replica.staging.member_runs import gather_in_slices, is_worth_gathering
 from crdtmem.replica.staging.put_group import PutGroup
-from crdtmem.replica.staging.quotas import only_removes
 from crdtmem.replica.staging.single import Put
 from crdtmem.replica.transaction import (
     STEPS_AT_ONCE,
@@ -213,11 +213,22 @@ class LocalWrites:
             return
         try:
             self._runtime.check_open()
-            if self._memory.admission is not None:
-                self._memory.admission.require_memory()
-            self._queue_finalized(group, group, group.timeout_ms)
+            if self._memory.admission is not None and self._memory.admission.full:
+                self._queue_singly(group)
+            else:
+                self._queue_finalized(group, group, group.timeout_ms)
         except CrdtmemError as error:
             group.set_exception(error)
+
+    def _queue_singly(self, group: PutGroup) -> None:
+        """Queue the writes of a group one by one, so that a full node can weigh each."""
+        for single in group.dissolve(0):
+            try:
+                self._require_writable(single.transaction)
+                self._queue_finalized(single.ticket, single.transaction, group.timeout_ms)
+            except CrdtmemError as error:
+                if not single.ticket.done():
+                    single.ticket.set_exception(error)
 
     def _queue_finalized(
         self,
@@ -245,8 +256,8 @@ class LocalWrites:
         """Raise the error of a closed memory, a broken store, or a lack of memory."""
         self._runtime.check_open()
         admission = self._memory.admission
-        if admission is not None and admission.full and not only_removes(transaction.steps):
-            admission.require_memory()
+        if admission is not None and admission.full:
+            admit_while_full(admission, self._runtime.engine.replica, transaction)
 
     def finalize(self, transaction: Transaction) -> None:
         """Check a transaction and copy its values, so that the caller may change its own.
@@ -254,11 +265,11 @@ class LocalWrites:
         Spaces and keys get the Unicode form in which this replica already holds them. ``commit``
         does all this by itself.
 
-        Raises first what refuses every write now: ``Closed``, the error of a failing store, or
-        ``Overloaded`` for lack of memory. Then raises ``InvalidValue`` or ``LimitExceeded`` for the
-        transaction, and ``ConditionFailed`` if it writes erased data again.
+        Raises first what refuses every write now: ``Closed``, or the error of a failing store. Then
+        raises ``InvalidValue`` or ``LimitExceeded`` for the transaction, ``ConditionFailed`` if it
+        writes erased data again, and ``Overloaded`` if memory is short and it can free none.
         """
-        self._require_writable(transaction)
+        self._runtime.check_open()
         replica = self._runtime.engine.replica
         replica.names.address(transaction)
         self._check_system(transaction)
@@ -276,6 +287,9 @@ class LocalWrites:
             self._refuse_erased(transaction)
         if transaction.operation_id is not None:
             _require_free(transaction.operation_id)
+        admission = self._memory.admission
+        if admission is not None and admission.full:
+            admit_while_full(admission, replica, transaction)
 
     def _refuse_erased(self, transaction: Transaction) -> None:
         """Raise ``ConditionFailed`` for a finalized transaction that writes erased data again.

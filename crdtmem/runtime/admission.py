@@ -27,11 +27,11 @@ pace. Those that do not fit into it stay in the first.
 *Unread answers* have a limit of their own. Beyond ``unread_bytes``, clients that have read nothing
 for a second are disconnected, those with the most unread bytes first.
 
-*Memory*: above a high-water mark, writes are refused unless they only remove, until memory is below
-the low-water mark, or has stayed below the high one for ten seconds: a small node's caches alone
-may keep it between the marks. Writes of other replicas wait meanwhile (``room``). Near the ceiling
-the budget shrinks, since a byte in flight may take up to twenty in memory. ``memory_pressure``
-measures; time and memory are inputs here.
+*Memory*: above a high-water mark, writes that grow the state are refused (``local.full_node``),
+until memory is below the low-water mark, or has stayed below the high one for ten seconds: a small
+node's caches alone may keep it between the marks. Writes of other replicas wait meanwhile
+(``room``). Near the ceiling the budget shrinks, since a byte in flight may take up to twenty in
+memory. ``memory_pressure`` measures; time and memory are inputs here.
 
 Sources: max-min fairness, Bertsekas and Gallager, "Data Networks", 6.5.2; dynamic thresholds in
 shared-memory switches, Choudhury and Hahne, 1998.
@@ -41,9 +41,10 @@ from __future__ import annotations
 
 from collections import Counter
 from operator import itemgetter
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 from weakref import WeakValueDictionary
 
+from crdtmem.crdt.batch import SpaceKey
 from crdtmem.errors import Overloaded
 from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.sync.intake import Room
@@ -56,6 +57,8 @@ _HIGH_WATER: Final = 0.85
 _LOW_WATER: Final = 0.75
 _NO_ROOM: Final = 0.95
 _SETTLED_US: Final = 10_000_000
+_RESERVE_PART: Final = 100
+_LEAST_RESERVE_BYTES: Final = 4 * 1024 * 1024
 _CHECKED_AT_ONCE: Final = 8
 """Waiting clients that are checked for room whenever a client reports what it holds."""
 
@@ -115,6 +118,41 @@ class Holder:
         """Number of its clients that hold requests or wait for room."""
 
 
+class OpenRequest(NamedTuple):
+    """A request about a task that draws on the reserve."""
+
+    size_bytes: int
+    lasting_items: int
+    """How many items of ``Reserve.settled_until_us`` stand for it after its answer."""
+    ends: str
+    """The key of the task that it ends, or an empty text."""
+
+
+class Reserve:
+    """What a full node has spent on additions that help to free memory: see ``local.full_node``.
+
+    Requests, records and empty spaces may each take ``size_bytes``.
+    """
+
+    def __init__(self, limit_bytes: int) -> None:
+        self.size_bytes = max(limit_bytes // _RESERVE_PART, _LEAST_RESERVE_BYTES)
+        self.records_bytes = 0
+        self.spaces_bytes = 0
+        self.requests: dict[SpaceKey, OpenRequest] = {}
+        """The requests that are not known to be answered."""
+        self.requests_bytes = 0
+        self.settled_until_us: list[int] = []
+        """A heap with the expiries of answered requests."""
+
+    def note_request(self, place: SpaceKey, request: OpenRequest | None) -> None:
+        """Add, replace or, with ``None``, remove an item of ``requests``."""
+        if (former := self.requests.pop(place, None)) is not None:
+            self.requests_bytes -= former.size_bytes
+        if request is not None:
+            self.requests[place] = request
+            self.requests_bytes += request.size_bytes
+
+
 class AdmissionControl:
     """The budget of one node."""
 
@@ -139,6 +177,8 @@ class AdmissionControl:
         """The part of it that packing tables is about to free, and that refuses no write."""
         self.full = False
         """Whether new writes are refused because the process uses too much memory."""
+        self.reserve = Reserve(bounds.memory_bytes)
+        """Renewed whenever the node has recovered."""
         # The last sample that was above the high-water mark or refused no writes, and whether the
         # samples since then span ``_SETTLED_US``.
         self._unsettled_us = 0
@@ -184,8 +224,10 @@ class AdmissionControl:
         """Note the process's memory, and decide whether new writes are refused."""
         self.memory_bytes = memory_bytes
         if self.bounds.memory_bytes:
-            is_draining = self.full and not self._is_settled
+            was_full, is_draining = self.full, self.full and not self._is_settled
             self.full = self._exceeds(_LOW_WATER if is_draining else _HIGH_WATER)
+            if was_full and not self.full:
+                self.reserve = Reserve(self.bounds.memory_bytes)
 
     def _exceeds(self, mark: float) -> bool:
         ceiling = self.bounds.memory_bytes
@@ -275,14 +317,18 @@ class AdmissionControl:
     def require_memory(self) -> None:
         """Raise ``Overloaded`` while the process uses too much memory for new writes."""
         if self.full:
-            self.refused += 1
-            raise Overloaded(
-                f"this node takes {self.memory_bytes >> 20} MiB of memory, of at most "
-                f"{self.bounds.memory_bytes >> 20}: new writes are refused, reads are served",
-                hint="retry after a pause; delete what is not needed, or raise "
-                "admission.memory_bytes",
-                retry_after_ms=_RETRY_MEMORY_MS,
-            )
+            raise self.lack_of_memory()
+
+    def lack_of_memory(self) -> Overloaded:
+        """Count a write that is refused because the node is full, and return its error."""
+        self.refused += 1
+        return Overloaded(
+            f"this node takes {self.memory_bytes >> 20} MiB of memory, of at most "
+            f"{self.bounds.memory_bytes >> 20}: new writes are refused, reads are served",
+            hint="retry after a pause; delete what is not needed, finish or remove tasks, or raise "
+            "admission.memory_bytes",
+            retry_after_ms=_RETRY_MEMORY_MS,
+        )
 
     def require_room(self, size_bytes: int) -> None:
         """Raise ``Overloaded`` if less than this is left of the memory."""

@@ -23,12 +23,12 @@ from typing import Any, Final
 
 from crdtmem.api.session import OpenTransaction, Session
 from crdtmem.api.tasks.tasks import Tasks
+from crdtmem.local.full_node import RETRY_RECORD_PREFIX
 from crdtmem.node.access.rules import salted_operation_id
 from crdtmem.node.http.backend import RequestBackend
 from crdtmem.node.http.exchange import HttpExchange, key_reused_error
 from crdtmem.replica.tasks import SPACE_LABEL
 
-_PREFIX: Final = "idempotency/"
 _KEPT_MS: Final = 24 * 3_600_000
 """How long a retry is recognized."""
 
@@ -82,7 +82,7 @@ async def task_request(exchange: HttpExchange) -> AsyncIterator[TaskRequest]:
         return
     if exchange.grant is not None:
         sent = salted_operation_id(exchange.grant, sent)
-    key = _PREFIX + hashlib.blake2b(sent, digest_size=16).hexdigest()
+    key = RETRY_RECORD_PREFIX + hashlib.blake2b(sent, digest_size=16).hexdigest()
     lock = exchange.face.write_locks.setdefault((exchange.space, SPACE_LABEL, key), asyncio.Lock())
     if lock.locked():
         # The earlier attempt may be a claim that waits for a task.
