@@ -7,7 +7,6 @@ that is mended must leave this table.
 from __future__ import annotations
 
 KNOWN_FAULTS = {
-    "verification swaps the copies of a repeated event": ("repeat_publication", *["follow"] * 5),
     "follower keeps the values of a former resolver": (
         "put_register", "follow", "set_policy", "follow", "set_policy", "follow", "set_policy",
     ),

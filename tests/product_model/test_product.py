@@ -208,6 +208,14 @@ def test_worker_of_a_group_handles_what_is_left_through_an_erasure() -> None:
     play(Record(KNOWN_FAULTS, [Socket, Synchronous]), names, labels=SHOP, key=None)
 
 
+@pytest.mark.slow
+def test_verification_at_any_node_keeps_the_copy_of_a_repeated_event() -> None:
+    record = Record(KNOWN_FAULTS, [Socket], shared_server())
+    # The rules draw the nodes, and not each choice moves the bridge to the other copy.
+    for seed in range(deep(20, usually=3)):
+        play(record, ["repeat_publication", *["follow"] * 5], seed, labels=SHOP, author="ada")
+
+
 def _expected_to_fail(name: str) -> Any:
     return pytest.param(name, marks=pytest.mark.xfail(raises=Fault, reason=name, strict=True))
 

@@ -37,6 +37,7 @@ from crdtmem.api.shards.tenants import concerning
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.version_vector import Context, VersionVector, complete_text
 from crdtmem.errors import Forbidden, HistoryGap, MalformedFrame, NotCovered
+from crdtmem.integrations.bridge.event_copies import HiddenCopies
 from crdtmem.integrations.bridge.memory_pages import event_pages, events_covered_by, key_pages
 from crdtmem.integrations.bridge.rejected import publish_refusals
 from crdtmem.integrations.bridge.running import (
@@ -449,9 +450,15 @@ class Follower:
 
     async def _write_events(self, space: SpaceName, stream: str) -> None:
         """Write the events of a stream that the target lacks."""
-        after = self._writer.position.cursor(space, stream)
+        position = self._writer.position
+        after = position.cursor(space, stream)
+        may_have_some = after is None and position.is_copying and position.round > 1
+        copies = HiddenCopies(self._memory, (space, stream), self._keep_lease)
         async for part, _ in event_pages(self._memory, (space, stream), after, self._keep_lease):
-            if part.events:
+            if part.events and may_have_some:
+                await copies.note(part)
+                await self._writer.add_events(replace(part, copies=dict(copies.of)))
+            elif part.events:
                 await self._writer.add_events(part)
 
     async def _delete_vanished_events(self, space: SpaceName, stream: str) -> None:
@@ -459,12 +466,15 @@ class Follower:
         known = self._writer.position.cursor(space, stream)
         if known is None:
             return
+        copies = HiddenCopies(self._memory, (space, stream), self._keep_lease)
         async for part, is_last in event_pages(
             self._memory, (space, stream), None, self._keep_lease
         ):
             through = known if is_last else Context(part.through.vector.meet(known.vector))
             events = await events_covered_by(self._memory, part, known)
-            await self._writer.add_events(replace(part, events=events, through=through, again=True))
+            await copies.note(part)
+            for some in copies.around(replace(part, events=events, through=through, again=True)):
+                await self._writer.add_events(some)
 
     async def _delete_erased_events(self, space: SpaceName, stream: str) -> bool:
         """Compare a whole stream if a removal in it may be an erasure's; return whether it may.

@@ -154,6 +154,9 @@ class StreamPart:
     ``after`` is ``None`` for the beginning of the stream. ``again`` means that the target has
     received this range before: it must now delete its events of the range that are not in
     ``events``, because they were cut or erased. A target that cannot delete ignores such a part.
+
+    ``copies`` is set while a target that has lost its position is written anew: it maps the dot of
+    a retried event to the dots of its other copies, one of which the target may have instead.
     """
 
     space: SpaceName
@@ -162,6 +165,7 @@ class StreamPart:
     after: Context | None
     through: Context
     again: bool = False
+    copies: Mapping[str, Sequence[str]] = field(default_factory=dict)
 
 
 @dataclass(slots=True)

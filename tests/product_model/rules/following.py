@@ -12,7 +12,6 @@ from crdtmem.integrations.bridge.postgres.target import PostgresTarget
 from tests.product_model.doors.command import Command
 from tests.product_model.doors.mcp import STREAM
 from tests.product_model.model import Model
-from tests.product_model.rules.repeats import OUTBOX
 from tests.product_model.rules.values import compare_value, value_of
 from tests.product_model.step import Step, rule
 from tests.product_model.tables import query
@@ -44,11 +43,8 @@ def _verified(step: Step) -> VerificationReport:
 
 
 def _differences(step: Step) -> list[Difference]:
-    """Verify rows that nobody has damaged, and return what differs beyond a known fault."""
-    found = _verified(step).differences
-    if swapped := [one for one in found if OUTBOX in one.name]:
-        step.product.report("verification swaps the copies of a repeated event", str(swapped))
-    return [one for one in found if one not in swapped]
+    """Verify rows that nobody has damaged, and return what differs."""
+    return _verified(step).differences
 
 
 def check_followed(step: Step) -> None:

@@ -97,10 +97,10 @@ class TargetStream:
     is_in_inventory: bool = True
     refusal: str = ""
 
-    def was_already_added(self, event: Event) -> bool:
-        """Return whether an event was added to the stream before, even if it is gone by now."""
-        replica, sequence = _dot_of(event)
-        return sequence <= self.marks.get(replica, 0)
+    def was_already_added(self, event: Event, copies: Collection[str] = ()) -> bool:
+        """Return whether an event or a copy was added to the stream, even if it is gone by now."""
+        dots = map(_split_dot, (event.dot, *copies))
+        return any(sequence <= self.marks.get(replica, 0) for replica, sequence in dots)
 
     def add(self, event: Event) -> Command:
         """Return the command that adds an event behind the latest id."""
@@ -190,7 +190,9 @@ class StreamWriter:
             if not is_repeated:
                 self.clear_index()
             step += [
-                stream.add(event) for event in part.events if not stream.was_already_added(event)
+                stream.add(event)
+                for event in part.events
+                if not stream.was_already_added(event, part.copies.get(event.dot, ()))
             ]
         return [*step, self.inventory_command(stream, number)]
 
@@ -334,6 +336,7 @@ class _EntryIdIndex:
     def ids_absent_from(self, part: StreamPart) -> Iterator[str]:
         """Yield the ids of the entries that lie in a part's range but are not among its events."""
         present = {_dot_of(event) for event in part.events}
+        present |= {_split_dot(dot) for copies in part.copies.values() for dot in copies}
         before = {} if part.after is None else part.after.vector
         for replica, (sequences, times, numbers) in self._of_replica.items():
             first = bisect_right(sequences, before.get(replica, 0))
@@ -353,5 +356,9 @@ def _parse_dot(text: bytes) -> _Dot | None:
 
 
 def _dot_of(event: Event) -> _Dot:
-    replica, _, sequence = event.dot.partition(":")
+    return _split_dot(event.dot)
+
+
+def _split_dot(dot: str) -> _Dot:
+    replica, _, sequence = dot.partition(":")
     return int(replica, 16), int(sequence)
