@@ -25,8 +25,9 @@ class Peaks(Watcher):
             self.bytes[machine.name] = max(self.bytes.get(machine.name, 0), used_bytes)
 
 
+# The workload also pops and deletes logs, so only some seeds let them grow far enough.
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", [6, 10])
 def test_region_with_a_quarter_of_the_memory_stays_below_its_ceiling(seed: int) -> None:
     plan = WORLDS["small_region"](seed)
     small, ceiling = plan.machines[-1].name, 4_000
