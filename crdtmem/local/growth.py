@@ -79,8 +79,7 @@ def growth_of(stage: TransactionStage) -> Iterator[Growth]:
     """Yield the growth of each place that a stage has written; it must be ``journalled``."""
     stage.flush()
     stamps = _StampWeights()
-    # The first record of a place in the journal has what earlier transactions had staged there.
-    earlier = {(id(over), name): slot for over, name, slot in reversed(stage._undo)}
+    earlier = stage.slots_before()
     written: dict[tuple[Table, str, Field | None], tuple[Any, int]] = {}
     for segment in stage.segments:
         table = stage.overlay.state.table(segment.space, segment.datatype)

@@ -39,11 +39,11 @@ from crdtmem.local.full_node import admit_while_full
 from crdtmem.local.memory_parts import MemoryParts
 from crdtmem.local.older_policies import with_current_writer, with_unknown_settings
 from crdtmem.local.topic_cuts import note_of_cut, topic_cuts
-from crdtmem.membership.deduplication import RETRY_PREFIX
 from crdtmem.membership.members import Epoch, require_features
 from crdtmem.membership.rescue import RESCUE_PREFIX
 from crdtmem.replica.long_deletes import is_long_delete
 from crdtmem.replica.replica import Replica
+from crdtmem.replica.retried_writes import RETRY_PREFIX
 from crdtmem.replica.shard import require_one_tenant
 from crdtmem.replica.staging.member_runs import gather_in_slices, is_worth_gathering
 from crdtmem.replica.staging.put_group import PutGroup

@@ -4,11 +4,14 @@ A client without an answer retries through another node. If the first copy has n
 both copies are written, and counters and logs would count both. Transactions carry the client's
 operation id, so every replica finds the two, and all keep the copy with the smaller (order, dot).
 The writer of the other copy compensates for it: it counts back what that copy counted, except what
-a reset has removed since, and removes what it appended. Other datatypes need no compensation: a
-repeated value is the same value, and rights that were transferred twice are not created or lost.
+a reset has removed since, and removes what it appended. If a counter's reset has removed only that
+copy, it counts back the copy that stays, once that reset is stable: until then another one may be
+on its way. Rights that were transferred twice are not created or lost, and ``replica.late_copies``
+removes the copies of all other values.
 
 A compensation has an operation id derived from the first one, so it counts once, also after a
-recovery. It takes back only what its own transaction did.
+recovery. If the writer of a third copy has used that id, it is derived from the replica's too. A
+compensation takes back only what its own transaction did.
 
 Limits: the last ``window`` operation ids count, and a copy that arrives later is kept. Of these,
 only the transactions with a counter, a log or a map take memory, each as one record of bytes.
@@ -20,12 +23,13 @@ from __future__ import annotations
 
 import hashlib
 import marshal
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import field
 from itertools import repeat
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
+from crdtmem.bounded_dict import BoundedDict
 from crdtmem.crdt.batch import Batch, Segment, superseded_dots
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.bounded import BoundedCounterType
@@ -40,11 +44,13 @@ from crdtmem.crdt.entries import (
     Field,
     Metadata,
     as_siblings,
+    pack_dot,
     unpack_dot,
 )
 from crdtmem.crdt.field_order import are_lone
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.table import State
+from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.membership.reconstruct_operations import (
     PastDelta,
@@ -56,15 +62,19 @@ from crdtmem.membership.reconstruct_operations import (
 )
 from crdtmem.replica.id_window import IdWindow
 from crdtmem.replica.place_operations import Place, operation_at
+from crdtmem.replica.retried_writes import RETRY_PREFIX
 from crdtmem.replica.transaction import UNDOES, Operation, Options, Transaction
-
-RETRY_PREFIX: Final = b"retry/"
-"""The prefix of compensations' operation ids; clients may not use it."""
 
 _datatype_of: Final = attrgetter("datatype")
 
 _Rank = tuple[int, int]
 """HLC order and first dot; the copy with the lowest rank stays."""
+
+
+_Recounts = BoundedDict[int, tuple[int, Amounts]]
+"""By the birth of a field that a compensation has replaced: that of the new one, and its base."""
+
+_MOST_RECOUNTS: Final = 10_000
 
 
 class _Step(NamedTuple):
@@ -85,6 +95,10 @@ class _Copy:
     undoes: Any
     counted: dict[Place, list[_Step]] = field(default_factory=dict)
     appended: dict[Place, list[int]] = field(default_factory=dict)
+    # Once it is compensated for: the last total that the copy that stays wrote to each counter.
+    staying: dict[Place, tuple[int, Amounts]] = field(default_factory=dict)
+    # What has to be stable before a reset is taken to have missed the copy that stays.
+    awaited: VersionVector | None = None
 
     def as_value(self) -> tuple[Any, ...]:
         """Return the copy as plain tuples and lists."""
@@ -125,6 +139,7 @@ class Retries:
         self._seen = 0
         self._scheduled: dict[bytes, _Copy] = {}
         self._handed_out: set[bytes] = set()
+        self._recounts = _Recounts(_MOST_RECOUNTS)
 
     def note(self, batches: Sequence[Batch], state: State) -> None:
         """Record durable batches, in order, *before* they are joined to ``state``.
@@ -141,15 +156,22 @@ class Retries:
                 if is_own and identity.startswith(RETRY_PREFIX):
                     self._scheduled.pop(identity, None)
                     self._handed_out.discard(identity)
+                    _note_recounts(self._recounts, segments, state)
+                elif identity in self._scheduled:
+                    self._scheduled[own_id(identity, self.own)] = self._scheduled.pop(identity)
+                    self._handed_out.discard(identity)
                 elif is_own and is_compensated:
                     earlier = earlier or _Totals(self.own, batches, state)
-                    self._note_copy(identity, rank, _copy(rank, metadata, segments, earlier))
+                    own = _copy(rank, metadata, segments, earlier)
+                    self._note_copy(identity, rank, own, segments)
                 elif is_compensated or self.window.find(identity) is not None:
-                    self._note_copy(identity, rank, None)
+                    self._note_copy(identity, rank, None, segments)
                 else:
                     self._seen += 1
 
-    def _note_copy(self, identity: bytes, rank: _Rank, own: _Copy | None) -> None:
+    def _note_copy(
+        self, identity: bytes, rank: _Rank, own: _Copy | None, segments: list[Segment]
+    ) -> None:
         """Record a copy of a transaction; ``own`` is given if this replica wrote it.
 
         The copy with the lowest rank is kept. If this replica wrote a copy with a higher rank, its
@@ -163,7 +185,9 @@ class Retries:
                 if rank < best or (rank == best and own is not None):
                     self.window.replace(number, _encoded(identity, seen, rank, kept))
                 if rank < best and earlier is not None:
-                    self._schedule(identity, _Copy.from_value(earlier))
+                    later = _Copy.from_value(earlier)
+                    later.staying = _last_totals(segments)
+                    self._schedule(identity, later)
                 elif rank > best and own is not None:
                     self._schedule(identity, own)
                 return
@@ -172,24 +196,42 @@ class Retries:
 
     def _schedule(self, identity: bytes, copy: _Copy) -> None:
         if copy.counted or copy.appended:
-            self._scheduled[_compensation_id(identity)] = copy
+            name = compensation_id(identity)
+            is_used = self.window.find(name) is not None
+            self._scheduled[own_id(name, self.own) if is_used else name] = copy
 
-    def due(self, state: State) -> list[Transaction]:
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a compensation is not written yet."""
+        return bool(self._scheduled)
+
+    def due(
+        self, state: State, stable: Callable[[], VersionVector] = VersionVector
+    ) -> list[Transaction]:
         """Return the compensations to write now, not finalized, each of them once.
 
-        ``state`` is the published state. The caller passes a compensation that was refused, or
-        whose commit failed, to ``reschedule``.
+        ``state`` is the published state, and ``stable`` returns its stable vector. The caller
+        passes a compensation that was refused, or whose commit failed, to ``reschedule``.
         """
         made: list[Transaction] = []
         for name, copy in list(self._scheduled.items()):
             if name in self._handed_out:
+                continue
+            half_reset = _half_reset(copy, state)
+            if half_reset:
+                copy.awaited = copy.awaited or state.vector.copy()
+                if not stable().dominates(copy.awaited):
+                    continue
+            # A grow-only counter is recounted from its published state, so one copy at a time.
+            grow_only = _grow_only_places(copy)
+            if any(grow_only & _grow_only_places(self._scheduled[one]) for one in self._handed_out):
                 continue
             # The compensation for a retried undo is marked as a part of that undo.
             metadata = NO_METADATA if copy.undoes is None else {UNDOES: copy.undoes}
             transaction = Transaction(
                 author=copy.author, trust=copy.trust, operation_id=name, metadata=metadata
             )
-            for operation in _compensations(copy, state):
+            for operation in _compensations(copy, state, half_reset, self._recounts):
                 transaction.add(operation)
             if transaction.steps:
                 self._handed_out.add(name)
@@ -205,8 +247,40 @@ class Retries:
             self._handed_out.discard(transaction.operation_id)
 
 
-def _compensation_id(identity: bytes) -> bytes:
+def compensation_id(identity: bytes) -> bytes:
+    """Return the operation id of the compensation for a copy of an operation."""
     return RETRY_PREFIX + hashlib.blake2b(identity, digest_size=16).digest()
+
+
+def own_id(compensation: bytes, replica: int) -> bytes:
+    """Return the id that a replica uses after another one has used that of its compensation."""
+    return compensation + replica.to_bytes(8, "big")
+
+
+def _grow_only_places(copy: _Copy) -> set[Place]:
+    return {place for place in copy.counted if place.datatype == GrowOnlyCounter.code}
+
+
+def _note_recounts(recounts: _Recounts, segments: list[Segment], state: State) -> None:
+    """Record the fields of grow-only counters that a compensation replaces, before it is joined."""
+    replaced: dict[Place, int] = {}
+    for segment in segments:
+        for dot, key, name, value, superseded in segment.deltas() if segment.values else ():
+            place, _ = place_of(PastDelta(segment, dot, key, name, value, superseded))
+            if place.datatype != GrowOnlyCounter.code:
+                continue
+            if len(value) > GrowOnlyCounter.width + 1:
+                replaced[place] = pack_dot(*value[:2])
+            elif place in replaced:
+                former = _TOTALS[place.datatype].fields(held_at(place, state)).get(replaced[place])
+                recounts.put(
+                    replaced[place], (dot - value[0], _base_of(former, GrowOnlyCounter.width))
+                )
+
+
+def _base_of(running: RunningField | None, width: int) -> Amounts:
+    """Return the amounts up to which resets have covered a field."""
+    return joined_baselines((entry[1][2:] for entry in running.baselines) if running else (), width)
 
 
 class _Totals:
@@ -287,6 +361,38 @@ def _copy(rank: _Rank, metadata: Metadata, segments: list[Segment], earlier: _To
     return copy
 
 
+def _last_totals(segments: list[Segment]) -> dict[Place, tuple[int, Amounts]]:
+    """Return the birth and the amounts of the last total that a transaction wrote to a counter."""
+    found: dict[Place, tuple[int, Amounts]] = {}
+    for segment in segments:
+        if segment.values is not None and segment.datatype in (CounterType.code, MapType.code):
+            for dot, key, name, value, superseded in segment.deltas():
+                place, _ = place_of(PastDelta(segment, dot, key, name, value, superseded))
+                if place.datatype == CounterType.code and len(value) <= CounterType.width + 1:
+                    found[place] = dot - value[0], columns(value, CounterType.width)
+    return found
+
+
+def _half_reset(copy: _Copy, state: State) -> set[Place]:
+    """Return the counters in which a reset has covered this copy, but not the one that stays."""
+    found: set[Place] = set()
+    for place in copy.staying.keys() & copy.counted.keys():
+        fields = _TOTALS[place.datatype].fields(held_at(place, state))
+        own = copy.counted[place][-1]
+        if _counts(*copy.staying[place], fields) and not _counts(own.birth, own.after, fields):
+            found.add(place)
+    return found
+
+
+def _counts(birth: int, total: Amounts, fields: Mapping[int, RunningField]) -> bool:
+    """Return whether a field of a counter holds a total that no reset has covered."""
+    running = fields.get(birth)
+    if running is None or not running.totals:
+        return False
+    base = _base_of(running, CounterType.width)
+    return any(amount > floor for amount, floor in zip(total, base, strict=True))
+
+
 def _count_in_bulk(copy: _Copy, segment: Segment, earlier: _Totals) -> bool:
     """Add a step per total: from before its first count in the segment to after its last.
 
@@ -319,7 +425,9 @@ def _count_in_bulk(copy: _Copy, segment: Segment, earlier: _Totals) -> bool:
     return True
 
 
-def _compensations(copy: _Copy, state: State) -> Iterator[Operation]:
+def _compensations(
+    copy: _Copy, state: State, half_reset: set[Place], recounts: _Recounts
+) -> Iterator[Operation]:
     """Yield the operations that compensate for one transaction."""
     for place, steps in copy.counted.items():
         kind = DATATYPES_BY_CODE[place.datatype]
@@ -329,11 +437,23 @@ def _compensations(copy: _Copy, state: State) -> Iterator[Operation]:
         latest: RunningField | None = None
         for step in steps:
             running = fields.get(step.birth)
-            if running is not None and running.totals:
+            if place in half_reset:
+                base = (0,) * kind.width
+            elif (recount := recounts.get(step.birth)) is not None:
+                birth, base = recount
+                while (recount := recounts.get(birth)) is not None and not any(recount[1]):
+                    birth = recount[0]
+                # The first total of the present field holds the step, unless a delete covers it.
+                running = fields.get(birth)
+                if running is None or not running.totals or running.baselines:
+                    continue
                 latest = running
-                base = joined_baselines((e[1][2:] for e in running.baselines), kind.width)
-                more = moved(step.before, step.after, base)
-                totals = [total + amount for total, amount in zip(totals, more, strict=True)]
+            elif running is not None and running.totals:
+                latest, base = running, _base_of(running, kind.width)
+            else:
+                continue
+            more = moved(step.before, step.after, base)
+            totals = [total + amount for total, amount in zip(totals, more, strict=True)]
         if place.datatype == CounterType.code:
             yield from _opposite(place, ("decrement", "increment"), totals)
         elif place.datatype == BoundedCounterType.code:

@@ -16,7 +16,7 @@ They are refused and dropped, as they would wait for ever.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from enum import Enum
 
 from crdtmem.crdt.batch import GENESIS_HASH, Batch
@@ -52,6 +52,8 @@ class Inbox:
         self.cuts: dict[int, int] = {}
         # The last sequence that can ever be joined, for replicas with a final cut.
         self.ends: dict[int, int] = {}
+        self.admits: Callable[[Batch, Iterable[Batch]], bool] = lambda *_: True
+        """Decides whether a ready batch is taken now, given all that wait from its origin."""
 
     def __len__(self) -> int:
         return sum(map(len, self._waiting.values()))
@@ -180,6 +182,8 @@ class Inbox:
             return None
         if header.previous_hash != tips.get(replica, NO_TIP)[1]:
             raise self.fork(replica, expected)
+        if not self.admits(batch, waiting.values()):
+            return None
         del waiting[expected]
         self.size -= len(batch.data)
         last = vector[replica] = header.last

@@ -186,29 +186,14 @@ class KnownOperations:
         self._secrets = secrets
         # Each record is a row of a snapshot's header: the id or its hash, the dot, and the count.
         self.window = IdWindow(most, partial(_lists_id, secrets))
-        self._joining: Sequence[Batch] = ()
-        self._joined: KnownOperations | None = None
-
-    def expect(self, batches: Sequence[Batch]) -> None:
-        """Let ``find`` also search the remote batches of the flight that is being staged.
-
-        Their operations are read at the first search only.
-        """
-        self._joining, self._joined = tuple(batches), None
 
     def find(self, identity: bytes) -> tuple[int, int] | None:
         """Return the first dot and the number of deltas of an operation, ``None`` if unknown."""
         number = self._number_of(identity)
-        if number is not None:
-            _, replica, sequence, count = unpack(self.window.record(number))
-            return pack_dot(replica, sequence), count
-        if not self._joining:
+        if number is None:
             return None
-        if self._joined is None:
-            self._joined = KnownOperations()
-            for batch in self._joining:
-                self._joined.note(batch)
-        return self._joined.find(identity)
+        _, replica, sequence, count = unpack(self.window.record(number))
+        return pack_dot(replica, sequence), count
 
     def _number_of(self, identity: bytes) -> int | None:
         """Return the number of an operation that was learned by its id, or by a hash of it."""
@@ -234,11 +219,21 @@ class KnownOperations:
         if (number := self.window.find(identity)) is not None:
             self.window.remove(number)
 
-    def note(self, batch: Batch) -> None:
-        """Add the operations of a published batch."""
+    def forget_batch(self, batch: Batch) -> None:
+        """Remove the operations that ``note`` has added for a batch, the last one first."""
+        for identity, _, _, parts in reversed(batch.operations()):
+            if (self.find(identity) or (0,))[0] == parts[0].first:
+                self.forget(identity)
+
+    def note(self, batch: Batch) -> bool:
+        """Add the operations of a batch; return whether any of their ids was known already."""
+        repeats = False
         for identity, _, _, parts in batch.operations():
             if self._number_of(identity) is None:
                 self.add(identity, parts[0].first, sum([part.count for part in parts]))
+            else:
+                repeats = True
+        return repeats
 
     def hide(self) -> Iterator[None]:
         """Replace each operation id in ``listed`` by its keyed hash; yields between slices."""

@@ -110,6 +110,13 @@ class FindEvidence:
 
 
 @hashable_dataclass(slots=True)
+class FindCopies:
+    """Follow the operations that begin at these dots through the log; answer ``copies_found``."""
+
+    dots: tuple[int, ...]
+
+
+@hashable_dataclass(slots=True)
 class ReadEvents:
     """Read the events that a peer lacks; answer with ``events_read``. ``request`` is opaque."""
 
@@ -191,4 +198,5 @@ Effect = (
     | Retire
     | Rederive
     | FindEvidence
+    | FindCopies
 )

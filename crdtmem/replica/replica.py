@@ -62,6 +62,7 @@ from crdtmem.replica.group_commit import (
     touches_system,
 )
 from crdtmem.replica.install_snapshot import Installation, InstallationStage
+from crdtmem.replica.late_copies import LateCopies
 from crdtmem.replica.long_updates import is_large
 from crdtmem.replica.packer import Packer
 from crdtmem.replica.reader import ReadSide
@@ -146,6 +147,9 @@ class Replica(ReadSide):
         self.superseded = SupersededDots()
         self.erased = ErasedSubjects(identity.replica, limits)
         self.operations = KnownOperations(self.erased.secrets, limits.operation_ids)
+        self.copies = LateCopies(self.operations, self.erased, limits)
+        self.copies.may_write = lambda: self.writable and self.halted is None
+        self.inbox.admits = self.copies.admits
         self.dependencies = Dependencies(identity.replica)
         self.packer = Packer(self.state)
         self._shelver = Shelver(self.state)
@@ -249,7 +253,9 @@ class Replica(ReadSide):
         # Called after every turn, so it uses the size of the inbox, which is counted already.
         if self.flight is not None:
             return self._staging is not None
-        return bool((self.writable and self._queue) or self.inbox.size or self.installations)
+        if (self.writable and self._queue) or self.inbox.size or self.installations:
+            return True
+        return bool(self.copies.followed) and self.copies.has_work
 
     # ------------------------------------------------------------------ staging
 
@@ -281,9 +287,11 @@ class Replica(ReadSide):
         """Stage the ready remote batches, then the queued transactions, in slices."""
         flight = self.flight = Flight(Overlay(self.state), self.state.vector.copy())
         tips = dict(self.tips)
-        effects: list[Effect] = []
+        effects: list[Effect] = self.copies.search() if self.copies.followed else []
         if self.inbox.size:
             effects += yield from self._stage_remote(flight, tips)
+        if self.copies.is_active:
+            self._stage_removals_of_copies(flight, tips, now_us)
         if self.writable and (
             self.erased.erasures or (flight.batches and brings_erasure(flight.batches))
         ):
@@ -299,6 +307,8 @@ class Replica(ReadSide):
             own = self.flight_deltas // _LOCAL_SHARE or 1
             most = max(self.flight_deltas, flight.weight + own)
             yield from self._stage_local(flight, tips, now_us, most)
+            if self.copies.is_active:
+                self._stage_removals_of_copies(flight, tips, now_us)
         if flight.refused:
             effects += [Reply(ticket, error=error) for ticket, error in flight.refused]
             flight.refused = []
@@ -306,7 +316,17 @@ class Replica(ReadSide):
             flight.tips = tips
             return [*effects, Persist(flight)]
         self.flight = None
-        return effects + self._answers(flight)
+        return [*effects, *self.copies.search(), *self._answers(flight)]
+
+    def _stage_removals_of_copies(self, flight: Flight, tips: dict[int, Tip], now_us: int) -> None:
+        """Remove the copies of retried writes that a flight has made outdated so far."""
+        replica, region = self.identity
+        for transaction in self.copies.due(flight):
+            stamps = self.clock.tick(now_us)
+            batch = LocalBatch(replica, region, flight.vector.get(replica, 0) + 1, stamps)
+            # The ticket keeps a failed flight from queueing it: ``copies`` decides again.
+            self._stage_transaction(flight, batch, Pending(transaction, transaction), stamps)
+            self._close(flight, batch, tips)
 
     def _stage_remote(
         self, flight: Flight, tips: dict[int, Tip]
@@ -363,7 +383,6 @@ class Replica(ReadSide):
     ) -> Generator[None, None, None]:
         """Stage queued transactions in local batches, in slices, up to a weight of the flight."""
         replica = self.identity.replica
-        self.operations.expect(flight.batches)
         batch: LocalBatch | None = None
         slice_ends = flight.weight + _STAGED_WEIGHT
         packing = self.state.packing
@@ -609,9 +628,6 @@ class Replica(ReadSide):
             self.note_installed(flight.installation)
         for batch in flight.batches:
             self._note_published(batch)
-            if batch.header.replica != self.identity.replica:
-                # The ids of own operations are known from their staging on.
-                self.operations.note(batch)
         if flight.batches or flight.installation is not None:
             effects.append(Notify(flight.batches))
         effects += self._answers(flight)
@@ -619,7 +635,7 @@ class Replica(ReadSide):
             effects += self._refuse_writes_about_erased()
             # The seen records follow the queued writes, whose callers did not know of the erasure.
             self._queue.extend(Pending(None, record) for record in self.erased.take_seen_records())
-        effects += self._wake(now_us)
+        effects += self.wake(now_us)
         self.packer.catch_up()
         return effects
 
@@ -642,10 +658,14 @@ class Replica(ReadSide):
         self.flight = None
         stopped = self._stop_staging(flight, error)
         own = self.identity.replica
-        self.inbox.give_back([b for b in flight.batches if b.header.replica != own])
+        remote = [batch for batch in flight.batches if batch.header.replica != own]
+        self.inbox.give_back(remote)
         for staged in flight.local:
             for identity in staged.transaction.operation_ids():
                 self.operations.forget(identity)
+        for batch in reversed(remote):
+            self.operations.forget_batch(batch)
+        self.copies.failed(flight)
         self.dependencies.forget()
         # The replica's own transactions have no caller that would retry them.
         for staged in reversed(flight.local):
@@ -796,7 +816,7 @@ class Replica(ReadSide):
         error = check_context(pending, self.erased) or erased_meanwhile_error()
         return Reply(pending.ticket, error=error)
 
-    def _wake(self, now_us: int) -> list[Effect]:
+    def wake(self, now_us: int) -> list[Effect]:
         """Queue transactions whose dots have arrived; refuse those past their deadline."""
         ready, effects = self._waiting.wake(self.state.vector, now_us, self.inbox.ends)
         for pending in ready:
@@ -817,7 +837,7 @@ class Replica(ReadSide):
         Expired entries stay in their queue while the replica may not write, such as during the
         start of a node: their removal would be refused, and nothing would repeat it.
         """
-        effects = self._wake(now_us)
+        effects = self.wake(now_us)
         expired = self.expiry.due(now_us, self.state, self.policy) if self.writable else None
         if expired is not None and self.halted is None:
             self._queue.append(Pending(None, expired))
@@ -914,3 +934,4 @@ class Replica(ReadSide):
         finish(self.subjects.catch_up())
         self.collectible = collectible_keys(self.state)
         self.expiry.recover(self.state, self.identity.replica)
+        self.copies.recover(metadata)

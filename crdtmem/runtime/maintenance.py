@@ -10,9 +10,9 @@ change feeds continue where they can (see ``change_feed``).
 Nothing else is written between the retirement and the new id. If a step fails, it is repeated with
 growing pauses until the store works or the node stops; the next start then completes it.
 
-``Rederive`` compares the published state with the store's, and corrects it. ``FindEvidence`` reads
-the log in slices, between commits. ``ReadEvents`` and ``FillGap`` exchange the events that a peer
-lacks after a snapshot. An answer is dropped if its engine was replaced meanwhile.
+``Rederive`` compares the published state with the store's, and corrects it. ``FindEvidence`` and
+``FindCopies`` read the log in slices, between commits. ``ReadEvents`` and ``FillGap`` exchange the
+events that a peer lacks after a snapshot. An answer is dropped if its engine was replaced.
 """
 
 from __future__ import annotations
@@ -38,6 +38,7 @@ from crdtmem.replica.effects import (
     Effect,
     FillGap,
     FillHistory,
+    FindCopies,
     FindEvidence,
     ReadEvents,
     ReadHistory,
@@ -47,6 +48,7 @@ from crdtmem.replica.effects import (
 from crdtmem.replica.install_snapshot import Assembler
 from crdtmem.runtime.checkpoints import shelve_all
 from crdtmem.runtime.executor import Executor, InStore, Pause, Procedure, Quiet
+from crdtmem.runtime.find_copies import CopySearch
 from crdtmem.runtime.history_source import HistorySource
 from crdtmem.runtime.recovery import open_engine, rederive
 from crdtmem.runtime.replica_id_change import LOST, RETIRED, WHOLE, Retirement, add_lost
@@ -78,6 +80,7 @@ class Services:
                 Retire: lambda effect: executor.start(self._retire(effect)),
                 Rederive: lambda effect: executor.start(self._rederive(effect)),
                 FindEvidence: lambda effect: executor.start(self._find_evidence(effect)),
+                FindCopies: lambda effect: executor.start(self._find_copies(effect)),
                 ReadEvents: lambda effect: executor.start(self._read_events(effect)),
                 FillGap: lambda effect: executor.start(self._fill_gap(effect)),
                 ReadHistory: HistorySource(executor).requested,
@@ -215,6 +218,18 @@ class Services:
             executor.alarm(Alarm("evidence", words, {"code": error.code}))
         request = effect.request
         self._answer(engine, lambda now: engine.sync.evidence_found(request, search.found, now))
+
+    def _find_copies(self, effect: FindCopies) -> Procedure[None]:
+        executor = self._executor
+        engine = executor.engine
+        search = CopySearch(effect.dots)
+        try:
+            while not search.ended:
+                yield InStore(partial(search.step, executor.store))
+        except CrdtmemError as error:
+            words = f"the search of the log for retried writes ended early: {error}"
+            executor.alarm(Alarm("evidence", words, {"code": error.code}))
+        self._answer(engine, lambda _: engine.copies_found(search.writes))
 
     # ------------------------------------------------------------------ events
 

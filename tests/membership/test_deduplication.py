@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from crdtmem.crdt.datatypes import DATATYPES
@@ -117,7 +117,7 @@ def test_copies_in_one_flight_count_once() -> None:
     assert a.value("counter", "n") == b.value("counter", "n") == 5
 
 
-def test_compensation_ignores_amount_removed_by_reset() -> None:
+def test_reset_of_the_later_copy_also_removes_the_first() -> None:
     cluster = Cluster("abc")
     a, b, c = cluster["a"], cluster["b"], cluster["c"]
     do(a, [("counter", "n", "increment", 5)], retry=b"id")
@@ -126,7 +126,7 @@ def test_compensation_ignores_amount_removed_by_reset() -> None:
     c.write(act("counter", "n", "reset"))
     b.pull(c)
     cluster.sync()
-    assert {node.value("counter", "n") for node in (a, b, c)} == {5}
+    assert {node.value("counter", "n") for node in (a, b, c)} == {0}
 
 
 def test_lost_compensation_is_written_again() -> None:
@@ -170,3 +170,22 @@ def test_number_of_remembered_operation_ids_is_bounded(window: int) -> None:
     for index in range(50):
         do(a, [("counter", "n", "increment", 1)], retry=b"id%d" % index)
     assert len(a.retries.window) == window
+
+
+@settings(max_examples=examples(100), deadline=None, derandomize=True)
+@given(
+    datatype=st.sampled_from(["counter", "g_counter"]),
+    steps=st.lists(st.tuples(st.booleans(), st.integers(0, 2), st.integers(0, 3)), min_size=12),
+)
+@example(datatype="g_counter", steps=[(True, at, number) for at in (0, 1) for number in (0, 1, 2)])
+def test_increments_count_once_however_their_copies_meet(datatype: str, steps: Any) -> None:
+    cluster = Cluster("abc")
+    nodes, written = list(cluster.nodes.values()), set()
+    for writes, at, number in steps:
+        if writes:
+            do(nodes[at], [(datatype, "n", "increment", 10**number)], retry=bytes([number]))
+            written.add(10**number)
+        elif at != number % 3:
+            nodes[at].pull(nodes[number % 3])
+    cluster.sync()
+    assert {node.value(datatype, "n") for node in nodes} == {sum(written)}

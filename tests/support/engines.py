@@ -20,9 +20,20 @@ from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.engine import Engine
 from crdtmem.errors import CrdtmemError
 from crdtmem.membership.node_info import NodeInfo
-from crdtmem.replica.effects import Alarm, Disconnect, Effect, Persist, ReadLog, Reply, Retire, Send
+from crdtmem.replica.effects import (
+    Alarm,
+    Disconnect,
+    Effect,
+    FindCopies,
+    Persist,
+    ReadLog,
+    Reply,
+    Retire,
+    Send,
+)
 from crdtmem.replica.group_commit import Flight
 from crdtmem.replica.transaction import Committed, Operation, Transaction
+from crdtmem.runtime.find_copies import CopySearch
 from crdtmem.runtime.recovery import open_engine
 from crdtmem.store import LogRecord, MemoryDisk, MemoryStore, open_memory_store
 from crdtmem.sync.session import DEFAULT_SYNC, SyncConfig
@@ -117,6 +128,8 @@ class EngineNode:
             self.world.end(effect.peer)
         elif isinstance(effect, ReadLog):
             self.world.later(200, partial(self._read, self.engine, effect))
+        elif isinstance(effect, FindCopies):
+            self.world.later(200, partial(self._search, self.engine, effect))
         elif isinstance(effect, Reply):
             self.replies[effect.ticket] = effect
         elif isinstance(effect, Alarm):
@@ -156,6 +169,14 @@ class EngineNode:
         except CrdtmemError as error:
             result = error
         self.run(engine.log_read(read.request, result, self.world.now_us))
+
+    def _search(self, engine: Engine, wanted: FindCopies) -> None:
+        if not self.alive or engine is not self.engine:
+            return
+        search = CopySearch(wanted.dots)
+        while not search.ended:
+            search.step(self.store)
+        self.run(engine.copies_found(search.writes))
 
     # ------------------------------------------------------------------ commands
 

@@ -81,6 +81,8 @@ def executor_of(node: KernelNode, *members: int) -> Any:
     epoch = SimpleNamespace(
         own=own,
         members=set(members),
+        present=set(members),
+        away=(),
         records=dict.fromkeys(members, SimpleNamespace(features=FEATURES, is_short_lived=False)),
         name_of="n{}".format,
         lowest_live_member=lambda: min(members),

@@ -19,12 +19,13 @@ from crdtmem.crdt.snapshot import LATEST_ORDER, SnapshotHeader
 from crdtmem.crdt.table import State
 from crdtmem.errors import CrdtmemError, StoreFailed
 from crdtmem.replica.causal_delivery import OfferResult
-from crdtmem.replica.effects import Alarm, Effect, Notify, Persist, Reply, SetTimer
+from crdtmem.replica.effects import Alarm, Effect, FindCopies, Notify, Persist, Reply, SetTimer
 from crdtmem.replica.group_commit import Flight
 from crdtmem.replica.install_snapshot import Installation, Kind
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.replica import Identity, Replica
 from crdtmem.replica.transaction import Committed, Operation, Options, Transaction
+from tests.support.copies import copies_in
 
 SPACE = ("notes",)
 NOW_US = 1_700_000_000_000_000
@@ -77,6 +78,8 @@ class KernelNode:
                 assert self.flight is None
                 self.flight = effect.flight
                 self.order.append(("persist", len(effect.flight.batches)))
+            elif isinstance(effect, FindCopies):
+                self.replica.copies.found(copies_in(self.log, effect.dots))
             elif isinstance(effect, Alarm):
                 self.alarms.append(effect)
             else:
@@ -119,7 +122,9 @@ class KernelNode:
                 self.land()
 
     def _has_queued(self) -> bool:
-        """Return whether transactions wait for a commit."""
+        """Return whether transactions wait for a commit, or batches that a search has released."""
+        if self.replica.copies.followed and self.replica.copies.has_work:
+            return True
         return self.replica.writable and self.replica.halted is None and bool(self.replica._queue)
 
     # ------------------------------------------------------------------ the caller's part
@@ -163,6 +168,9 @@ class KernelNode:
         decoded = decode_batch(batch.data, known_fields=NESTED)
         verdict, effects = self.replica.offer(decoded)
         self.apply(effects)
+        # A search for copies ends at once, so that the batch is part of the next flight.
+        if self.flight is None and self.replica.copies.follow(decoded, ()):
+            self.apply(self.replica.copies.search())
         return verdict
 
     @property

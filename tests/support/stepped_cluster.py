@@ -28,9 +28,10 @@ from crdtmem.membership.members import (
     greeting_features,
 )
 from crdtmem.replica.causal_delivery import OfferResult
-from crdtmem.replica.effects import Alarm, Persist, Reply
+from crdtmem.replica.effects import Alarm, FindCopies, Persist, Reply
 from crdtmem.replica.replica import Identity, Replica
 from crdtmem.replica.transaction import Committed, Operation, Options, Transaction
+from tests.support.copies import copies_in
 
 SPACE = ("notes",)
 
@@ -51,6 +52,7 @@ class Node:
         self.replica = Replica(Identity(number, f"region-{name}"), DEFAULT_LIMITS)
         self.compose()
         self.log: dict[int, list[Batch]] = {}
+        self.arrivals: list[Batch] = []
         # The vector before each of its own batches, by the batch's first sequence.
         self.pasts: dict[int, VersionVector] = {}
         self.features = greeting_features(cluster.features, short_lived=name in cluster.short_lived)
@@ -101,10 +103,11 @@ class Node:
         while self.replica.has_work:
             effects = self.replica.stage(self.cluster.tick())
             seen += effects
-            if self.replica.is_staging:
-                continue
+            searches = [effect for effect in effects if isinstance(effect, FindCopies)]
+            for search in searches:
+                self.replica.copies.found(copies_in(self.arrivals, search.dots))
             flights = [effect.flight for effect in effects if isinstance(effect, Persist)]
-            if not flights and self.replica.is_staging:
+            if not flights and (self.replica.is_staging or searches):
                 continue
             if not flights:
                 break
@@ -115,14 +118,13 @@ class Node:
                     past = self.pasts[batch.header.first] = flight.vector.copy()
                     del past[self.id]
             seen += self.replica.persisted(flight, self.cluster.tick())
+            self.arrivals += flight.batches
             for batch in flight.batches:
                 self.log.setdefault(batch.header.replica, []).append(batch)
                 self.epoch.note_batch(batch.header)
             if any(s.space == SYSTEM_SPACE for batch in flight.batches for s in batch.segments):
                 self.epoch.refresh(self.replica.state)
                 self.evictions.refresh(self.replica.state)
-            for transaction in self.retries.due(self.replica.state):
-                self._queue(transaction.finalize(DEFAULT_LIMITS))
             self._react()
         return seen
 
@@ -130,6 +132,8 @@ class Node:
         self.replica.submit(None, transaction, self.cluster.tick())
 
     def _react(self) -> None:
+        for transaction in self.retries.due(self.replica.state, self.stable):
+            self._queue(transaction.finalize(DEFAULT_LIMITS))
         operations, consequences = self.evictions.react(self.epoch, self.vector)
         for consequence in consequences:
             if isinstance(consequence, SetCut):

@@ -50,6 +50,7 @@ from crdtmem.crdt.datatypes.running_totals import (
     RunningTotals,
     amounts_of,
     check_amount,
+    observed_totals,
     require_within_limit,
 )
 from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, Slot, as_siblings
@@ -245,7 +246,7 @@ class BoundedCounterType(RunningTotals):
                 hint="have them consumed or transferred here first",
                 holders=foreign,
             )
-        if len(view.supersede(held)) < len(held):
+        if len(observed_totals(view, held)) < len(held):
             raise ConditionFailed(
                 f"{view.key!r:.80} holds entries of higher trust or not observed",
                 hint="read it again, and delete with the trust of its writers",

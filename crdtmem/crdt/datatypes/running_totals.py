@@ -63,6 +63,14 @@ def check_amount(amount: object, verb: str, opposite: str = "") -> int:
     return amount
 
 
+def observed_totals(view: WriteView, entries: Iterable[Entry]) -> set[int]:
+    """Return the dots that a reset may supersede.
+
+    Each entry is judged alone: the totals of two copies of one increment contain other counts.
+    """
+    return {dot for entry in entries for dot in view.supersede((entry,))}
+
+
 @lean_dataclass(slots=True)
 class RunningField:
     """The totals and baselines of one field, in dot order."""
@@ -130,7 +138,7 @@ class RunningTotals(FlatType):
         These are totals of zero in fields without baselines: the caller supersedes them in the next
         delta that it stages.
         """
-        allowed = set(view.supersede(view.slot()))
+        allowed = observed_totals(view, view.slot())
         found = self.fields(view.slot()).values()
         self._require_unchanged(view, found, allowed)
         bare: list[int] = []

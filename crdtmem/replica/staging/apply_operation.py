@@ -346,10 +346,18 @@ class StagedView:
                 yield field_name, as_siblings(slot)
 
     def supersede(self, entries: Iterable[Entry]) -> tuple[int, ...]:
-        """Return the dots that the writer observed, among those that it may displace."""
+        """Return the dots that the writer observed, among those that it may displace.
+
+        A writer that has observed one copy of a retried write has observed its other copies among
+        the entries too.
+        """
         observed = self._options.observed
-        dots = self.supersede_all(entries)
-        return dots if observed is None else tuple(dot for dot in dots if dot in observed)
+        if observed is None:
+            return self.supersede_all(entries)
+        held = tuple(entries)
+        if len(held) > 1:
+            observed = _with_copies(observed, held)
+        return tuple(dot for dot in self.supersede_all(held) if dot in observed)
 
     def supersede_all(self, entries: Iterable[Entry]) -> tuple[int, ...]:
         """Return the dots of the entries that the author's trust may displace."""
@@ -491,6 +499,22 @@ class _EmptyView(StagedView):
 
     def remove_each(self, held: Iterable[tuple[Field, tuple[Entry, ...]]]) -> None:
         """Do nothing."""
+
+
+def _with_copies(observed: frozenset[int], held: Sequence[Entry]) -> frozenset[int]:
+    """Return observed dots with those that other replicas wrote for the same operations."""
+    writers = {
+        identity: stamp.replica
+        for dot, _, stamp in held
+        if dot in observed and type(identity := stamp.metadata.get(OPERATION_ID)) is bytes
+    }
+    copies = [
+        dot
+        for dot, _, stamp in (held if writers else ())
+        if type(identity := stamp.metadata.get(OPERATION_ID)) is bytes
+        and writers.get(identity, stamp.replica) != stamp.replica
+    ]
+    return observed.union(copies) if copies else observed
 
 
 def _ends_before(stamp: Stamp, time_us: int) -> bool:
@@ -788,6 +812,9 @@ def _internal_operation(kind: DataType, view: StagedView, operation: Operation) 
     elif operation.name == "_erase":
         field, dots = operation.arguments
         view.remove([entry[0] for entry in view.slot(field) if entry[0] in dots], field)
+    elif operation.name == "_restore":
+        field, value = operation.arguments
+        view.put(value, (), field)
     elif operation.name == OVERWRITTEN:
         _write_overwritten(kind, _EmptyView.of(view), operation.arguments)
     elif operation.name == "_collect":

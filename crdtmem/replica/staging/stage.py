@@ -148,6 +148,13 @@ class TransactionStage:
             rest or NO_METADATA,
         )
 
+    def slots_before(self) -> dict[tuple[int, Any], Slot | None]:
+        """Return what earlier transactions had staged in the places of the journal.
+
+        A place is named by the ``id`` of its dictionary in the overlay, and by its name there.
+        """
+        return {(id(over), name): slot for over, name, slot in reversed(self._undo)}
+
     def put_run(self, run: PutRun, policy: Policy) -> None:
         """Stage a run of plain writes. Cannot fail: the run was finalized, the limit checked.
 
