@@ -740,18 +740,23 @@ class Memory(MemoryBase, FormerNames):
         """
         return await lost_writes(self.runtime)
 
-    async def rescue(self, dots: Collection[str] | None = None) -> dict[str, Any]:
+    async def rescue(
+        self, dots: Collection[str] | None = None, *, discard: bool = False
+    ) -> dict[str, Any]:
         """Write quarantined writes again: those with the given ``dots``, or else all lost ones.
 
         ``set_aside`` lists the dots. Repeated calls write each transaction only once. Returns a
         dict with the number of transactions that were ``written`` or ``already`` there, and under
-        ``failed`` a list with the ``dot`` and ``reason`` of each other one.
+        ``failed`` a list with the ``dot`` and ``reason`` of each other one. A transaction with a
+        write that cannot be repeated fails, unless ``dots`` names it. With ``discard`` the
+        transactions are given up instead, and counted as ``discarded``.
 
         Raises ``InvalidValue`` for a dot that is not quarantined, and if nothing was written
         because another replica has to rescue the writes, or because that replica is not known yet.
         """
         self.runtime.check_open()
-        return await rescue_all(self.runtime, None if dots is None else frozenset(dots))
+        chosen = None if dots is None else frozenset(dots)
+        return await rescue_all(self.runtime, chosen, discard=discard)
 
     async def evict(self, replica: int, *, forced: bool = False) -> None:
         """Propose to evict the member with the id ``replica`` for good; the other members vote.

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 CHECKS: Final = MappingProxyType({
     "node": ("defect", "halted", "mesh", "isolated"),
     "readiness": (),
-    "store": ("store",),
+    "store": ("store", "quarantined"),
     "disk": ("disk", "shelf"),
     "memory": ("memory", "replication_paused"),
     "key ring": ("keyring", "secret_file"),

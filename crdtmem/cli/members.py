@@ -135,7 +135,7 @@ def _state_text(row: dict[str, Any]) -> str:
     if row["state"] == "alive" and row.get("heard_by") in ("relay", "acknowledgements"):
         marks.append("by relay")
     if row.get("short_lived"):
-        marks.append("short-lived")
+        marks.append("away" if row.get("away") else "short-lived")
     if not row["member"]:
         marks.append("no member")
     return f"{row['state']}, {', '.join(marks)}" if marks else str(row["state"])

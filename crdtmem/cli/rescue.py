@@ -86,8 +86,9 @@ def evict_command(
     --region is refused while a member of that region is alive. If the command cannot finish, it
     exits with 4, and continues when you repeat it.
 
-    Short-lived members are evicted automatically after `evict_after_ms` without a connection. That
-    delay shrinks while further failures keep an eviction from finishing.
+    A short-lived member is away after `evict_after_ms` without a connection, and is evicted
+    automatically `remove_after_ms` later. The first delay shrinks while further failures keep an
+    eviction from finishing.
 
     --force leaves the evicted member out when counting the majority. If that is not enough, it also
     leaves out members whose evictions are pending.
@@ -208,30 +209,32 @@ def rejoin_command(as_json: bool, **where: Any) -> None:
 
 
 @click.command("rescue")
-@click.argument("action", type=click.Choice(["list", "apply"]), default="list")
+@click.argument("action", type=click.Choice(["list", "apply", "discard"]), default="list")
 @click.argument("dots", nargs=-1, metavar="[DOT]...")
 @click.option(
     "--all",
     "everything",
     is_flag=True,
-    help="With apply: write every lost write again, in place of naming DOTs.",
+    help="With apply or discard: take every lost write, in place of naming DOTs.",
 )
 @node_options
 def rescue_command(
     action: str, dots: tuple[str, ...], everything: bool, as_json: bool, **where: Any
 ) -> None:
-    """List a node's quarantined writes, or write them again.
+    """List a node's quarantined writes, write them again, or give them up.
 
-    The state of a write is lost, rescued, arrived (another member had it after all) or unclear (its
-    dot is in use, and the log does not show by which write). `rescue apply` repeats the
-    transactions that contain the DOTs, or with --all every lost one, as new operations with their
-    authors. Each is repeated once, even if the command runs again. Only the successor of the
-    evicted replica can do it. The exit code is 6 if some could not be written.
+    The state of a write is lost, rescued, discarded, arrived (another member had it after all) or
+    unclear (its dot is in use, and the log does not show by which write). `rescue apply` repeats
+    the transactions that contain the DOTs, or with --all every lost one, as new operations with
+    their authors and original times. Each is repeated once, even if the command runs again. Only
+    the successor of the evicted replica can do it. The exit code is 6 if some could not be written.
 
-    An evicted short-lived node rescues its writes automatically when it returns. Values, claims and
-    policies then keep their original timestamps, so conflicts resolve as after a partition. A
-    delete does not affect a write that is rescued later. API key changes are not rescued
-    automatically, and neither are writes to a tenant that has since moved to another shard.
+    --all leaves a transaction quarantined if one of its writes cannot be repeated, and says why.
+    Name its DOT to write the rest of it. `rescue discard` gives transactions up for good, which
+    ends the alarm about them; their bytes stay in the store.
+
+    An evicted short-lived node rescues its writes automatically when it returns. API key changes
+    stay quarantined, and so do writes to a tenant that has since moved to another shard.
 
     \b
     crdtmem rescue list
@@ -244,9 +247,12 @@ def rescue_command(
         return
     if everything == bool(dots):
         raise click.UsageError("name dots, as 'rescue list' shows them, or give --all")
-    outcome = request(where, "rescue", None if everything else list(dots), wait_ms=_RESCUE_MS)
+    given = [None if everything else list(dots), *[True] * (action == "discard")]
+    outcome = request(where, "rescue", *given, wait_ms=_RESCUE_MS)
     if as_json:
         print_json(outcome)
+    elif action == "discard":
+        click.echo(f"{counted(outcome['discarded'], 'transaction')} discarded")
     else:
         written = counted(outcome["written"], "transaction")
         click.echo(f"{written} written, {outcome['already']} already there")

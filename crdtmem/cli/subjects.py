@@ -389,7 +389,9 @@ def receipt_command(
 def _show_not_covered(receipt: dict[str, Any]) -> None:
     left = receipt["not_covered"]
     for member in left["former_members"]:
-        click.echo(f"not covered: the former member {member['node'] or member['replica']}")
+        name = member["node"] or member["replica"]
+        away = f"{name}, which is away and erases its copy when it returns"
+        click.echo(f"not covered: {away if member.get('away') else f'the former member {name}'}")
     for backup in left["backups"]:
         made_at = local_time(backup["time_us"])
         click.echo(f"not covered: the backup {backup['path']} of {backup['node']}, {made_at}")

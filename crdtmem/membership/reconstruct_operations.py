@@ -9,26 +9,30 @@ A repeated operation never supersedes what the lost one had not observed, and ne
   reset of the fields that have not changed since; for other fields, they become a count back of
   exactly what the baseline would still cover.
 * *Facts*: claims are values. A label is written unless the place has a newer one.
-* *Remove-wins sets and flags*: an addition stays lost if a removal that it had not observed stands.
-* *Streams*: events are published again. Positions of groups are not repeated: a group reads the
-  events again that it had committed there.
+* *Remove-wins sets and flags*: an addition has no effect if a removal was concurrent with it.
+* *Streams*: events are published again, and answers name the new dots. A group's position is
+  committed again, unless it covers lost events or another consumer has committed since: then the
+  group reads these events again.
+* *Bounded counters*: mints are repeated, less what was spent of them. Spending of older rights is
+  settled with these rights: see ``coordination.stranded``.
 * *Documents*: updates are merged. A removal is repeated only if nothing was written since.
 
-Compactions, garbage collections, rights of bounded counters, changes of the members and what a
-replica reports of erasures are not repeated. Policies of spaces, and erasures, are values.
+Compactions, garbage collections, changes of the members and what a replica reports of erasures are
+not repeated. Policies of spaces, and erasures, are values. Where any other part of a transaction
+cannot be repeated, the ``Terms`` decide whether the rest is.
 """
 
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from operator import le
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.batch import REMOVED, Batch, Segment
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.base import field_element
-from crdtmem.crdt.datatypes.bounded import BoundedCounterType
+from crdtmem.crdt.datatypes.bounded import BoundedCounterType, former_holder_of
 from crdtmem.crdt.datatypes.counter import CounterType
 from crdtmem.crdt.datatypes.document import DocumentType
 from crdtmem.crdt.datatypes.fact import CLAIM, DECISION, FactType, part_of
@@ -39,7 +43,7 @@ from crdtmem.crdt.datatypes.member import member_field, parse_field
 from crdtmem.crdt.datatypes.register import MultiValue, RegisterType
 from crdtmem.crdt.datatypes.running_totals import Amounts, RunningField, RunningTotals
 from crdtmem.crdt.datatypes.set import AddWinsSet, RemoveWinsSet
-from crdtmem.crdt.datatypes.stream import EVENT, StreamType
+from crdtmem.crdt.datatypes.stream import BEGIN, EVENT, GROUP, StreamType
 from crdtmem.crdt.entries import (
     OPERATION_ID,
     ORIGIN,
@@ -53,17 +57,34 @@ from crdtmem.crdt.entries import (
     parse_dot,
     unpack_dot,
 )
+from crdtmem.crdt.file_keys import is_file_key
 from crdtmem.crdt.moves import as_if_unmoved
-from crdtmem.crdt.policy import AUDIT_SPACE, ERASURES_SPACE, SYSTEM_SPACE, policy_space
+from crdtmem.crdt.policy import (
+    API_KEY_PREFIX,
+    AUDIT_SPACE,
+    ERASURES_SPACE,
+    SYSTEM_SPACE,
+    policy_space,
+)
 from crdtmem.crdt.prolonging import PROLONGS
+from crdtmem.crdt.streams.event import UNDONE
+from crdtmem.crdt.streams.fields import ATTRIBUTE, LEASES, OFFSETS, PROGRESS, read_position
+from crdtmem.crdt.streams.rules import RULE, exported_rule
+from crdtmem.crdt.streams.topic import GONE_FIELD
 from crdtmem.crdt.subjects import ERASURE
 from crdtmem.crdt.table import State
 from crdtmem.crdt.user_spaces import main_space_of
-from crdtmem.crdt.version_vector import VersionVector
-from crdtmem.errors import HistoryGap
+from crdtmem.crdt.version_vector import Context, VersionVector
+from crdtmem.errors import ConditionFailed, HistoryGap
+from crdtmem.membership.aftermath import Aftermath, Spot
 from crdtmem.replica.facts.users import UserSpaces
 from crdtmem.replica.place_operations import OPERATIONS, Place, operation_at
 from crdtmem.replica.transaction import Operation, Options
+
+_REMOVAL_WINS: Final = (DisableWinsFlag.code, RemoveWinsSet.code)
+_BUDGET: Final = BoundedCounterType()
+_EVENT_PARTS: Final = 5
+"""The parts of an event that answers another."""
 
 
 class PastDelta(NamedTuple):
@@ -75,6 +96,33 @@ class PastDelta(NamedTuple):
     field: Field | None
     value: Any
     superseded: tuple[int, ...]
+
+    @property
+    def spot(self) -> Spot:
+        """Its space, datatype, key and field."""
+        return self.segment.space, self.segment.datatype, self.key, self.field
+
+
+class Terms(NamedTuple):
+    """How a rescue treats one lost transaction.
+
+    With ``is_whole``, it is refused if a part cannot be repeated. ``seen`` covers what its writer
+    had joined since the cut. ``has_values`` says that it did more than to move groups of streams.
+    """
+
+    aftermath: Aftermath
+    is_whole: bool = False
+    seen: Mapping[int, int] = {}
+    has_values: bool = True
+
+    def leave_out(self, delta: PastDelta, reason: str) -> None:
+        """Raise ``ConditionFailed`` if the transaction must not be repeated without a delta."""
+        if self.is_whole:
+            raise ConditionFailed(
+                f"its write to {delta.key!r:.60} cannot be repeated: {reason}",
+                hint="name its dot to write the rest of it, or give it up: `crdtmem rescue --help`",
+                is_partial=True,
+            )
 
 
 def place_of(delta: PastDelta) -> tuple[Place, Field | None]:
@@ -133,6 +181,12 @@ class OriginPast:
         """The metadata ``o`` of lost entries that were copies already, which a rescue keeps."""
         self._totals: dict[int, Any] = {}
         self._resets: dict[int, list[Amounts]] = {}
+        self.budgets: dict[Place, list[PastDelta]] = {}
+        """The lost deltas of each bounded counter."""
+        self.labels: dict[Place, list[PastDelta]] = {}
+        """The lost deltas of each fact's labels."""
+        self.identities: dict[int, bytes] = {}
+        """The operation id of each lost entry that has one."""
         for batch in batches:
             is_lost = batch.header.last > cut
             for segment in batch.segments:
@@ -141,11 +195,18 @@ class OriginPast:
                     self._note_counting(delta, is_lost=is_lost)
                     if is_lost:
                         self.superseded[dot] = superseded
+                        if type(identity := segment.stamp.metadata.get(OPERATION_ID)) is bytes:
+                            self.identities[dot] = identity
+                        if segment.datatype == FactType.code and name != CLAIM:
+                            self.labels.setdefault(place_of(delta)[0], []).append(delta)
                         if type(repeats := segment.stamp.metadata.get(ORIGIN)) is str:
                             self.origins[dot] = repeats
 
     def _note_counting(self, delta: PastDelta, *, is_lost: bool) -> None:
-        kind = DATATYPES_BY_CODE.get(place_of(delta)[0].datatype)
+        place = place_of(delta)[0]
+        kind = DATATYPES_BY_CODE.get(place.datatype)
+        if is_lost and isinstance(kind, BoundedCounterType):
+            self.budgets.setdefault(place, []).append(delta)
         if not isinstance(kind, RunningTotals) or type(delta.value) is not tuple:
             return
         if _is_total(delta.value, kind):
@@ -159,8 +220,11 @@ class OriginPast:
 
         Raises ``HistoryGap`` if the total before it is no longer held.
         """
-        after = columns(delta.value, kind.width)
-        birth = delta.dot - delta.value[0]
+        base = joined_baselines(self._resets.get(delta.dot - delta.value[0], []), kind.width)
+        return moved(self.before(delta, kind, held), columns(delta.value, kind.width), base)
+
+    def before(self, delta: PastDelta, kind: RunningTotals, held: tuple[Entry, ...]) -> Amounts:
+        """Return the total that a lost one has continued; raises ``HistoryGap``."""
         before: Any = (0, 0)
         if delta.value[0]:
             previous = max(delta.superseded, default=0)
@@ -171,8 +235,7 @@ class OriginPast:
                 f"the total before {unpack_dot(delta.dot)} is not held any more",
                 hint="give the batches of that replica from before its cut as well",
             )
-        base = joined_baselines(self._resets.get(birth, []), kind.width)
-        return moved(columns(before, kind.width), after, base)
+        return columns(before, kind.width)
 
 
 def repeat(
@@ -181,14 +244,19 @@ def repeat(
     past: OriginPast,
     state: State,
     users: UserSpaces,
+    *,
+    terms: Terms,
 ) -> Iterator[Operation]:
-    """Yield the operations that repeat a run of lost deltas; raises ``HistoryGap``.
+    """Yield the operations that repeat a run of lost deltas.
 
     ``unseen`` are the dots that their own transaction superseded, so that no reader ever saw them.
+    Raises ``HistoryGap``, and ``ConditionFailed`` as the ``terms`` say.
     """
     whole: set[Place] = set()
     for delta in part:
         place, name = place_of(delta)
+        if place.space == SYSTEM_SPACE and place.key.startswith(API_KEY_PREFIX):
+            terms.leave_out(delta, "an API key may have been revoked since; change it again")
         if place.space == AUDIT_SPACE or (
             place.space == SYSTEM_SPACE and policy_space(place.key) is None
         ):
@@ -198,8 +266,8 @@ def repeat(
             continue
         kind = DATATYPES_BY_CODE[place.datatype]
         if isinstance(kind, BoundedCounterType):
-            continue
-        if PROLONGS in delta.segment.stamp.metadata:
+            yield from _budget(delta, place, past, state, terms)
+        elif PROLONGS in delta.segment.stamp.metadata:
             key = delta.segment.space, delta.segment.datatype, delta.key
             yield Operation(*key, "prolong", (delta.segment.stamp.expires_at_us,))
         elif isinstance(kind, RunningTotals):
@@ -208,7 +276,7 @@ def repeat(
             elif place not in whole:
                 whole.add(place)
                 mine = [other for other in part if place_of(other)[0] == place]
-                yield from _reset(mine, place, kind, past, state)
+                yield from _reset(mine, place, kind, past, state, terms=terms)
         elif isinstance(kind, FactType):
             if place not in whole:
                 whole.add(place)
@@ -220,13 +288,131 @@ def repeat(
         elif isinstance(kind, StreamType):
             # Readers see every event, also one that its own transaction superseded.
             if delta.field == EVENT and delta.value is not REMOVED:
-                yield operation_at(place, "publish", *delta.value, options=_options(delta, None))
+                yield _event(delta, place, state, terms)
+            elif delta.field != EVENT and delta.dot not in unseen:
+                yield from _stream_field(delta, place, past, state, terms)
         elif delta.dot in unseen:
             continue
         elif isinstance(kind, DocumentType):
+            if type(delta.value) is bytes and _was_edited_meanwhile(delta, part, past, state):
+                terms.leave_out(delta, "the file has changed since, and would be merged by letters")
             yield from _document(delta, place, state)
-        else:
+        elif not (is_beatable(delta) and _is_beaten(delta, past, state, terms)):
             yield from _value(delta, place, name, past, state)
+
+
+def is_beatable(delta: PastDelta) -> bool:
+    """Return whether a delta is an addition against which a concurrent removal wins."""
+    return delta.value is True and place_of(delta)[0].datatype in _REMOVAL_WINS
+
+
+def _is_beaten(delta: PastDelta, past: OriginPast, state: State, terms: Terms) -> bool:
+    """Return whether a removal, collected or not, was concurrent with an addition."""
+    aftermath, (place, name) = terms.aftermath, place_of(delta)
+    seen = VersionVector(terms.seen)
+    seen.join(aftermath.joined.get(past.origin, {}))
+    removals = aftermath.removals.get(delta.spot, [])
+    is_beaten = any(
+        not seen.covers(dot) and dot >> SEQUENCE_BITS != past.origin for dot in removals
+    )
+    if not aftermath.is_complete and (is_beaten or not held_at(place, state, name)):
+        terms.leave_out(delta, "the log no longer shows whether a removal was concurrent with it")
+    return is_beaten and aftermath.is_complete
+
+
+def answered_by(delta: PastDelta) -> int | None:
+    """Return the dot of the event that a delta's event answers; ``None`` for any other delta."""
+    is_event = delta.segment.datatype == StreamType.code and delta.field == EVENT
+    is_answer = is_event and delta.value is not REMOVED and len(delta.value) == _EVENT_PARTS
+    return parse_dot(delta.value[-1]) if is_answer else None
+
+
+def _event(delta: PastDelta, place: Place, state: State, terms: Terms) -> Operation:
+    """Return the operation that publishes an event again, with the new dot of what it answers."""
+    parts, answered = delta.value, answered_by(delta)
+    if answered is not None and not state.vector.covers(answered):
+        value, kind, key, headers, former = parts
+        if (renamed := terms.aftermath.events.get(former)) is not None:
+            is_undo = bool(headers) and headers.get(UNDONE) == former
+            parts = value, kind, key, {**headers, UNDONE: renamed} if is_undo else headers, renamed
+        elif answered >> SEQUENCE_BITS in state.evicted:
+            terms.leave_out(delta, f"the event {former}, which it answers, was not rescued")
+    return operation_at(place, "publish", *parts, options=_options(delta, None))
+
+
+def is_of_group(delta: PastDelta) -> bool:
+    """Return whether a delta only moves a group of a stream, or its leases."""
+    of_groups = GROUP, PROGRESS, LEASES, ATTRIBUTE + OFFSETS
+    return delta.segment.datatype == StreamType.code and str(delta.field).startswith(of_groups)
+
+
+def _stream_field(
+    delta: PastDelta, place: Place, past: OriginPast, state: State, terms: Terms
+) -> Iterator[Operation]:
+    """Yield the operation that repeats a commit, a cut or an attribute, if it is the newest."""
+    field, removes = str(delta.field), delta.value is REMOVED
+    held = held_at(place, state, field)
+    is_newest = _observed_by(delta, held, past, state).issuperset(entry[0] for entry in held)
+    options = _options(delta, None)
+    if field.startswith(GROUP) and removes:
+        yield from [operation_at(place, "forget", field[1:])] if held and is_newest else ()
+    elif field.startswith((GROUP, PROGRESS)) and not removes:
+        is_shared = field.startswith(PROGRESS) or held_at(place, state, PROGRESS + field[1:])
+        position = VersionVector() if is_shared else read_position(delta.value)
+        lost = position.beyond(state.vector).keys()
+        if is_newest and not is_shared and not any(one in state.evicted for one in lost):
+            yield operation_at(place, "commit", field[1:], str(Context(position)), options=options)
+        elif terms.has_values:
+            terms.leave_out(delta, f"the group {field[1:]!r:.60} reads these events again")
+    elif field == BEGIN and not removes:
+        yield operation_at(place, "cut", str(Context(read_position(delta.value))), options=options)
+    elif field.startswith(ATTRIBUTE) and field != GONE_FIELD and not is_of_group(delta):
+        value = None if removes else thaw(delta.value)
+        if value is not None and field.startswith(ATTRIBUTE + RULE):
+            value = exported_rule({"version": value[0], **value[1]})
+        yield from [operation_at(place, "set", field[1:], value, options=options)] * is_newest
+
+
+def _budget(
+    delta: PastDelta, place: Place, past: OriginPast, state: State, terms: Terms
+) -> Iterator[Operation]:
+    """Yield the operations that repeat a mint, and what the origin went on to spend of it.
+
+    Both go into one transaction, or a client could spend these rights a second time in between.
+    """
+    lost, held = past.budgets[place], held_at(place, state)
+    if not _is_count(delta):
+        if delta.value is not REMOVED and former_holder_of(delta.value) is None:
+            terms.leave_out(delta, "a delete of a budget needs the rights of all members")
+        return
+    if not (minted := past.added(delta, _BUDGET, held)[0]):
+        return
+    if not all(
+        _is_count(one)
+        and past.before(one, _BUDGET, held)[-1] == columns(one.value, _BUDGET.width)[-1]
+        for one in lost
+    ):
+        terms.leave_out(delta, "rights were also transferred or deleted, and may have been spent")
+        return
+    added = [past.added(one, _BUDGET, held) for one in lost]
+    _, burned, consumed, released, _ = map(sum, zip(*added, strict=True))
+    unsettled = [entry for entry in held if former_holder_of(entry[1]) is None]
+    holding = _BUDGET.holdings(unsettled).get(past.origin)
+    # The rights from before the cut were spent first, and then each mint in turn.
+    earlier = 0 if holding is None else max(holding.rights, 0)
+    earlier += sum(one[0] for one in added[: lost.index(delta)])
+    spent = max(consumed - released, 0)
+    options = _options(delta, None)
+    yield operation_at(place, "mint", minted, options=options)
+    if consumes := min(max(spent - earlier, 0), minted):
+        yield operation_at(place, "consume", consumes, options=options)
+    if burns := min(max(spent + burned - earlier, 0), minted) - consumes:
+        yield operation_at(place, "burn", burns, options=options)
+
+
+def _is_count(delta: PastDelta) -> bool:
+    """Return whether a delta of a bounded counter is a total, and no settlement."""
+    return _is_total(delta.value, _BUDGET) and former_holder_of(delta.value) is None
 
 
 def _fact(
@@ -253,6 +439,11 @@ def _fact(
             yield operation_at(place, "write", {CLAIM: thaw(delta.value)}, options=options)
         elif gone:
             yield operation_at(place, "delete", options=Options(observed=gone))
+    if claimed and not claims:
+        # The fact was deleted meanwhile, so its earlier labels had no claim to go with.
+        named = {*fields, *(one.field for one in labels)}
+        earlier = {one.field: one for one in past.labels.get(place, ()) if one.dot < min(claimed)}
+        labels += [one for field, one in earlier.items() if field not in named]
     # A label that is set again after its removal supersedes nothing itself.
     replaced: set[int] = set()
     # A label needs a claim.
@@ -281,12 +472,17 @@ def _options(delta: PastDelta, observed: frozenset[int] | None) -> Options:
 
 
 def _observed_by(
-    delta: PastDelta, entries: Iterable[Entry], past: OriginPast, state: State
+    delta: PastDelta, entries: Sequence[Entry], past: OriginPast, state: State
 ) -> set[int]:
     """Return what the lost delta had observed, by the dots under which it is held today."""
     renamed = {
         entry[2].metadata[ORIGIN]: entry[0] for entry in entries if ORIGIN in entry[2].metadata
     }
+    copies: dict[Any, list[int]] = {}
+    is_one_place = type(place_of(delta)[1]) is not int
+    for dot, _, stamp in entries:
+        if type(identity := stamp.metadata.get(OPERATION_ID)) is bytes:
+            copies.setdefault(identity, []).append(dot)
     observed: set[int] = set()
     seen: set[int] = set()
     pending = list(delta.superseded)
@@ -301,6 +497,8 @@ def _observed_by(
         elif text in renamed:
             observed.add(renamed[text])
         else:
+            # Its client may have retried it at another node, whose copy stands in its place.
+            observed.update(copies.get(past.identities.get(dot), ()) if is_one_place else ())
             pending += past.superseded.get(dot, ())
     return observed
 
@@ -314,7 +512,7 @@ def _value(
     puts, removes = OPERATIONS[place.datatype]
     entries = _candidates(delta, place, name, state)
     observed = _observed_by(delta, entries, past, state)
-    if place.datatype in (DisableWinsFlag.code, RemoveWinsSet.code):
+    if place.datatype in _REMOVAL_WINS:
         if delta.value is REMOVED:
             return
         standing = {dot for dot, value, _ in entries if value is False}
@@ -383,6 +581,24 @@ def _document(delta: PastDelta, place: Place, state: State) -> Iterator[Operatio
             yield operation_at(place, "delete", options=Options(observed=observed))
 
 
+def _was_edited_meanwhile(
+    delta: PastDelta, part: Sequence[PastDelta], past: OriginPast, state: State
+) -> bool:
+    """Return whether an update is of a file to which a concurrent write has given another text.
+
+    Such edits are merged by lines from the history, which would not show them as concurrent.
+    """
+    place = Place(delta.segment.space, delta.key, None, RegisterType.code)
+    held = held_at(place, state) if is_file_key(delta.key) else ()
+    for record in part if held else ():
+        if record.spot == (place.space, place.datatype, place.key, None):
+            observed = _observed_by(record, held, past, state)
+            own = record.value.get("hash") if type(record.value) is dict else None
+            others = [one for dot, one, _ in held if dot not in observed and type(one) is dict]
+            return any(one.get("exists") and (not own or one.get("hash") != own) for one in others)
+    return False
+
+
 def _is_removal(entry: Entry) -> bool:
     return type(entry[1]) is tuple and entry[1][0] is None
 
@@ -407,7 +623,13 @@ def _counts(
 
 
 def _reset(
-    deltas: list[PastDelta], place: Place, kind: RunningTotals, past: OriginPast, state: State
+    deltas: list[PastDelta],
+    place: Place,
+    kind: RunningTotals,
+    past: OriginPast,
+    state: State,
+    *,
+    terms: Terms,
 ) -> Iterator[Operation]:
     """Yield the operations that repeat one transaction's reset of a counter.
 
@@ -432,14 +654,20 @@ def _reset(
         if is_total:
             zero = zero if delta.dot in unseen else delta
         elif delta.value is not REMOVED:
+            if delta.value[0] != past.origin and not state.vector.covers_all(
+                dot for dot in delta.superseded if dot >> SEQUENCE_BITS == delta.value[0]
+            ):
+                terms.leave_out(delta, "it resets counts that another member has lost")
             running = fields.get(delta.value[0] << SEQUENCE_BITS | delta.value[1])
             if running is None or not running.totals:
                 continue
             floor: Amounts = delta.value[2:]
             if all(map(le, running.total(kind.width), floor)):
                 taken |= {entry[0] for entry in (*running.totals, *running.baselines)}
-            else:
+            elif isinstance(kind, CounterType):
                 yield from _take_back(place, kind, running, floor)
+            else:
+                terms.leave_out(delta, "it deletes a grow-only counter that has counted on since")
     if zero is None:
         if taken:
             yield operation_at(place, "delete", options=Options(observed=frozenset(taken)))
@@ -453,8 +681,6 @@ def _take_back(
     place: Place, kind: RunningTotals, running: RunningField, floor: Amounts
 ) -> Iterator[Operation]:
     """Yield counts that take back what a baseline covers of a field that has changed since."""
-    if not isinstance(kind, CounterType):
-        return
     base = joined_baselines([entry[1][2:] for entry in running.baselines], kind.width)
     total = running.total(kind.width)
     covered = tuple(map(min, total, floor))

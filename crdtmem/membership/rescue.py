@@ -16,15 +16,17 @@ Data of subjects that were erased since is left out. So are the requests about t
 callers have gone, and all states of a task but its last: a finished task would wait for a moment,
 and a worker would get it again.
 
-A transaction of over ``PART_DELTAS`` deltas or ``PART_BYTES`` bytes is rescued in parts, in order.
+A transaction is marked in *parts* of ``PART_DELTAS`` deltas or ``PART_BYTES`` bytes. If its rescue
+exceeds the limits of a transaction, an operator can have these written one by one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Any, Final
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import field
+from typing import Any, Final, NamedTuple
 
-from crdtmem.crdt.batch import REMOVED, Batch, Segment
+from crdtmem.crdt.batch import REMOVED, Batch, Segment, SpaceName
 from crdtmem.crdt.codec import pack, thaw
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.base import element_field
@@ -46,17 +48,31 @@ from crdtmem.crdt.entries import (
     unpack_dot,
 )
 from crdtmem.crdt.limits import DEFAULT_LIMITS
-from crdtmem.crdt.policy import ERASURES_SPACE, HIDDEN_SPACES, SYSTEM_SPACE
+from crdtmem.crdt.policy import (
+    API_KEY_PREFIX,
+    AUDIT_SPACE,
+    ERASURES_SPACE,
+    HIDDEN_SPACES,
+    SYSTEM_SPACE,
+    policy_space,
+)
+from crdtmem.crdt.subjects import ERASURE
 from crdtmem.crdt.table import State
+from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.lean_dataclass import hashable_dataclass
+from crdtmem.membership.aftermath import Aftermath
+from crdtmem.membership.deduplication import compensation_id, own_id
 from crdtmem.membership.members import REGISTER, replica_text
 from crdtmem.membership.reconstruct_operations import (
     OriginPast,
     PastDelta,
+    Terms,
+    is_of_group,
     place_of,
     repeat,
 )
 from crdtmem.replica.facts.users import UserSpaces
+from crdtmem.replica.retried_writes import RETRY_PREFIX
 from crdtmem.replica.subjects.erased import ErasedSubjects
 from crdtmem.replica.tasks import (
     REQUEST_PREFIX,
@@ -74,11 +90,31 @@ PART_DELTAS: Final = 1_000
 PART_BYTES: Final = 1 << 20
 
 _MARK_PREFIX: Final = "rescued:"
+_DISCARDED_PREFIX: Final = "discarded:"
+
+
+class Manner(NamedTuple):
+    """How lost transactions are written again.
+
+    ``keeps_time``: a value competes by its first time (``Stamp.recorded_us``), which needs
+    ``SHORT_LIVED_MEMBERS``. ``is_whole``: a transaction is refused if a write in it cannot be
+    repeated, and a value is left out if a rescued write had replaced it. ``is_split``: each part
+    is a transaction of its own. ``others`` are the rescues of further origins in the same store.
+    """
+
+    keeps_time: bool = False
+    is_whole: bool = False
+    is_split: bool = True
+    aftermath: Aftermath | None = None
+    others: Collection[Rescue] = ()
+
+
+_AS_CHOSEN: Final = Manner()
 
 
 @hashable_dataclass(slots=True)
 class LostWrite:
-    """One delta beyond the cut, for display. ``state`` is ``lost``, ``rescued`` or ``arrived``."""
+    """One delta beyond the cut, for display. See ``Rescue.listing`` for its ``state``."""
 
     dot: str
     space: tuple[str, ...]
@@ -95,13 +131,43 @@ class LostWrite:
 
 @hashable_dataclass(slots=True)
 class LostTransaction:
-    """One transaction beyond the cut. ``parts`` are runs of its deltas."""
+    """One transaction beyond the cut.
+
+    ``parts`` are runs of its deltas. ``seen`` covers what its writer had joined since the cut.
+    """
 
     first: int
     author: str
     trust: int
     metadata: Metadata
     parts: tuple[tuple[PastDelta, ...], ...]
+    seen: Mapping[int, int] = field(default_factory=dict)
+
+    @property
+    def rank(self) -> tuple[int, int]:
+        """Its place in the canonical order, which follows causality."""
+        return self.parts[0][0].segment.stamp.order, self.first
+
+    @property
+    def marks(self) -> list[int]:
+        """The dots under which its parts are marked."""
+        return [_origin_dot(self, part) for part in self.parts]
+
+    @property
+    def has_data(self) -> bool:
+        """Whether a client would miss it: it changes more than members, reports or copies."""
+        return not self.identity.startswith(RETRY_PREFIX) and any(map(_is_data, self.deltas()))
+
+    @property
+    def identity(self) -> bytes:
+        """Its operation id; empty if it has none."""
+        identity = self.metadata.get(OPERATION_ID)
+        return identity if type(identity) is bytes else b""
+
+    def deltas(self) -> Iterator[PastDelta]:
+        """Yield the deltas of all parts."""
+        for part in self.parts:
+            yield from part
 
     @property
     def dot(self) -> str:
@@ -114,17 +180,17 @@ class LostTransaction:
         return self.parts[-1][-1].dot & SEQUENCE_MASK
 
 
-def is_rescued(state: State, dot: int) -> bool:
-    """Return whether the part that begins at ``dot`` is marked as rescued in this state."""
+def is_rescued(state: State, dot: int, prefix: str = _MARK_PREFIX) -> bool:
+    """Return whether the part that begins at ``dot`` is marked as rescued or discarded."""
     table = state.find(SYSTEM_SPACE, AddWinsSet.code)
     if table is None:
         return False
     name = element_field(dot & SEQUENCE_MASK)
-    return table.slot(_mark_key(dot), name) is not None
+    return table.slot(_mark_key(dot, prefix), name) is not None
 
 
-def _mark_key(dot: int) -> str:
-    return _MARK_PREFIX + replica_text(dot >> SEQUENCE_BITS)
+def _mark_key(dot: int, prefix: str) -> str:
+    return prefix + replica_text(dot >> SEQUENCE_BITS)
 
 
 class Rescue:
@@ -141,9 +207,7 @@ class Rescue:
             (batch for batch in batches if batch.header.replica == origin),
             key=lambda batch: batch.header.first,
         )
-        self.transactions: list[LostTransaction] = [
-            lost for batch in kept if batch.header.last > cut for lost in _transactions(batch)
-        ]
+        self.transactions = [*lost_transactions(one for one in kept if one.header.last > cut)]
         self._past = OriginPast(origin, cut, kept)
         self._replaced = {dot for dots in self._past.superseded.values() for dot in dots}
         # What the origin recorded about erasures of subjects.
@@ -155,9 +219,13 @@ class Rescue:
         ]
         self._erased: tuple[int, ErasedSubjects] | None = None
         self._outdated: set[int] | None = None
+        self._compensations: set[bytes] | None = None
 
     def listing(self, state: State) -> list[LostWrite]:
-        """Return every delta beyond the cut with its state, in the order of writing."""
+        """Return every delta beyond the cut, in the order of writing.
+
+        Its state is ``lost``, ``rescued``, ``discarded`` or ``arrived``.
+        """
         found: list[LostWrite] = []
         for lost in self.transactions:
             for part in lost.parts:
@@ -172,10 +240,11 @@ class Rescue:
         return any(self._state_of(lost, part, state) == "lost" for part in lost.parts)
 
     def _state_of(self, lost: LostTransaction, part: tuple[PastDelta, ...], state: State) -> str:
-        """Return whether a part is ``lost``, ``rescued`` or ``arrived``."""
         if state.vector.covers(part[0].dot):
             return "arrived"
-        return "rescued" if is_rescued(state, _origin_dot(lost, part)) else "lost"
+        if not is_rescued(state, dot := _origin_dot(lost, part)):
+            return "lost"
+        return "discarded" if is_rescued(state, dot, _DISCARDED_PREFIX) else "rescued"
 
     def _erasures_in(self, state: State) -> ErasedSubjects:
         """Return the erasures that a state holds, with the origin's seen records beyond its cut."""
@@ -205,8 +274,7 @@ class Rescue:
         lost: LostTransaction,
         state: State,
         users: UserSpaces | None = None,
-        *,
-        is_automatic: bool = False,
+        manner: Manner = _AS_CHOSEN,
     ) -> list[Transaction]:
         """Return the transactions, not finalized, that repeat a lost one; none if it was rescued.
 
@@ -215,34 +283,58 @@ class Rescue:
         repetition, its client has retried elsewhere with success: skip the rest of this list.
         Pass the ``users`` of a replica's own state.
 
-        A value that an operator rescues is the latest. With ``is_automatic`` it competes by its
-        first time instead (``Stamp.recorded_us``), which needs ``SHORT_LIVED_MEMBERS``.
-
-        Raises ``HistoryGap`` if the total before a lost increment is no longer held.
+        Raises ``HistoryGap`` if the total before a lost increment is no longer held, and
+        ``ConditionFailed`` if the transaction is to be whole and cannot be.
         """
         made, users = list[Transaction](), users or UserSpaces(state)
-        unseen = {dot for part in lost.parts for delta in part for dot in delta.superseded}
+        unseen = {dot for delta in lost.deltas() for dot in delta.superseded}
+        has_values = not all(is_of_group(one) or not _is_data(one) for one in lost.deltas())
+        terms = Terms(manner.aftermath or Aftermath(), manner.is_whole, lost.seen, has_values)
         for index, part in enumerate(lost.parts):
             if self._state_of(lost, part, state) != "lost":
                 continue
-            origin_dot = _origin_dot(lost, part)
-            identity = lost.metadata.get(OPERATION_ID) if index == 0 else None
-            transaction = Transaction(
-                author=self._erasures_in(state).author_of(lost.author, lost.first),
-                trust=lost.trust,
-                operation_id=identity if type(identity) is bytes else _identity(origin_dot),
-                metadata={RESCUE: str(unpack_dot(origin_dot))},
-            )
+            if manner.is_split or not made:
+                made.append(self._begin(lost, index, state, keeps_time=manner.keeps_time))
             deltas = [one for one in self._wanted(part, state) if not self._is_transient(one)]
-            if is_automatic:
-                lost_us = part[0].segment.stamp.recorded_us
-                transaction.metadata = {RESCUED: lost_us, **transaction.metadata}
-                unseen |= self._outdated_in(state).intersection(one.dot for one in part)
-            for operation in repeat(deltas, unseen, self._past, state, users):
-                transaction.add(operation)
-            transaction.add(_mark(origin_dot))
-            made.append(transaction)
+            if self._compensates_for_lost(lost, state, manner.others):
+                deltas = []
+            for rescue in {self, *manner.others} if manner.is_whole else ():
+                unseen |= rescue.outdated_in(state).intersection(one.dot for one in part)
+            for operation in repeat(deltas, unseen, self._past, state, users, terms=terms):
+                made[-1].add(operation)
+            made[-1].add(_mark(_origin_dot(lost, part)))
         return made
+
+    def _compensates_for_lost(
+        self, lost: LostTransaction, state: State, others: Collection[Rescue]
+    ) -> bool:
+        """Return whether a transaction takes back a second copy, which no rescue writes again."""
+        if not lost.identity.startswith(RETRY_PREFIX):
+            return False
+        if self._compensations is None:
+            names = [
+                compensation_id(one.identity)
+                for rescue in (self, *others)
+                for one in rescue.transactions
+                if not state.vector.covers(one.first)
+            ]
+            self._compensations = {*names, *(own_id(name, self.origin) for name in names)}
+        return lost.identity in self._compensations
+
+    def _begin(
+        self, lost: LostTransaction, index: int, state: State, *, keeps_time: bool
+    ) -> Transaction:
+        """Return the empty transaction that repeats a lost one from the part ``index`` on."""
+        part = lost.parts[index]
+        origin_dot = _origin_dot(lost, part)
+        identity = lost.metadata.get(OPERATION_ID) if index == 0 else None
+        time = {RESCUED: part[0].segment.stamp.recorded_us} if keeps_time else {}
+        return Transaction(
+            author=self._erasures_in(state).author_of(lost.author, lost.first),
+            trust=lost.trust,
+            operation_id=identity if type(identity) is bytes else _identity(origin_dot),
+            metadata={**time, RESCUE: str(unpack_dot(origin_dot))},
+        )
 
     def _is_transient(self, delta: PastDelta) -> bool:
         """Return whether a delta is of a request, or an outdated state of a task."""
@@ -250,7 +342,7 @@ class Rescue:
             return delta.dot in self._replaced
         return _is_in_tasks(delta, REQUEST_PREFIX) and latest_request([delta.value]) is not None
 
-    def _outdated_in(self, state: State) -> set[int]:
+    def outdated_in(self, state: State) -> set[int]:
         """Return the lost dots that a rescued delta had superseded, directly or through others.
 
         A write that was refused, by a quota for example, must not follow its own delete.
@@ -258,7 +350,7 @@ class Rescue:
         if self._outdated is None:
             self._outdated = outdated = set[int]()
             for lost in reversed(self.transactions):
-                for part in reversed(lost.parts):
+                for part in reversed(lost.parts) if lost.has_data else ():
                     is_written = self._state_of(lost, part, state) == "rescued"
                     for delta in reversed(part):
                         # A document's updates are superseded by compactions too.
@@ -268,16 +360,33 @@ class Rescue:
         return self._outdated
 
 
-def marks_of(lost: LostTransaction) -> Transaction:
-    """Return a transaction that marks a lost one as rescued, without repeating it."""
+def marks_of(lost: LostTransaction, *, is_discarded: bool = False) -> Transaction:
+    """Return a transaction that marks a lost one as rescued or given up, without repeating it."""
     transaction = Transaction(author="crdtmem")
-    for part in lost.parts:
-        transaction.add(_mark(_origin_dot(lost, part)))
+    for dot in lost.marks:
+        transaction.add(_mark(dot))
+        if is_discarded:
+            transaction.add(_mark(dot, _DISCARDED_PREFIX))
     return transaction
 
 
-def _mark(dot: int) -> Operation:
-    return Operation(SYSTEM_SPACE, AddWinsSet.code, _mark_key(dot), "add", (dot & SEQUENCE_MASK,))
+def _mark(dot: int, prefix: str = _MARK_PREFIX) -> Operation:
+    key = _mark_key(dot, prefix)
+    return Operation(SYSTEM_SPACE, AddWinsSet.code, key, "add", (dot & SEQUENCE_MASK,))
+
+
+def is_data(space: SpaceName, key: str) -> bool:
+    """Return whether somebody would miss a write: also policies, API keys and erasures count."""
+    if space == SYSTEM_SPACE:
+        return key.startswith(API_KEY_PREFIX) or policy_space(key) is not None
+    if space == ERASURES_SPACE:
+        return key.startswith(ERASURE)
+    # A redacted delta has no space.
+    return bool(space) and space != AUDIT_SPACE
+
+
+def _is_data(delta: PastDelta) -> bool:
+    return is_data(delta.segment.space, delta.key)
 
 
 def _is_in_tasks(delta: PastDelta, prefix: str) -> bool:
@@ -312,15 +421,20 @@ def _origin_dot(lost: LostTransaction, part: tuple[PastDelta, ...]) -> int:
     return part[0].dot
 
 
-def _transactions(batch: Batch) -> Iterable[LostTransaction]:
-    """Yield the transactions of one batch, except the steps of a move, which change no fact."""
-    starts = [first for _, _, _, first in batch.transactions] + [len(batch.segments)]
-    for index, (_, _, metadata, first) in enumerate(batch.transactions):
-        if is_moved(metadata):
-            continue
-        segments = batch.segments[first : starts[index + 1]]
-        author, trust = metadata.get(AUTHOR, ""), metadata.get(TRUST, 0)
-        yield LostTransaction(segments[0].first, author, trust, metadata, _parts(segments))
+def lost_transactions(batches: Iterable[Batch]) -> Iterator[LostTransaction]:
+    """Yield the transactions of one origin's batches, except a move's, which change no fact."""
+    seen = VersionVector()
+    for batch in batches:
+        if batch.header.dependencies:
+            seen = seen.copy()
+            seen.join(batch.header.dependencies)
+        starts = [first for _, _, _, first in batch.transactions] + [len(batch.segments)]
+        for index, (_, _, metadata, first) in enumerate(batch.transactions):
+            if is_moved(metadata):
+                continue
+            segments = batch.segments[first : starts[index + 1]]
+            writer = metadata.get(AUTHOR, ""), metadata.get(TRUST, 0)
+            yield LostTransaction(segments[0].first, *writer, metadata, _parts(segments), seen)
 
 
 def _parts(segments: list[Segment]) -> tuple[tuple[PastDelta, ...], ...]:

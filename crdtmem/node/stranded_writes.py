@@ -15,16 +15,9 @@ from typing import Any, Final
 
 from crdtmem.crdt.batch import REMOVED, Segment, decode_batch
 from crdtmem.crdt.datatypes import NESTED
-from crdtmem.crdt.policy import (
-    API_KEY_PREFIX,
-    AUDIT_SPACE,
-    ERASURES_SPACE,
-    SYSTEM_SPACE,
-    policy_space,
-)
-from crdtmem.crdt.subjects import ERASURE
 from crdtmem.engine import Engine
 from crdtmem.errors import MalformedFrame, NotCovered, StoreError
+from crdtmem.membership.rescue import is_data
 from crdtmem.replica.tasks import REQUEST_PREFIX, SPACE_LABEL
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.rescue_writes import lost_writes
@@ -97,15 +90,11 @@ def _has_data(store: Store, sequences: dict[int, range]) -> bool:
 
 
 def _is_data(segment: Segment) -> bool:
-    """Return whether somebody would miss a segment: also policies, API keys and erasures count."""
-    keys = [segment.keys] if type(segment.keys) is str else segment.keys
-    if segment.space == SYSTEM_SPACE:
-        return any(key.startswith(API_KEY_PREFIX) or policy_space(key) for key in keys)
-    if segment.space == ERASURES_SPACE:
-        return any(key.startswith(ERASURE) for key in keys)
     if segment.space[-1:] == (SPACE_LABEL,):
         return not all(_is_about_waiting(key, value) for _, key, _, value, _ in segment.deltas())
-    return segment.space != AUDIT_SPACE
+    keys = [segment.keys] if type(segment.keys) is str else segment.keys
+    # Nothing says what a redacted segment was.
+    return not segment.space or any(is_data(segment.space, key) for key in keys)
 
 
 def _is_about_waiting(key: str, value: Any) -> bool:

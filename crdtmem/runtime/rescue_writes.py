@@ -6,14 +6,14 @@ log holds them again, are *lost* if their dots are free, and are a *fork* if ano
 the dots. They are *unclear* if that history came in a snapshot; then only transactions that the
 user names are written.
 
-The lost transactions are committed in their order through the ordinary queue, by the one replica
-that succeeds their origin (see ``membership.rescue``). The quarantine is not changed, and a
-repeated rescue writes only the rest.
+The lost transactions are committed in causal order through the ordinary queue, by the one replica
+that succeeds their origin (see ``membership.rescue``). Each is written whole or stays quarantined,
+unless an operator names it. The quarantine is not changed, and a repeated rescue writes the rest.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
 from dataclasses import field, replace
 from typing import TYPE_CHECKING, Any, Final
 
@@ -22,6 +22,7 @@ from crdtmem.crdt.datatypes import DATATYPES_BY_CODE, NESTED
 from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.running_totals import RunningTotals
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
+from crdtmem.crdt.features import SHORT_LIVED_MEMBERS
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import (
     ConditionFailed,
@@ -35,9 +36,10 @@ from crdtmem.errors import (
 )
 from crdtmem.lean_dataclass import hashable_dataclass, lean_dataclass
 from crdtmem.membership.members import Epoch, replica_text
-from crdtmem.membership.rescue import LostTransaction, LostWrite, Rescue, marks_of
+from crdtmem.membership.rescue import LostTransaction, LostWrite, Manner, Rescue, marks_of
 from crdtmem.replica.transaction import Committed
 from crdtmem.runtime.executor import Commit, Executor, InStore, Procedure
+from crdtmem.runtime.read_aftermath import AftermathReader
 from crdtmem.store import Store
 from crdtmem.store.base import KIND_BATCH
 
@@ -80,17 +82,13 @@ class Chain:
         return epoch.successor(self.origin, lost.last)
 
 
-def sort_out(
-    store: Store, given_up: Collection[int], vector: Mapping[int, int], tips: Tips
-) -> list[Chain]:
-    """Return the quarantined batches of the given origins as chains. Raises ``StoreError``s.
-
-    ``vector`` and ``tips`` are those of the published state. Other origins need no rescue, because
-    peers send their batches again. Damaged records are skipped.
-    """
+def quarantined_batches(
+    store: Store, origins: Container[int] | None = None
+) -> dict[int, dict[bytes, Batch]]:
+    """Return the intact quarantined batches of some origins or of all, by origin and hash."""
     kept: dict[int, dict[bytes, Batch]] = {}
     for record in store.quarantined():
-        if record.kind != KIND_BATCH or record.replica not in given_up:
+        if record.kind != KIND_BATCH or not (origins is None or record.replica in origins):
             continue
         try:
             # Erased subjects are redacted in the quarantine too.
@@ -100,6 +98,18 @@ def sort_out(
             continue
         if hash_of(record.data) == record.digest:
             kept.setdefault(batch.header.replica, {})[batch.hash] = batch
+    return kept
+
+
+def sort_out(
+    store: Store, given_up: Collection[int], vector: Mapping[int, int], tips: Tips
+) -> list[Chain]:
+    """Return the quarantined batches of the given origins as chains. Raises ``StoreError``s.
+
+    ``vector`` and ``tips`` are those of the published state. Other origins need no rescue, because
+    peers send their batches again. Damaged records are skipped.
+    """
+    kept = quarantined_batches(store, given_up)
     found: list[Chain] = []
     for origin, batches in sorted(kept.items()):
         logged = _Logged(store, origin)
@@ -258,13 +268,15 @@ async def lost_writes(runtime: Runtime) -> list[LostWrite]:
     return found
 
 
-async def rescue_all(runtime: Runtime, chosen: frozenset[str] | None) -> dict[str, Any]:
+async def rescue_all(
+    runtime: Runtime, chosen: frozenset[str] | None, *, discard: bool = False
+) -> dict[str, Any]:
     """Write lost transactions again: those with the chosen dots, or all that are not unclear.
 
     Returns how many were ``written`` or ``already`` there, and which ``failed``, with the reason:
-    another replica is the successor, or the amount of an increment is unknown. Raises
-    ``InvalidValue`` for a dot that is not quarantined, and if nothing was written because another
-    replica is the successor.
+    another replica is the successor, or a part cannot be repeated. With ``discard`` they are given
+    up instead, and counted as ``discarded``. Raises ``InvalidValue`` for a dot that is not
+    quarantined, and if nothing was written because another replica is the successor.
     """
     chains = await find_chains(runtime)
     state = runtime.engine.replica.state
@@ -282,7 +294,10 @@ async def rescue_all(runtime: Runtime, chosen: frozenset[str] | None) -> dict[st
         for lost in chain.rescue.transactions
         if (not chain.unclear if chosen is None else _dots(lost) & chosen)
     ]
-    outcome = await runtime.perform(write_again(runtime, wanted))
+    if discard:
+        return await runtime.perform(_discard(runtime, wanted))
+    work = write_again(runtime, chains, wanted, is_chosen=chosen is not None)
+    outcome = await runtime.perform(work)
     refusals = [error for _, error in outcome.failed if isinstance(error, InvalidValue)]
     if refusals and not outcome.written:
         raise refusals[-1]
@@ -299,27 +314,64 @@ class Outcome:
     failed: list[tuple[str, CrdtmemError]] = field(default_factory=list)
 
 
+def _discard(
+    executor: Executor, wanted: Iterable[tuple[Chain, LostTransaction]]
+) -> Procedure[dict[str, Any]]:
+    """Mark lost transactions as given up, so that no member rescues them."""
+    count = 0
+    for chain, lost in wanted:
+        if chain.rescue.is_lost(lost, executor.engine.state):
+            marks = marks_of(lost, is_discarded=True).finalize(executor.engine.limits)
+            yield Commit(marks, _COMMIT_US)
+            count += 1
+    return {"written": 0, "already": 0, "failed": [], "discarded": count}
+
+
 def write_again(
     executor: Executor,
+    chains: Sequence[Chain],
     wanted: Iterable[tuple[Chain, LostTransaction]],
     *,
-    is_automatic: bool = False,
+    is_chosen: bool = False,
+    before: Callable[[LostTransaction], Procedure[None]] | None = None,
 ) -> Procedure[Outcome]:
-    """Commit lost transactions in order.
+    """Commit the ``wanted`` transactions of some chains in causal order.
 
-    If no operator has chosen them (``is_automatic``), a refused transaction holds back no other
-    one, and a value does not displace a later one: see ``Rescue.rescue``.
+    Those that an operator has named (``is_chosen``) are written as far as they can be. The
+    automatic rescue passes ``before``, which waits for a transaction's turn. It is held back by no
+    refusal, and splits no transaction.
     """
-    outcome, tolerated = Outcome(), _REFUSALS if is_automatic else _UNWRITABLE
-    for chain, lost in wanted:
+    engine, outcome = executor.engine, Outcome()
+    ordered = sorted(wanted, key=lambda one: one[1].rank)
+    reader = AftermathReader(
+        [(chain.origin, chain.rescue.cut) for chain in chains], [lost for _, lost in ordered]
+    )
+    manner = Manner(
+        keeps_time=not engine.epoch.lacking([SHORT_LIVED_MEMBERS]),
+        is_whole=not is_chosen,
+        is_split=False,
+        aftermath=reader.aftermath,
+        others=[chain.rescue for chain in chains],
+    )
+    for chain, lost in ordered:
         try:
-            if chain.rescue.is_lost(lost, executor.engine.state):
+            if chain.rescue.is_lost(lost, engine.state):
                 _require_successor(executor, chain, lost)
-            if (yield from _rescue_one(executor, chain.rescue, lost, is_automatic)):
-                outcome.written += 1
-            else:
-                outcome.already += 1
-        except tolerated as error:
+                yield from () if before is None else before(lost)
+                yield from reader.catch_up(executor, lost)
+            try:
+                is_written = yield from _rescue_one(executor, chain.rescue, lost, manner)
+            except LimitExceeded:
+                if before is not None or len(lost.parts) == 1:
+                    raise
+                in_parts = manner._replace(is_split=True)
+                is_written = yield from _rescue_one(executor, chain.rescue, lost, in_parts)
+            outcome.written += is_written
+            outcome.already += not is_written
+        except _REFUSALS as error:
+            is_unwritable = isinstance(error, _UNWRITABLE) or "is_partial" in error.details
+            if before is None and not is_unwritable:
+                raise
             outcome.failed.append((lost.dot, error))
     return outcome
 
@@ -353,12 +405,12 @@ def _require_successor(executor: Executor, chain: Chain, lost: LostTransaction) 
 
 
 def _rescue_one(
-    executor: Executor, rescue: Rescue, lost: LostTransaction, is_automatic: bool
+    executor: Executor, rescue: Rescue, lost: LostTransaction, manner: Manner
 ) -> Procedure[bool]:
     """Write one lost transaction; return ``False`` if it had been written before."""
     replica = executor.engine.replica
     state = replica.state
-    transactions = rescue.rescue(lost, state, replica.facts.users, is_automatic=is_automatic)
+    transactions = rescue.rescue(lost, state, replica.facts.users, manner)
     made_from = Context(state.folds.fold(state.vector.copy()))
     for transaction in transactions:
         executor.check_open()
@@ -368,8 +420,7 @@ def _rescue_one(
         committed: Committed = yield Commit(transaction, _COMMIT_US)
         if committed.repeated:
             # The client has retried the operation on another node, which wrote all of it.
-            if is_automatic:
-                # Its id is forgotten in time, and the next start would then write it again.
-                yield Commit(marks_of(lost).finalize(replica.limits), _COMMIT_US)
+            # Its id is forgotten in time, and a later rescue would then write it again.
+            yield Commit(marks_of(lost).finalize(replica.limits), _COMMIT_US)
             return False
     return bool(transactions)

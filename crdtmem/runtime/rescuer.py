@@ -1,27 +1,42 @@
-"""Rescues the quarantined writes of a short-lived member that has returned after its eviction.
+"""Rescues the quarantined writes of a short-lived member, and counts those that wait in any store.
 
-No operator has decided that eviction, so none is needed to undo its damage. The rescue begins once
-the store's former ids are evicted and every member knows the new one. Then the cuts are final, and
-exactly one replica is the successor. Each start looks again, so a crash only interrupts it.
+No operator need have decided the eviction of such a member, so none is needed to undo its damage.
+The rescue begins once the store's former ids are evicted and every present member knows the new
+one. Then the cuts are final, and exactly one replica is the successor. A transaction waits until
+the lost writes of other members that its writer had seen are rescued or discarded, so an answer
+still follows its question. If such a member was short-lived and does not return, this node rescues
+these writes too: with their operation ids, they count once if several nodes do so.
+Each start looks again, so a crash only interrupts the rescue.
 
-Left to an operator are forks, writes that the store made as a lasting member, and the writes of
-other members: several stores may hold those, and would publish their events twice. So are all
-writes until an eviction is closed (see ``eviction_votes``): before that, a member may run an older
-version, which would take a rescued value for the latest.
+Left to an operator are forks, the writes of lasting members, and all other writes of other
+members. So are all writes until an eviction is closed (see ``eviction_votes``): before that, a
+member may run an older version, which would take a rescued value for the latest.
 """
 
 from __future__ import annotations
 
+from collections import deque
+from functools import partial
 from typing import Final
 
+from crdtmem.crdt.entries import SEQUENCE_BITS
 from crdtmem.engine import Engine
 from crdtmem.errors import CrdtmemError
+from crdtmem.membership.rescue import LostTransaction, is_rescued, lost_transactions
 from crdtmem.replica.effects import Alarm
-from crdtmem.runtime.executor import Executor, Pause, Procedure
-from crdtmem.runtime.rescue_writes import read_chains, write_again
+from crdtmem.runtime.executor import Executor, InStore, Pause, Procedure
+from crdtmem.runtime.rescue_writes import Chain, quarantined_batches, read_chains, write_again
+from crdtmem.store import Store
 
 _LOOK_US: Final = 250_000
+_TURN_US: Final = 20_000
+_ADOPT_US: Final = 30_000_000
+"""How long another short-lived member may take to return and rescue its own writes."""
+
 _RETRY_US: Final = 10_000_000
+
+_Foreign = list[tuple[Chain, deque[LostTransaction]]]
+"""The chains of other members, each with its transactions that none has waited for yet."""
 
 
 class Rescuer:
@@ -30,20 +45,47 @@ class Rescuer:
     def __init__(self, executor: Executor) -> None:
         self._executor = executor
         self._procedure: Procedure[None] | None = None
+        # The first dot and the marks of each quarantined transaction that a client would miss.
+        self._waiting: list[tuple[int, list[int]]] = []
+        self.is_held_back = False
+        """Whether the rescue waits for that of another member's writes."""
 
     @property
     def is_running(self) -> bool:
         """Whether quarantined writes may still wait for their rescue."""
         return self._procedure is not None
 
+    def waiting(self) -> int:
+        """Return how many quarantined transactions have not arrived, and wait for a rescue."""
+        engine = self._executor.engine
+        state = engine.state
+        self._waiting = [
+            (first, marks)
+            for first, marks in self._waiting
+            if not (state.vector.covers(first) or all(is_rescued(state, one) for one in marks))
+        ]
+        # Peers send the batches of present members again.
+        given_up = engine.membership.former_ids() | engine.epoch.settled.keys()
+        return sum(first >> SEQUENCE_BITS in given_up for first, _ in self._waiting)
+
     def start(self) -> None:
         """Begin anew with the executor's present engine, if its store has had another id."""
         executor, node = self._executor, self._executor.engine.node
         if self._procedure is not None:
             executor.give_up(self._procedure)
+        if node.predecessor is not None:
+            executor.start(self._count())
+        self.is_held_back = False
         if node.short_lived and node.predecessor is not None and not node.isolated:
             self._procedure = self._run(executor.engine)
             executor.start(self._procedure)
+
+    def _count(self) -> Procedure[None]:
+        try:
+            self._waiting = yield InStore(partial(_quarantined, self._executor.store))
+        except CrdtmemError as error:
+            words = f"the quarantined writes cannot be read: {error}"
+            self._executor.alarm(Alarm("quarantine", words, {"code": error.code}))
 
     def _run(self, engine: Engine) -> Procedure[None]:
         executor = self._executor
@@ -65,10 +107,17 @@ class Rescuer:
     def _rescue(self, engine: Engine) -> Procedure[None]:
         """Write the lost transactions again, and report the result. Raises ``CrdtmemError``s."""
         executor = self._executor
-        chains = yield from read_chains(executor, _origins(engine))
-        own = [chain for chain in chains if not chain.is_fork]
+        origins = _origins(engine)
+        chains = yield from read_chains(executor, origins | engine.epoch.settled.keys())
+        own = [chain for chain in chains if chain.origin in origins and not chain.is_fork]
         wanted = [(chain, lost) for chain in own for lost in chain.rescue.transactions]
-        outcome = yield from write_again(executor, wanted, is_automatic=True)
+        foreign = [
+            (chain, deque(lost for lost in chain.rescue.transactions if lost.has_data))
+            for chain in chains
+            if chain.origin not in origins and not chain.is_fork
+        ]
+        before = partial(self._await_turn, chains, foreign, executor.now_us() + _ADOPT_US)
+        outcome = yield from write_again(executor, chains, wanted, before=before)
         if outcome.written:
             words = f"{outcome.written} quarantined transactions were written again"
             executor.alarm(Alarm("rescued", words, {"written": outcome.written}))
@@ -79,6 +128,46 @@ class Rescuer:
                 f"such as {dot}: {error.message}"
             )
             executor.alarm(Alarm("rescue", words, {"failed": len(outcome.failed)}))
+
+    def _await_turn(
+        self, chains: list[Chain], foreign: _Foreign, adopts_us: int, lost: LostTransaction
+    ) -> Procedure[None]:
+        """Wait until the other members' transactions that one had seen are no longer lost."""
+        executor, pause_us = self._executor, _TURN_US
+        engine = executor.engine
+        awaited: list[tuple[Chain, LostTransaction]] = []
+        for chain, earlier in foreign:
+            while earlier and earlier[0].last <= lost.seen.get(chain.origin, 0):
+                awaited.append((chain, earlier.popleft()))
+        while awaited := [one for one in awaited if one[0].rescue.is_lost(one[1], engine.state)]:
+            if executor.now_us() >= adopts_us and all(_is_orphan(engine, *one) for one in awaited):
+                # What is refused stays quarantined, as this node's own transactions would.
+                yield from write_again(executor, chains, awaited, before=_at_once)
+                break
+            self.is_held_back = pause_us == _LOOK_US
+            yield Pause(pause_us)
+            pause_us = min(2 * pause_us, _LOOK_US)
+        self.is_held_back = False
+
+
+def _at_once(_lost: LostTransaction) -> Procedure[None]:
+    yield from ()
+
+
+def _is_orphan(engine: Engine, chain: Chain, lost: LostTransaction) -> bool:
+    """Return whether a transaction is of a short-lived member that has not returned."""
+    record = engine.epoch.records.get(chain.origin)
+    is_short_lived = record is not None and record.is_short_lived
+    return is_short_lived and chain.rescuer(engine.epoch, lost) == engine.replica_id
+
+
+def _quarantined(store: Store) -> list[tuple[int, list[int]]]:
+    return [
+        (lost.first, lost.marks)
+        for batches in quarantined_batches(store).values()
+        for lost in lost_transactions(batches.values())
+        if lost.has_data
+    ]
 
 
 def _origins(engine: Engine) -> set[int]:
@@ -97,4 +186,4 @@ def _is_ready(engine: Engine) -> bool:
     if not replica.writable or replica.halted is not None or _origins(engine) & epoch.members:
         return False
     epoch.stable_vector(engine.state.vector)
-    return epoch.is_member and epoch.is_stable(epoch.records[epoch.own].admissions[0])
+    return epoch.is_member and epoch.is_known_to_present(epoch.records[epoch.own].admissions[0])

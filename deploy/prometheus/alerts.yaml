@@ -225,6 +225,14 @@ groups:
           summary: "Members of {{ $labels.job }} disagree about an eviction"
           runbook_url: deploy/runbook.md#loss-of-a-majority
 
+      - alert: CrdtmemWritesQuarantined
+        expr: crdtmem_alarm{name="quarantined"} == 1
+        for: 10m
+        labels: {severity: warn}
+        annotations:
+          summary: "Acknowledged writes wait in the quarantine of {{ $labels.instance }}"
+          runbook_url: deploy/runbook.md#alerts
+
       - alert: CrdtmemIsolated
         expr: crdtmem_alarm{name="isolated"} == 1
         for: 1h

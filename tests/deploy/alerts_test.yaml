@@ -83,6 +83,7 @@ tests:
       - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="shelf", subject=""}', values: "1x600"}
       - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="keyring", subject=""}', values: "1x600"}
       - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="isolated", subject=""}', values: "1x600"}
+      - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="quarantined", subject=""}', values: "1x600"}
       - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="eviction", subject="given up on both sides"}', values: "1x600"}
       - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="clock_skew", subject="us-east/node-1"}', values: "1x600"}
       - {series: 'crdtmem_alarm{job="crdtmem", instance="eu", name="member_dead", subject="us-east/node-1"}', values: "1x600"}
@@ -129,6 +130,7 @@ tests:
           - {labels: '{alertname="CrdtmemNameTwice", severity="warn"}', value: 1}
           - {labels: '{alertname="CrdtmemEvictionDisputed", severity="warn"}', value: 1}
           - {labels: '{alertname="CrdtmemIsolated", severity="warn"}', value: 1}
+          - {labels: '{alertname="CrdtmemWritesQuarantined", severity="warn"}', value: 1}
           - {labels: '{alertname="CrdtmemReplicationLag", severity="warn"}', value: 1}
           - {labels: '{alertname="CrdtmemWritesMissing", severity="warn"}', value: 1}
           - {labels: '{alertname="CrdtmemClockSkew", severity="warn"}', value: 1}

@@ -182,7 +182,7 @@ def test_lost_count_needs_the_total_before_it_from_the_state(holds_total):
 
 
 @pytest.mark.parametrize("datatype", STORIES)
-def test_one_transaction_with_many_steps_is_rescued_without_its_budget(datatype):
+def test_one_transaction_with_many_steps_is_rescued_with_its_mint(datatype):
     for end in range(2, len(STORIES[datatype]) + 1):
         origin, successor = KernelNode(1), KernelNode(2)
         origin.commit(
@@ -191,7 +191,7 @@ def test_one_transaction_with_many_steps_is_rescued_without_its_budget(datatype)
         )
         rescue_into(successor, origin)
         assert shown(successor, datatype) == shown(origin, datatype), end
-        assert not successor.read("b", "bounded_counter").exists
+        assert successor.value("b", "bounded_counter")["available"] == 1
 
 
 def test_growth_counts_above_the_baselines_and_not_for_transfers():

@@ -227,7 +227,7 @@ def test_rescued_reset_removes_only_observed_counts() -> None:
     assert d.value("counter", "n") == 3
 
 
-def test_rescue_skips_rights_and_admissions() -> None:
+def test_rescue_repeats_a_mint_and_skips_admissions() -> None:
     cluster = Cluster("abc")
     c = cluster["c"]
     c.write(act("bounded_counter", "b", "mint", 10))
@@ -236,7 +236,7 @@ def test_rescue_skips_rights_and_admissions() -> None:
     rescue = lose(cluster)
     d = rejoin(cluster, c)
     rescue_all(d, rescue)
-    assert d.value("bounded_counter", "b")["available"] == 0
+    assert d.value("bounded_counter", "b")["available"] == 10
     assert e.id not in d.epoch.records
 
 

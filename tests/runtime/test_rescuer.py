@@ -21,10 +21,11 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def regions(monkeypatch: pytest.MonkeyPatch) -> Iterator[Regions]:
-    """Two lasting members, and the short-lived member ``pod``."""
+    """Two lasting members, and the short-lived member ``pod``, which is evicted once away."""
 
     def info(name: str, **given: Any) -> NodeInfo:
-        return NodeInfo(name, short_lived=name == "pod", evict_after_us=10_000_000, **given)
+        absence = {"evict_after_us": 10_000_000, "remove_after_us": 0}
+        return NodeInfo(name, short_lived=name.startswith("pod"), **absence, **given)
 
     monkeypatch.setattr("crdtmem.testing.machine.NodeInfo", info)
     with Regions("eu", "us", "pod") as made:
@@ -135,6 +136,7 @@ def test_erasure_completes_without_the_member_and_covers_its_rescue(regions: Reg
     eu = regions.sync("eu")
     eu.erase("alice", reason="asked")
     _advance_until(regions, lambda: all(one["complete"] for one in eu.erasures()))
+    _await_eviction(regions)
     _await_rescue(regions)
     assert [eu.space("team").get(person) for person in ("alice", "bob")] == [None, "called"]
 
@@ -168,7 +170,9 @@ def test_writes_of_a_lasting_member_stay_quarantined(regions: Regions) -> None:
     regions.heal()
     regions.advance(40_000)
     assert regions.sync("eu").space("team").get("city") is None
+    assert regions["us"].services.rescuer.waiting() == 1
     assert regions.run(regions["us"].rescue())["written"] == 1
+    assert regions["us"].services.rescuer.waiting() == 0
 
 
 def test_buckets_of_a_consumer_at_a_killed_member_move_on(regions: Regions) -> None:
@@ -230,18 +234,17 @@ def test_rescued_write_is_a_conflict_that_resolves_by_its_first_time(
 @pytest.mark.parametrize("metadata", [{}, {"o": "00000000000000ff:1"}], ids=["own", "imported"])
 @pytest.mark.parametrize("eraser", ["eu", "pod"])
 def test_erasure_in_the_middle_of_a_rescue_covers_the_rest(
-    regions: Regions, monkeypatch: pytest.MonkeyPatch, metadata: dict[str, str], eraser: str
+    regions: Regions, metadata: dict[str, str], eraser: str
 ) -> None:
-    monkeypatch.setattr("crdtmem.membership.rescue.PART_DELTAS", 1)
     regions.cut("pod")
-    writes, runtime = Transaction(), regions["pod"].runtime
-    options = Options(metadata={**metadata, "s": ("alice",)})
-    for number in range(200):
-        writes.add(Operation(("team",), REGISTER, f"call{number}", "set", ("Hi",), options))
+    runtime, options = regions["pod"].runtime, Options(metadata={**metadata, "s": ("alice",)})
 
     async def write() -> None:
-        finalized = writes.finalize(runtime.engine.replica.limits)
-        runtime.queued(runtime.engine.submit(None, finalized, runtime.now_us()))
+        for number in range(200):
+            writes = Transaction()
+            writes.add(Operation(("team",), REGISTER, f"call{number}", "set", ("Hi",), options))
+            finalized = writes.finalize(runtime.engine.replica.limits)
+            runtime.queued(runtime.engine.submit(None, finalized, runtime.now_us()))
 
     regions.run(write())
     _await_new_id(regions)

@@ -578,6 +578,7 @@ _DECLARED: Final = (
          route="POST admin/checkpoint", about="Write a checkpoint."),
     Verb("rescue", Access.OPERATOR, Routing.NODE,
          Arg("dots", DOTS, None, "The dots of the writes; by default all that are lost."),
+         Arg("discard", FLAG, False, "Give the writes up instead."), lengths=(1, 2),
          answer="a map: written, already written, failed",
          route="POST admin/rescue", about="Write quarantined writes again."),
     Verb("move_facts", Access.OPERATOR, Routing.SPACE,

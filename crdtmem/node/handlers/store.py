@@ -73,8 +73,10 @@ class _StoreVerbs:
             await request.emit(part)
         return len(found)
 
-    async def rescue(self, _: VerbRequest, dots: tuple[str, ...] | None) -> dict[str, Any]:
-        return await self._memory.rescue(dots)
+    async def rescue(
+        self, _: VerbRequest, dots: tuple[str, ...] | None, discard: bool
+    ) -> dict[str, Any]:
+        return await self._memory.rescue(dots, discard=discard)
 
     async def stranded(self, _: VerbRequest) -> dict[str, Any]:
         return await list_stranded(self._memory.runtime)
