@@ -52,6 +52,7 @@ from crdtmem.replica.effects import Alarm, Effect, FindEvidence, Notify, Persist
 from crdtmem.replica.group_commit import Flight, idle_flight
 from crdtmem.replica.install_snapshot import Installation, Kind
 from crdtmem.replica.replica import Identity, Replica
+from crdtmem.replica.retried_writes import RetriedWrites
 from crdtmem.replica.staging.member_runs import FEW_EVENTS, is_worth_gathering, merged_results
 from crdtmem.replica.subjects.eraser import SubjectEraser
 from crdtmem.replica.transaction import Operation, Transaction
@@ -112,7 +113,7 @@ class Engine:
             identity.replica, self.replica.erased, self.replica.subjects, limits
         )
         self.durability = DurabilityWaits(self.epoch, identity.region)
-        self.silence = SilenceWatch(self.epoch, self.node.evict_after_us)
+        self.silence = SilenceWatch(self.epoch, self.node, self._joinable_peer_vector)
         self.skew = SkewWatch(identity.replica, self.node.skew_alarm_us, self._name_of)
         self.sync = Sync(self, sync)
         self.sync.is_excluded = self.node.excluded
@@ -120,6 +121,7 @@ class Engine:
         self.membership.is_connected = lambda replica: replica in self.sync.by_replica
         self.membership.without_internal_replies = self._consume_internal_replies
         self.membership.held_by_peers = self._joinable_peer_vector
+        self.replica.copies.may_write = lambda: self._may_decide
         # Alarms of the recovery, raised when the engine starts.
         self.recovery_alarms: list[Alarm] = []
         # The former id, if this recovery has given a copied store a new one and kept its log whole.
@@ -380,6 +382,11 @@ class Engine:
         self.membership.unstaged()
         return effects
 
+    def copies_found(self, writes: RetriedWrites) -> list[Effect]:
+        """Handle the answer to a ``FindCopies`` effect; ``advance`` then stages remote batches."""
+        self.replica.copies.found(writes)
+        return []
+
     def _published(self, flight: Flight, now_us: int) -> list[Effect]:
         """Send a published flight to peers, and update membership, durability and collection."""
         system_changed = flight.touches_system or flight.installation is not None
@@ -409,11 +416,8 @@ class Engine:
             self._has_earlier_members = bool(self.epoch.lacking((TASK_SCHEDULING, WORKER_NAMES)))
         if self.sync.sessions:
             effects += self._dismiss_former_members(now_us)
-        for transaction in self.retries.due(self.replica.state):
-            transaction.finalize(self.limits)
-            effects += self._consume_internal_replies(
-                self.replica.submit(transaction, transaction, now_us)
-            )
+        if self.retries.is_waiting:
+            effects += self._compensate(now_us)
         if flight.installation is not None:
             self._recover_deciders()
             self.collector.note_installed(self.state)
@@ -423,6 +427,17 @@ class Engine:
             self.collector.take_over(self.replica.collectible, self.state)
         self._schedule_collection(now_us)
         return effects + (self.durability.check(now_us) if len(self.durability) else [])
+
+    def _stable(self) -> VersionVector:
+        return self.epoch.stable_vector(self.state.vector)
+
+    def _compensate(self, now_us: int) -> list[Effect]:
+        """Submit the compensations for this replica's copies of retried transactions."""
+        effects: list[Effect] = []
+        for transaction in self.retries.due(self.state, self._stable):
+            transaction.finalize(self.limits)
+            effects += self.replica.submit(transaction, transaction, now_us)
+        return self._consume_internal_replies(effects)
 
     @property
     def _may_decide(self) -> bool:
@@ -545,15 +560,19 @@ class Engine:
         return effects
 
     def _evict_silent(self, now_us: int) -> list[Effect]:
-        """Take part in the roll call, and propose to evict silent short-lived members."""
+        """Take part in the roll call, mark silent members as away, and evict overdue ones."""
         due_us = self.silence.next_us
         if due_us is None or due_us > now_us or not self._may_decide:
             return []
         peers = {peer: session.peer_connections for peer, session in self.sync.by_replica.items()}
-        roll_call, victims = self.silence.look(self.state, peers, now_us)
+        roll_call, away, victims = self.silence.look(self.state, peers, now_us)
         effects: list[Effect] = []
         if roll_call is not None:
             effects += self.replica.submit(None, roll_call, now_us, first=True)
+        if away:
+            names = ", ".join(map(self._name_of, away))
+            words = f"no member has heard {names}: it is away, and its tasks move on"
+            effects.append(Alarm("away", words, {"members": list(away)}))
         if victims:
             words = f"no member has heard {', '.join(map(self._name_of, victims))}"
             try:
@@ -561,7 +580,7 @@ class Engine:
                 words += ": the eviction is proposed"
             except ConditionFailed as error:
                 words += f", but the eviction has to wait: {error.message}"
-            effects.append(Alarm("silent", words, {"members": victims}))
+            effects.append(Alarm("silent", words, {"members": list(victims)}))
         return effects
 
     def _collect(self, now_us: int) -> list[Effect]:
@@ -581,6 +600,8 @@ class Engine:
         for transaction in made:
             # The collector's operations are internal and are not finalized.
             effects += self.replica.submit(None, transaction, now_us)
+        if self.replica.copies.followed:
+            self.replica.copies.forget_settled(self._stable().covers)
         # Nothing is left until a batch or an acknowledgement arrives.
         idle = not (made or self.eraser.has_work or self.collector.has_more)
         self._collect_at_us = None if idle else now_us + COLLECT_EVERY_US
@@ -588,7 +609,7 @@ class Engine:
 
     def _schedule_collection(self, now_us: int) -> None:
         """Schedule a collection, after a publication or an acknowledgement."""
-        if self._collect_at_us is None and len(self.collector):
+        if self._collect_at_us is None and (len(self.collector) or self.replica.copies.followed):
             self._collect_at_us = now_us + COLLECT_EVERY_US
 
     def next_deadline_us(self) -> int | None:
@@ -702,6 +723,8 @@ class Engine:
         evicted = len(self.epoch.settled)
         effects = self.membership.acknowledge(replica, vector, now_us)
         self.reclaimer.note_change(system=len(self.epoch.settled) != evicted)
+        if self.retries.is_waiting:
+            effects += self._compensate(now_us)
         self._schedule_collection(now_us)
         effects += self._dismiss_former_members(now_us)
         self.acknowledgements.note(now_us)

@@ -1,8 +1,8 @@
 """Tells which members are known to be down, so that the others are asked first.
 
 The answer may be outdated or wrong. So it only orders requests: a member that is down is still
-asked if no other one can serve, and no member decides in its place before it is evicted. Only
-work that two members may do at once gets a stand-in.
+asked if no other one can serve, and no member decides in its place before it is away or evicted.
+Only work that two members may do at once gets a stand-in.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ class Reachability:
         """The members that the node's failure detector reports as suspect, dead or stopped."""
 
     def is_down(self, member: int) -> bool:
-        """Return whether a member is doubted or being evicted, or no connections lead to it."""
+        """Return whether a member is doubted, away or being evicted, or cannot be reached."""
         own = self._epoch.own
         if member == own:
             return False
-        if member in self.doubted or member in self._epoch.leaving:
+        if member in self.doubted or member in self._epoch.leaving or member in self._epoch.away:
             return True
         peers = self._peers()
         if member in peers:

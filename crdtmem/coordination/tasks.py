@@ -26,6 +26,11 @@ only its latest holder may extend, finish or release it.
 and the oldest member decides in its place. Its numbers begin above all that the evicted home may
 have given beyond the cut: ``terms`` counts the homes of a task.
 
+*A home that is away.* The oldest lasting member decides in its place in the same way, while the
+home itself may still hand out the task. So a task can run twice, and ``latest_task`` picks the one
+result that counts. A request that reaches a former home is sent on to the present one. The claims
+of a member that is away wait for its return.
+
 A request is answered once per round. A task for which claims come back in vain is offered after
 ever longer pauses, so no value makes two replicas pass a claim back and forth without end.
 """
@@ -59,6 +64,7 @@ from crdtmem.replica.subjects.erased import ErasedSubjects
 from crdtmem.replica.tasks import (
     BY_KEY,
     CANCELLED,
+    ENDED,
     GIVEN_NAME,
     LATEST_US,
     REQUEST_PREFIX,
@@ -93,6 +99,9 @@ _KEPT_HOURS: Final = 7 * 24
 _ANSWERED_US: Final = 600_000_000
 """How long an answer can be read."""
 
+_MOST_FORWARDS: Final = 4
+"""How often a request follows a task from home to home."""
+
 _PAUSE_US: Final = 50_000
 """The first pause before a task is offered again whose home has given a claim back."""
 
@@ -120,10 +129,13 @@ class TaskHome(Decider):
         self._clients: dict[SpaceKey, Callable[[], bool]] = {}
         # The requests that the store held at the start, ``None`` before it.
         self._requests_at_start: set[SpaceKey] | None = None
-        # The members, the oldest of them, and how many were evicted.
+        # The members that are not away, and the stand-ins for former members and for those away.
         self._members: dict[str, None] = {}
-        self._oldest = self._own
-        self._evicted = 0
+        self._oldest = self._oldest_lasting = self._own
+        self._is_oldest_away = False
+        self._away: set[str] = set()
+        # How many members were evicted, and which were away, when all registers were looked at.
+        self._absences: tuple[int, frozenset[int]] = 0, frozenset()
 
     def _clear(self) -> None:
         super()._clear()
@@ -183,15 +195,14 @@ class TaskHome(Decider):
 
     def due(self, state: State, now_us: int) -> list[PreparedDecision]:
         """Return the decisions to commit now, each as an unfinalized transaction."""
-        if len(self._epoch.settled) != self._evicted:
-            self._evicted = len(self._epoch.settled)
+        if (absences := (len(self._epoch.settled), self._epoch.away)) != self._absences:
+            self._absences = absences
             self.recover(state)
         if self._deadlines:
             self._changed.update(dict.fromkeys(self._deadlines.take_reached(now_us)))
         if not self._has_changes(now_us):
             return []
-        self._members = dict.fromkeys(map(replica_text, members_by_age(self._epoch)))
-        self._oldest = next(iter(self._members), self._own)
+        self._read_members()
         made: list[PreparedDecision] = []
         for place in self._take_changed():
             if place[1].startswith(TASK_PREFIX):
@@ -232,21 +243,34 @@ class TaskHome(Decider):
 
     # ------------------------------------------------------------------ homes
 
+    def _read_members(self) -> None:
+        epoch = self._epoch
+        by_age = members_by_age(epoch)
+        self._members = dict.fromkeys(replica_text(one) for one in by_age if one not in epoch.away)
+        self._away = set(map(replica_text, epoch.away))
+        lasting = (one for one in by_age if not epoch.records[one].is_short_lived)
+        first = next(iter(self._members), self._own)
+        self._oldest_lasting = next(map(replica_text, lasting), first)
+        self._is_oldest_away = bool(by_age) and by_age[0] in epoch.away
+        self._oldest = self._oldest_lasting if self._is_oldest_away else first
+
     def _home(self, home: str) -> str:
-        """Return the replica that decides for a home: itself, or after its eviction the oldest."""
-        return home if home in self._members else self._oldest
+        """Return the replica that decides for a home: itself, unless it is evicted or away."""
+        if home in self._members:
+            return home
+        return self._oldest_lasting if home in self._away else self._oldest
 
     def _is_down(self, home: str) -> bool:
         return home != self._own and self._reachability.is_down(int(self._home(home), 16))
 
     def _is_addressed_here(self, request: dict[str, Any]) -> bool:
-        """Return whether a request is for this replica, or for an evicted home that it replaces."""
+        """Return whether a request is for this replica, or for a home that it replaces."""
         return request["home"] != "" and self._home(request["home"]) == self._own
 
     def _own_task(self, key: str, entries: list[Entry]) -> dict[str, Any] | None:
         """Return the task in a register's live entries if this replica is its home, else ``None``.
 
-        If this replica replaces the task's evicted home, the returned task names it as the new
+        If this replica replaces the task's home, the returned task names it as the new
         home. ``by`` stands for the author that added the task, since decisions replace that entry.
         """
         task = latest_task([entry[1] for entry in entries])
@@ -255,7 +279,13 @@ class TaskHome(Decider):
         if task["number"] == 0 and task["state"] == "waiting" and "by" not in task:
             added = min(entries, key=lambda entry: entry[1] != task)
             task["by"] = author_hash(key, added[2].author)
-        return task if task["home"] == self._own else taken_over(task, self._own)
+        return self._as_own(task)
+
+    def _as_own(self, task: dict[str, Any]) -> dict[str, Any]:
+        """Return a task about which this replica decides, with this replica as its home."""
+        if task["home"] == self._own:
+            return task
+        return taken_over(task, self._own, self._is_oldest_away and task["home"] not in self._away)
 
     # ------------------------------------------------------------------ what was published
 
@@ -281,8 +311,7 @@ class TaskHome(Decider):
             yield self._prepare_decision(state, {place: merged(winner, values)})
             return
         if task["state"] == "claimed" and is_home:
-            held = task if task["home"] == self._own else taken_over(task, self._own)
-            yield from self._watch_lease(state, place, held)
+            yield from self._watch_lease(state, place, self._as_own(task))
             return
         self._granted.pop((place[0], task["claim"].partition(" ")[0]), None)
         if task["state"] == "waiting":
@@ -387,6 +416,9 @@ class TaskHome(Decider):
             if is_home or place not in self._sent:
                 del self._requests[place]
                 yield self._prepare_decision(state, {place: {**request, "round": CANCELLED}})
+        elif request["from"] in self._away:
+            # Its worker may be gone, and would keep a task from the others for a whole lease.
+            del self._requests[place]
         elif len(self._requests) > MAX_REQUESTS:
             answer = {"code": "overloaded", "refused": f"{MAX_REQUESTS} requests wait already"}
             yield self._answer(state, place, request, answer)
@@ -416,6 +448,10 @@ class TaskHome(Decider):
             return
         entries = self._live(state, target) if is_task else []
         held = self._own_task(target[1], entries)
+        if held is None and (moved := self._moved_to(entries, request)):
+            sent = {**request, "home": moved, "round": request["round"] + 1}
+            yield self._prepare_decision(state, {place: sent})
+            return
         # The policy is that of the user's space, above the space of the registers.
         may_hand_over = BY_KEY in request and self._policy_of(place[0][:-1]).task_handover
         task = changed(held, request, self._now_us, may_hand_over=may_hand_over)
@@ -432,6 +468,13 @@ class TaskHome(Decider):
         ):
             answer["next"], written[following[0]] = self._grant(place, request, *following)
         yield self._answer(state, place, request, answer, written)
+
+    def _moved_to(self, entries: list[Entry], request: Record) -> str:
+        """Return the home that has taken over a request's task from another; else an empty text."""
+        task = latest_task([entry[1] for entry in entries])
+        has_moved = task is not None and (task["terms"] or task["state"] in ENDED)
+        is_sent_on = has_moved and request["round"] < _MOST_FORWARDS
+        return task["home"] if task is not None and is_sent_on else ""
 
     def _next_task(
         self, state: State, place: SpaceKey, request: dict[str, Any], finished: list[Entry]

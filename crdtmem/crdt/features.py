@@ -109,6 +109,12 @@ FORMER_PREFIX: Final = "former:"
 RETIRE_PREFIX: Final = "retire:"
 """The key prefix, before a replica id, of a member's proposal to be evicted itself."""
 
+AWAY_MEMBERS: Final = "away-members"
+"""Announced by members that keep a silent short-lived member, and do not wait for it."""
+
+AWAY_PREFIX: Final = "away:"
+"""The key prefix, before a replica id, of the record that a short-lived member is away."""
+
 FOLDED_TOKENS: Final = "folded-tokens"
 """Announced by members that read the marks of ``crdt.fold_index``."""
 
@@ -285,6 +291,11 @@ FEATURE_TABLE: Final[Mapping[str, Feature]] = {
     ),
     ENDINGS: Feature(
         "0.7.0", "shows a replaced fact as outdated after its replacement is gone", _NO_DATA
+    ),
+    AWAY_MEMBERS: Feature(
+        "0.7.0",
+        "keeps a silent short-lived member, decides about its tasks, and evicts without its vote",
+        [_record(SYSTEM_SPACE, lambda key, _: key.startswith(AWAY_PREFIX))],
     ),
 }
 """The features that this program reads, by name."""

@@ -158,7 +158,7 @@ def _members(engine: Engine, blocks_read: Callable[[SnapshotGap], bool]) -> list
             "holds": not any(map(blocks_read, gaps)),
             "gap_until_us": max([gap.until_us for gap in gaps], default=0),
         }
-        for replica in sorted(epoch.members - epoch.leaving - retired - {epoch.own})
+        for replica in sorted(epoch.present - epoch.leaving - retired - {epoch.own})
         for gaps in (announced.get(replica, []),)
     ]
     members.sort(key=lambda member: (not member["holds"], member["gap_until_us"]))

@@ -152,7 +152,7 @@ class DurabilityWaits:
     def regions(self) -> set[str]:
         """Return the regions that count: those in which a lasting member stays."""
         epoch = self._epoch
-        staying = epoch.members - epoch.leaving
+        staying = epoch.present - epoch.leaving
         return set(map(epoch.region_of, staying & epoch.voters or staying))
 
     def _is_reached(self, item: _Wait) -> bool:
@@ -162,7 +162,7 @@ class DurabilityWaits:
             return True
         holders = epoch.acknowledged_by(item.needed)
         if item.durability == "region":
-            staying = epoch.members - epoch.leaving
+            staying = epoch.present - epoch.leaving
             mates = {member for member in staying if epoch.region_of(member) == self._region}
             return holders >= (mates & epoch.voters or mates)
         regions = self.regions()

@@ -1,6 +1,6 @@
 """Decides what this replica does about evictions: promise, limit its inbox, or halt.
 
-Garbage collection stops while a member is away, because nothing becomes stable without it. Its
+Garbage collection stops while a member is absent, because nothing becomes stable without it. Its
 eviction ends that, but a replica that returns later must not bring collected entries back.
 ``eviction_votes`` defines proposals, promises and cuts. ``Evictions`` depends only on the state and
 the acknowledgements, so a restart gives the same decisions.
@@ -14,6 +14,10 @@ with this replica; and only one that its survivors can carry, as far as is known
    propose to evict each other, the earlier proposal counts, so one of them stays;
 3. the short-lived members in any survivor's promise. They cost no votes, so sets that differ only
    in them unite after a partition, without an operator.
+
+*Whom to excuse.* The members that are away, and those that any open promise excuses. So the set
+only grows until the eviction is closed, and the survivors come to agree on it. An excused member
+makes no promise, but takes no more of the evicted than the survivors hold.
 
 *Retirement.* A retiring member promises no further eviction, so two that retire at once never evict
 each other. A voter names the other voters as its *heirs*; one of them accepts first, and all others
@@ -43,6 +47,7 @@ from typing import Any, Final
 
 from crdtmem.crdt.entries import SEQUENCE_MASK
 from crdtmem.crdt.features import FORMER_PREFIX, RETIRE_PREFIX, SHORT_LIVED_MEMBERS
+from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ConditionFailed, InvalidValue, UnknownName
@@ -83,6 +88,8 @@ LISTED_FORMER_MEMBERS: Final = 8
 of lasting members begins them only with an eviction after these."""
 
 _CLOSED_AT_ONCE: Final = 200
+_CLOSING_DELTAS: Final = 5
+"""The most deltas that close one eviction."""
 
 
 @hashable_dataclass(slots=True)
@@ -111,6 +118,7 @@ class Choice:
     evicted: frozenset[int]
     forced: frozenset[int]
     refused: Mapping[int, str]
+    excused: frozenset[int] = _NONE
 
 
 @hashable_dataclass(slots=True)
@@ -268,8 +276,9 @@ class Evictions:
     progress, and ``react`` has nothing to do.
     """
 
-    def __init__(self, own: int) -> None:
+    def __init__(self, own: int, limits: Limits = DEFAULT_LIMITS) -> None:
         self.own = own
+        self._closed_at_once = max(1, min(_CLOSED_AT_ONCE, limits.batch_deltas // _CLOSING_DELTAS))
         self.proposals: list[EvictionProposal] = []
         self.promises: dict[int, Promise] = {}
         self.verdicts: list[DecidedEviction] = []
@@ -286,6 +295,7 @@ class Evictions:
         self._limited: frozenset[int] = _NONE
         # Whether our retirement is written but not published; it binds us already.
         self._is_retirement_queued = False
+        self._excused: frozenset[int] = _NONE
         self._halted = False
         self._raised: dict[str, Alarm] = {}
 
@@ -450,6 +460,8 @@ class Evictions:
         epoch.stable_vector(vector)
         weights = self._weights(epoch)
         choice = choose(epoch, self.proposals, self.promises, self.verdicts, self.final, weights)
+        self._excused = self._to_excuse(epoch, choice.evicted)
+        choice = replace(choice, excused=self._excused)
         self.refused = choice.refused
         epoch.leaving = frozenset(one for one in choice.evicted if one not in epoch.settled)
         # An upgrade alone leaves the votes plain, so that it can be rolled back.
@@ -469,6 +481,12 @@ class Evictions:
         }
         self.is_idle = not (operations or self._arriving or self._is_in_progress(epoch))
         return operations, consequences
+
+    def _to_excuse(self, epoch: Epoch, evicted: frozenset[int]) -> frozenset[int]:
+        """Return the members whose promise the eviction of a set does not wait for."""
+        votes = [vote for vote in self.promises.values() if vote.evicted]
+        excused = epoch.away.union(*(vote.excused for vote in votes if vote.author not in evicted))
+        return excused - evicted if evicted else _NONE
 
     def _is_in_progress(self, epoch: Epoch) -> bool:
         """Return whether a member proposes or promises to evict a member."""
@@ -516,13 +534,15 @@ class Evictions:
         if not cuts and self.own == self._closer(epoch, choice):
             cuts.update(self._newly_final(epoch, choice, vector))
         if cuts:
-            return closing_operations(dict(sorted(cuts.items())[:_CLOSED_AT_ONCE]))
+            return closing_operations(dict(sorted(cuts.items())[: self._closed_at_once]))
         if self._must_withdraw(epoch):
             return [withdrawal_operation(self.own)]
-        if not choice.evicted:
+        if not choice.evicted or self.own in choice.excused:
             return []
         own = promised = self.promises.get(self.own)
-        if promised is None or promised.evicted != choice.evicted or not self._is_current(promised):
+        if promised is None or not (
+            _is_same_round(promised, choice) and self._is_current(promised)
+        ):
             taken = {replica: vector.get(replica, 0) for replica in choice.evicted}
             established = epoch.established() | self._weights(epoch).established
             promised = Promise(self.own, taken, epoch.members, established, {}, _NONE, 0, 0)
@@ -532,6 +552,7 @@ class Evictions:
             short_lived=epoch.short_lived & promised.members,
             retiring=self.retiring & choice.evicted,
             omitted=len(self.closed),
+            excused=choice.excused,
         )
         return [] if promised == own else [compact_promise_operation(promised)]
 
@@ -539,7 +560,7 @@ class Evictions:
         """Return the survivor that closes the chosen eviction: the oldest, if possible a voter."""
         voters = epoch.voters
         return min(
-            epoch.members - choice.evicted,
+            epoch.members - choice.evicted - choice.excused,
             key=lambda one: (one not in voters, epoch.records[one].order, one),
             default=None,
         )
@@ -579,7 +600,7 @@ class Evictions:
         """Return the cuts that are final now and that this replica has not published as final."""
         for verdict in self.verdicts:
             if (
-                verdict.evicted == choice.evicted
+                _is_same_round(verdict, choice)
                 and not verdict.evicted <= epoch.settled.keys()
                 and all(
                     epoch.counted(survivor, vector).dominates(verdict.promises)
@@ -597,34 +618,41 @@ class Evictions:
         This replica is bound by its own promise, and by every promise that does not name it,
         because the author of that one does not wait for a promise of this replica.
         """
-        own = self.promises.get(self.own)
-        former = own.members if own is not None and own.evicted == evicted else epoch.members
-        constraints = {(evicted, frozenset(former))}
-        constraints.update((vote.evicted, vote.members) for vote in self._made_without_us())
+        own, excused = self.promises.get(self.own), self._excused
+        is_promised = own is not None and (own.evicted, own.excused) == (evicted, excused)
+        former = own.members if own is not None and is_promised else epoch.members
+        constraints = {(evicted, frozenset(former), excused)}
+        constraints.update(
+            (one.evicted, one.members, one.excused) for one in self._made_without_us()
+        )
         limits: dict[int, int] = {}
-        for given_up, members in constraints:
-            for replica, held in self._held(epoch, members, given_up).items():
+        for given_up, members, absent in constraints:
+            for replica, held in self._held(epoch, members, given_up, absent).items():
                 last = max(vector.get(replica, 0), held)
                 limits[replica] = min(last, limits.get(replica, last))
         for verdict in self.verdicts:
-            if verdict.evicted >= evicted:
+            if verdict.evicted >= evicted and verdict.evicted | verdict.excused >= excused:
                 limits.update(verdict.cut)
         limits = {replica: epoch.settled.get(replica, last) for replica, last in limits.items()}
         return {**limits, **self._final_cuts(epoch)}
 
     def _made_without_us(self) -> list[Promise]:
-        """Return the promises of members that did not know this replica yet."""
+        """Return the promises of members that did not know this replica yet, or excuse it."""
         return [
             vote
             for vote in self.promises.values()
-            if self.own not in vote.members and vote.author not in self.final
+            if self.own not in vote.members - vote.excused and vote.author not in self.final
         ]
 
     def _held(
-        self, epoch: Epoch, members: frozenset[int], evicted: frozenset[int]
+        self,
+        epoch: Epoch,
+        members: frozenset[int],
+        evicted: frozenset[int],
+        excused: frozenset[int],
     ) -> dict[int, int]:
         """Return the last sequence of each evicted replica that a survivor is known to hold."""
-        survivors = named_by(self.promises, members, evicted)
+        survivors = named_by(self.promises, members, evicted | excused)
         votes = [self.promises[survivor] for survivor in survivors & self.promises.keys()]
         return {
             replica: max(
@@ -644,7 +672,9 @@ class Evictions:
         """
         beyond: dict[int, int] = {}
         for vote in self._made_without_us():
-            for replica, held in self._held(epoch, vote.members, vote.evicted).items():
+            for replica, held in self._held(
+                epoch, vote.members, vote.evicted, vote.excused
+            ).items():
                 if vector.get(replica, 0) > held:
                     beyond[replica] = min(held, beyond.get(replica, held))
         return beyond
@@ -687,18 +717,22 @@ class Evictions:
     def awaited(self, epoch: Epoch, victim: int) -> frozenset[int] | None:
         """Return the members that an eviction in progress waits for; ``None`` without one.
 
-        Each member that stays has to promise it, and then to acknowledge the promises.
+        Each survivor has to promise it, and then to acknowledge the promises.
         """
         leaving = epoch.leaving.union(proposal.victim for proposal in self.proposals)
         if victim not in leaving or victim in epoch.settled:
             return None
         promised = {author for author, vote in self.promises.items() if victim in vote.evicted}
-        return epoch.members - leaving - promised
+        return epoch.members - leaving - promised - epoch.away - self._excused
 
     @property
     def disputes(self) -> list[Alarm]:
         """The alarms about evictions that are contested or refused now."""
         return list(self._raised.values())
+
+
+def _is_same_round(one: Promise | DecidedEviction, choice: Choice) -> bool:
+    return (one.evicted, one.excused) == (choice.evicted, choice.excused)
 
 
 def _names(replicas: Any) -> str:

@@ -19,6 +19,10 @@ member is left. A member's kind never changes, so all sides of a partition count
 *retiring* member has proposed its own eviction. It has no open promise against a voter that stays,
 and makes no further one (see ``eviction``). So it is in no opposing majority, and does not count.
 
+*Excused members.* An eviction does not wait for short-lived members that are away. A promise names
+them as excused, and they are no survivors: only promises with equal sets of both kinds make a
+round. An excused member stays a member, and halts if it turns out to hold deltas beyond a cut.
+
 *Compact votes* need the feature ``SHORT_LIVED_MEMBERS``. A final cut then gets a record of its own,
 which *closes* the eviction, and promises give only the number of closed evictions. A reader holds
 all that the author had closed, so that number shows whether the whole sets are equal. The rules
@@ -37,7 +41,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Entry
-from crdtmem.crdt.features import FORMER_PREFIX, RETIRE_PREFIX
+from crdtmem.crdt.features import AWAY_PREFIX, FORMER_PREFIX, RETIRE_PREFIX
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
@@ -83,7 +87,7 @@ class Promise:
     was stable at the author. ``settled`` maps evicted replicas to their cuts, where the author had
     found them final. ``forced`` are those whose eviction an operator forced, ``retiring`` those
     that proposed it themselves. ``omitted`` counts the evicted replicas that all these fields leave
-    out, because their evictions are closed.
+    out, because their evictions are closed. ``excused`` are members whose promise is not needed.
     """
 
     author: int
@@ -98,6 +102,7 @@ class Promise:
     retiring: frozenset[int] = _NONE
     omitted: int = 0
     is_compact: bool = False
+    excused: frozenset[int] = _NONE
 
     @property
     def evicted(self) -> frozenset[int]:
@@ -106,7 +111,9 @@ class Promise:
 
     def without(self, closed: Collection[int]) -> Promise:
         """Return this promise without the replicas whose evictions are closed."""
-        gone = frozenset(one for one in (*self.members, *self.taken) if one in closed)
+        gone = frozenset(
+            one for one in (*self.members, *self.taken, *self.excused) if one in closed
+        )
         return replace(
             self,
             taken={one: last for one, last in self.taken.items() if one not in gone},
@@ -116,6 +123,7 @@ class Promise:
             forced=self.forced - gone,
             short_lived=self.short_lived - gone,
             retiring=self.retiring - gone,
+            excused=self.excused - gone,
             omitted=self.omitted + len(self.evicted & gone),
         )
 
@@ -128,6 +136,7 @@ class DecidedEviction:
     survivors: frozenset[int]
     cut: Mapping[int, int]
     promises: VersionVector
+    excused: frozenset[int] = _NONE
 
     def is_beyond(self, replica: int, vector: Mapping[int, int]) -> bool:
         """Return whether a replica with this vector is evicted, or holds deltas beyond a cut."""
@@ -169,7 +178,7 @@ def closing_operations(cuts: Mapping[int, int]) -> list[Operation]:
     Writes with the same key prefix are adjacent, so that they share a segment of the batch.
     """
     records = [_write(FORMER_PREFIX, replica, "set", last) for replica, last in cuts.items()]
-    prefixes = (PROPOSAL_PREFIX, PROMISE_PREFIX, RETIRE_PREFIX)
+    prefixes = (PROPOSAL_PREFIX, PROMISE_PREFIX, RETIRE_PREFIX, AWAY_PREFIX)
     return records + [_write(prefix, replica, "delete") for prefix in prefixes for replica in cuts]
 
 
@@ -216,10 +225,11 @@ def compact_promise_operation(promise: Promise) -> Operation:
         promise.forced,
         promise.short_lived,
         promise.retiring,
+        promise.excused,
     )
     rows = b"".join(
         _ROW.pack(replica, sum((replica in some) << bit for bit, some in enumerate(flagged)))
-        for replica in sorted(promise.members | promise.evicted)
+        for replica in sorted(promise.members | promise.evicted | promise.excused)
     )
     taken = [last for _, last in sorted(promise.taken.items())]
     return _write(PROMISE_PREFIX, promise.author, "set", [promise.omitted, rows, *taken])
@@ -295,15 +305,13 @@ def promise_of(author: int, entry: Entry) -> Promise | None:
 
 def _compact_promise(author: int, entry: Entry) -> Promise:
     dot, (omitted, rows, *sequences), stamp = entry
-    evicted, members, established, forced, short_lived, retiring = (
+    evicted, members, established, forced, short_lived, retiring, excused = (
         frozenset(replica for replica, flags in _ROW.iter_unpack(rows) if flags >> bit & 1)
-        for bit in range(6)
+        for bit in range(7)
     )
     taken = dict(zip(sorted(evicted), map(_sequence, sequences), strict=True))
-    plain = (author, taken, members, established)
-    return Promise(
-        *plain, {}, forced, stamp.order, dot, short_lived, retiring, _sequence(omitted), True
-    )
+    plain = (author, taken, members, established, dict[int, int](), forced, stamp.order, dot)
+    return Promise(*plain, short_lived, retiring, _sequence(omitted), True, excused)
 
 
 def _replica(text: Any) -> int:
@@ -348,15 +356,15 @@ def find_verdicts(promises: Mapping[int, Promise]) -> Iterator[DecidedEviction]:
     Several groups of survivors may decide one set: a newcomer that the earlier promises do not name
     belongs to a larger group. Their cuts are equal.
     """
-    covered: set[tuple[frozenset[int], int]] = set()
+    covered: set[int] = set()
     for promise in sorted(promises.values(), key=lambda promise: (promise.order, promise.dot)):
         evicted = promise.evicted
-        if not evicted or (evicted, promise.author) in covered:
+        if not evicted or promise.author in covered:
             continue
         survivors = _closure(promise, promises)
         if survivors is None:
             continue
-        covered |= {(evicted, survivor) for survivor in survivors}
+        covered |= survivors
         votes = [promises[survivor] for survivor in sorted(survivors)]
         if _is_carried(survivors, votes):
             yield DecidedEviction(
@@ -364,23 +372,26 @@ def find_verdicts(promises: Mapping[int, Promise]) -> Iterator[DecidedEviction]:
                 survivors,
                 {replica: max(vote.taken[replica] for vote in votes) for replica in evicted},
                 VersionVector({vote.author: vote.dot & SEQUENCE_MASK for vote in votes}),
+                promise.excused,
             )
 
 
 def _closure(start: Promise, promises: Mapping[int, Promise]) -> frozenset[int] | None:
     """Return the survivors that ``start`` names, directly or indirectly.
 
-    Returns ``None`` unless each of them has promised the same set.
+    Returns ``None`` unless each of them has promised the same set, and excused the same members.
     """
-    evicted = start.evicted
+    evicted, excused = start.evicted, start.excused
     survivors: set[int] = set()
     pending = {start.author}
     while pending:
         promise = promises.get(pending.pop())
         if promise is None or promise.author in evicted or promise.evicted != evicted:
             return None
+        if promise.excused != excused:
+            return None
         survivors.add(promise.author)
-        pending |= promise.members - evicted - survivors
+        pending |= promise.members - evicted - excused - survivors
     return frozenset(survivors)
 
 

@@ -34,7 +34,7 @@ class Folding:
     def react(self, state: State) -> list[Operation]:
         """Return the record that is due after a change of the system space."""
         epoch = self._epoch
-        ages = [(epoch.records[one].order, one) for one in epoch.members - epoch.leaving]
+        ages = [(epoch.records[one].order, one) for one in epoch.present - epoch.leaving]
         is_oldest = bool(ages) and min(ages)[1] == epoch.own
         return self._next_fold(state) if is_oldest and not epoch.lacking([FOLDED_TOKENS]) else []
 

@@ -13,6 +13,9 @@ concurrently, just before it joined the dot. Until then the acknowledgement wait
 that counted stays valid. The *first* that waits is kept until it counts, because the newest one of
 a busy member may always be ahead of this replica. Batches acknowledge too: their origin had joined
 their dependencies. A member that is being evicted counts until its cut is final (see ``eviction``).
+
+A short-lived member that is *away* (see ``silence``) counts for stability like any other, since it
+may return with its writes. Whatever does not depend on its writes waits only for those *present*.
 """
 
 from __future__ import annotations
@@ -25,6 +28,8 @@ from typing import Any, Final
 from crdtmem.crdt.batch import BatchHeader
 from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, as_siblings
 from crdtmem.crdt.features import (
+    AWAY_MEMBERS,
+    AWAY_PREFIX,
     FEATURES,
     FOLDED_TOKENS,
     IMPORT_NOTES,
@@ -196,6 +201,12 @@ def identity_operation(replica: int, identity: str, *, compact: bool = False) ->
     key = IDENTITY_PREFIX + replica_text(replica)
     value = bytes.fromhex(identity) if compact else identity
     return Operation(SYSTEM_SPACE, REGISTER, key, "set", (value,))
+
+
+def absence_operation(replica: int, *, is_away: bool) -> Operation:
+    """Return the write that records that a short-lived member is away, or that it is back."""
+    name, arguments = ("set", (True,)) if is_away else ("delete", ())
+    return Operation(SYSTEM_SPACE, REGISTER, AWAY_PREFIX + replica_text(replica), name, arguments)
 
 
 def exclusion_operation(epoch: Epoch, replica: int) -> Operation:
@@ -400,8 +411,11 @@ class Epoch:
         self.own = own
         self.records: dict[int, Member] = {}
         self._changes = RecordChanges(
-            MEMBER_PREFIX, FEATURES_PREFIX, IDENTITY_PREFIX, EXCLUDED_PREFIX
+            MEMBER_PREFIX, FEATURES_PREFIX, IDENTITY_PREFIX, EXCLUDED_PREFIX, AWAY_PREFIX
         )
+        self.away_since_us: dict[int, int] = {}
+        """The replicas with a record that they are away, each with the time of that record."""
+        self._away: frozenset[int] = frozenset()
         # Cache of ``members``, with the sizes of ``records`` and ``settled`` that it is right for.
         self._members: frozenset[int] = frozenset()
         self._members_at: tuple[int, int] | None = None
@@ -413,6 +427,8 @@ class Epoch:
         self.has_news = False
         self._progress: dict[int, _Progress] = {}
         self._stable = VersionVector()
+        # The same, but without the members that were away.
+        self._known_to_present = VersionVector()
         # The published origins: former members whose deltas are all stable, and others.
         self._ended: set[int] = set()
         self._active: list[int] = []
@@ -435,6 +451,10 @@ class Epoch:
                 excluded[replica] = _public_key(exclusions[-1][1])
             else:
                 excluded.pop(replica, None)
+            if absences := records_of(state, AWAY_PREFIX, replica):
+                self.away_since_us[replica] = absences[-1][2].physical_us
+            else:
+                self.away_since_us.pop(replica, None)
         differs = records != self.records
         self.records, self.excluded, self._members_at = records, excluded, None
         return differs
@@ -454,7 +474,19 @@ class Epoch:
         if sizes != self._members_at:
             self._members = frozenset(self.records.keys() - self.settled.keys())
             self._members_at = sizes
+            away = self.away_since_us and not self.lacking([AWAY_MEMBERS])
+            self._away = self.short_lived & frozenset(self.away_since_us) if away else frozenset()
         return self._members
+
+    @property
+    def away(self) -> frozenset[int]:
+        """The short-lived members that are away; none while an older version is a member."""
+        return self._away if self.members else frozenset()
+
+    @property
+    def present(self) -> frozenset[int]:
+        """The members that are not away. This replica is present, even before it has said so."""
+        return self.members - (self.away - {self.own}) if self.away else self.members
 
     @property
     def short_lived(self) -> frozenset[int]:
@@ -490,7 +522,7 @@ class Epoch:
         archive and the settings for that work, so it is chosen only if no lasting member stays, or
         if an older version would choose it.
         """
-        staying = self.members - self.leaving
+        staying = self.present - self.leaving
         lowest = min(staying, default=None)
         if lowest is None or not self.records[lowest].is_short_lived:
             return lowest
@@ -537,12 +569,12 @@ class Epoch:
         return frozenset(self.records[replica].region for replica in self.members - self.leaving)
 
     def established(self) -> frozenset[int]:
-        """Return the members whose admission is stable, so that every member knows them.
+        """Return the members whose admission every present member has joined.
 
         This is as of the last call of ``stable_vector``, as in ``is_stable`` and ``successor``.
         The founder is always among them, because every write in the cluster follows its admission.
         """
-        covers = self._stable.covers
+        covers = self.is_known_to_present
         return frozenset(
             member.replica
             for member in map(self.records.__getitem__, self.members)
@@ -555,7 +587,7 @@ class Epoch:
         Candidates are the members whose admission names ``origin`` as a former id, directly or
         through further ids. A copy may hold less, so the one chosen had written up to ``sequence``
         or, after damage to a disk, the most; of equals it is the first in canonical order. The
-        choice is certain once its admission is stable, because no earlier one can still arrive.
+        choice is certain once all present members know it, since no earlier one can still arrive.
 
         Without candidates, every established member that holds the writes of a finally evicted
         ``origin`` may rescue them. Each rescued dot is marked, so nothing is written twice.
@@ -570,7 +602,7 @@ class Epoch:
             held = origin in self.settled and self.own in self.established()
             return self.own if held else None
         _, _, dot, replica = min(claims)
-        return replica if self._stable.covers(dot) else None
+        return replica if self.is_known_to_present(dot) else None
 
     def _last_as(self, replica: int, origin: int) -> int | None:
         """Return the last sequence that a replica wrote as ``origin``, ``None`` if it never was."""
@@ -683,17 +715,31 @@ class Epoch:
         It never shrinks: what was stable before a newcomer was known stays stable.
         """
         if self.is_member:
-            active = self._active_origins(own_vector)
+            active, present = self._active_origins(own_vector), self.present
             lowest = VersionVector({origin: own_vector.get(origin, 0) for origin in active})
-            for replica in self.members:
-                if not lowest:
-                    break
-                if replica != self.own:
-                    lowest = lowest.meet(self.counted(replica, own_vector))
+            lowest = self.counted_by_all(present, lowest, own_vector)
+            if self.away:
+                self._known_to_present.join(lowest)
+                lowest = self.counted_by_all(self.members - present, lowest, own_vector)
             self._stable.join(lowest)
             self._ended.update(one for one, last in lowest.items() if self.settled.get(one) == last)
             self._active = [origin for origin in active if origin not in self._ended]
         return self._stable.copy()
+
+    def counted_by_all(
+        self, members: Iterable[int], vector: VersionVector, own_vector: VersionVector
+    ) -> VersionVector:
+        """Return the part of a published vector that counts as acknowledged by some members."""
+        for replica in members:
+            if not vector:
+                break
+            if replica != self.own:
+                vector = vector.meet(self.counted(replica, own_vector))
+        return vector
+
+    def is_known_to_present(self, dot: int) -> bool:
+        """Return whether a dot was stable but for members that were away: see ``is_stable``."""
+        return self._stable.covers(dot) or self._known_to_present.covers(dot)
 
     def is_stable(self, dot: int) -> bool:
         """Return whether a dot was stable at the last call of ``stable_vector``."""

@@ -129,7 +129,7 @@ class Membership:
         self.own = replica.identity.replica
         self.epoch = Epoch(self.own)
         replica.state.evicted = self.epoch.settled
-        self.evictions = Evictions(self.own)
+        self.evictions = Evictions(self.own, replica.limits)
         self._folding = Folding(self.epoch)
         self.state_wait = StateWait(node, self.epoch)
         self._undisputed_sequence = 0
@@ -504,13 +504,15 @@ class Membership:
             replica.withdraw(self._vote)
             self._vote = None
         operations, consequences = self.evictions.react(self.epoch, replica.state.vector)
+        has_new_cuts = len(self.epoch.settled) > self._ended
         for gone in self._settled_after(self._ended):
             replica.inbox.settle(gone, self.epoch.settled[gone])
             self._greeted.pop(gone, None)
             self._sponsored.discard(gone)
             self._ended += 1
         self._take_over_expiries()
-        effects: list[Effect] = []
+        # Callers that wait for writes beyond a new cut are refused.
+        effects = self.without_internal_replies(replica.wake(now_us)) if has_new_cuts else []
         for consequence in consequences:
             if isinstance(consequence, SetCut):
                 replica.inbox.set_cut(consequence.replica, consequence.last)

@@ -8,6 +8,8 @@ from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.replica.group_commit import FLIGHT_DELTAS
 
 EVICT_AFTER_US: Final = 60_000_000
+REMOVE_AFTER_US: Final = 86_400_000_000
+MOST_AWAY: Final = 64
 
 
 @hashable_dataclass(slots=True)
@@ -27,8 +29,8 @@ class NodeInfo:
     was copied or restored. ``account``: what the last of them wrote to bounded counters, if the
     store has all of it (an encoded ``coordination.stranded.Account``). ``shard``: the shard that
     the store must belong to; ``None`` takes that of the store. ``short_lived``: the node asks to be
-    admitted as a short-lived member. ``evict_after_us``: the silence after which it proposes to
-    evict such a member.
+    admitted as a short-lived member. ``evict_after_us``: the silence after which such a member is
+    away. ``remove_after_us``: how long it may be away, and ``most_away``: how many may be.
     """
 
     name: str = ""
@@ -50,3 +52,5 @@ class NodeInfo:
     shard: int | None = None
     short_lived: bool = False
     evict_after_us: int = EVICT_AFTER_US
+    remove_after_us: int = REMOVE_AFTER_US
+    most_away: int = MOST_AWAY

@@ -425,6 +425,8 @@ def node_info(settings: Settings) -> NodeInfo:
         isolated=settings.isolated,
         short_lived=settings.short_lived,
         evict_after_us=settings.evict_after_ms * 1_000,
+        remove_after_us=settings.remove_after_ms * 1_000,
+        most_away=settings.away_members,
         address=settings.listen,
         skew_alarm_us=settings.clock.skew_alarm_ms * 1_000,
         flight_deltas=settings.group_commit.flight_deltas,

@@ -50,7 +50,7 @@ from crdtmem.crdt.placement import MOST_SHARDS
 from crdtmem.crdt.space_names import parse_space
 from crdtmem.crdt.text.timestamps import microseconds
 from crdtmem.errors import ConfigError, InvalidValue
-from crdtmem.membership.node_info import EVICT_AFTER_US
+from crdtmem.membership.node_info import EVICT_AFTER_US, MOST_AWAY, REMOVE_AFTER_US
 from crdtmem.node import shadowing as shadowing
 from crdtmem.recall.embedders.choice import DETERMINISTIC, OWN_PREFIX, ModelChoice
 from crdtmem.runtime.admission import Bounds
@@ -942,12 +942,21 @@ class Settings(Section):
     without this setting; a copy of a store that had members can only be read."""
 
     short_lived: bool = False
-    """Joins as a member that counts in no majority, and that the cluster evicts when it falls
+    """Joins as a member that counts in no majority, and that nothing waits for once it falls
     silent. A member keeps the kind with which it was admitted; a founder is always lasting."""
 
     evict_after_ms: Annotated[int, Field(ge=1_000, le=365 * _DAY_MS)] = EVICT_AFTER_US // 1_000
-    """How long a short-lived member may be without any connection before it is evicted. The
-    lasting nodes decide that, so set it on all of them."""
+    """How long a short-lived member may be without any connection before it is away: erasures stop
+    waiting for it, and its tasks move on. The lasting nodes decide that, so set it on all of them.
+    While a member runs 0.6.0, the silent member is evicted instead."""
+
+    remove_after_ms: Annotated[int, Field(ge=0, le=365 * _DAY_MS)] = REMOVE_AFTER_US // 1_000
+    """How long a short-lived member may be away before it is evicted for good. Tombstones and the
+    canonical order of streams wait that long. Set it on all lasting nodes."""
+
+    away_members: Annotated[int, Field(ge=0, le=10_000)] = MOST_AWAY
+    """How many short-lived members may be away at once. Beyond that, those that have been away
+    longest are evicted for good. Set it on all lasting nodes."""
 
     retire_on_stop: bool = False
     """Makes SIGTERM take the node out of the cluster for good, as crdtmem retire does. Set it where

@@ -123,11 +123,15 @@ def latest_task(values: Iterable[Any]) -> dict[str, Any] | None:
     """Return the task among a register's values: a finished one, else that of the latest claim.
 
     A task that was added twice has siblings until its home merges them. Of two that no worker has
-    had, a cancelled one wins, and then the one that was added first.
+    had, a cancelled one wins, and then the one that was added first. If two homes have decided at
+    once, a cancellation by either stands.
     """
     tasks = [value for value in values if _is_task(value)]
     if len(tasks) > 1:
         tasks.sort(key=_precedence)
+        if tasks[0]["state"] != "done":
+            others = (one for one in tasks if one["terms"] != tasks[0]["terms"])
+            return dict(next((one for one in others if one["state"] == "cancelled"), tasks[0]))
     return dict(tasks[0]) if tasks else None
 
 
@@ -277,10 +281,14 @@ def merged(task: Record, values: Iterable[Any]) -> Record:
     """Return the task that replaces a register's siblings; one with a key names the adds merged.
 
     A request may name any of these as ``added``, since its writer may have known only that add.
+    Further claims get numbers above those that the home of any sibling has given.
     """
+    values = [value for value in values if _is_task(value)]
+    if (terms := max([value["terms"] for value in values], default=0)) > task["terms"]:
+        task = {**task, "terms": terms + 1}
     if type(task.get("added")) is not str:
         return task
-    adds = {add for value in values if _is_task(value) for add in _adds_of(value)}
+    adds = {add for value in values for add in _adds_of(value)}
     return {**task, "merged": sorted(adds - {task["added"]})[-_MOST_MERGED:]}
 
 
@@ -298,9 +306,12 @@ def author_hash(key: str, author: str) -> str:
     return hashlib.blake2b(f"{key} {author}".encode(), digest_size=16).hexdigest()
 
 
-def taken_over(task: Record, home: str) -> dict[str, Any]:
-    """Return a task as the member ``home`` holds it, after its former home was evicted."""
-    terms = max(task["terms"], task["number"] >> _TERM_BITS) + 1
+def taken_over(task: Record, home: str, passed: int = 0) -> dict[str, Any]:
+    """Return a task as the member ``home`` holds it, in place of a home that is evicted or away.
+
+    ``passed`` counts the members in between that are away, and may have taken it over too.
+    """
+    terms = max(task["terms"], task["number"] >> _TERM_BITS) + 1 + passed
     return {**task, "home": home, "terms": terms}
 
 

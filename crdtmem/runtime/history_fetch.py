@@ -214,7 +214,7 @@ class HistoryFetch:
             return None
         *_, number, at_us = min(later)
         engine, cuts = self._executor.engine, self._checkpointer.cuts
-        absent = engine.epoch.members - engine.epoch.leaving - {engine.replica_id}
+        absent = engine.epoch.present - engine.epoch.leaving - {engine.replica_id}
         absent -= engine.sync.by_replica.keys()
         has_more = any(self.held_since_us(one) < at_us - cuts.spacing_us for one in absent)
         return None if has_more and not cuts.has_expired(at_us) else sources[number]

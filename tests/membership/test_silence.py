@@ -1,4 +1,4 @@
-"""The cluster evicts short-lived members that no member hears, and no others."""
+"""Short-lived members that no member hears are away, and are evicted if they stay away."""
 
 from __future__ import annotations
 
@@ -7,15 +7,19 @@ from itertools import combinations, product
 
 import pytest
 
-from crdtmem.crdt.features import FEATURES, SHORT_LIVED_MEMBERS
+from crdtmem.crdt.features import AWAY_MEMBERS, FEATURES, SHORT_LIVED_MEMBERS, used_features
+from crdtmem.crdt.limits import DEFAULT_LIMITS
 from tests.support.engines import EngineNode, World
 
 SILENCE_S = 20
+ABSENCE_S = 200
+MOST_AWAY = 2
 
 
 def _joined(world: World, name: str, *peers: EngineNode, short_lived: bool = True) -> EngineNode:
     node = world.node(name, replica=len(world.nodes) + 1, peers=len(peers))
     node.info = replace(node.info, short_lived=short_lived, evict_after_us=SILENCE_S * 1_000_000)
+    node.info = replace(node.info, remove_after_us=ABSENCE_S * 1_000_000, most_away=MOST_AWAY)
     node.start()
     for peer in peers:
         world.link(node, peer)
@@ -35,13 +39,18 @@ def _is_evicted(victim: EngineNode, *at: EngineNode) -> bool:
     return all(victim.id in node.engine.epoch.settled for node in at)
 
 
+def _is_away(member: EngineNode, *at: EngineNode) -> bool:
+    return all(member.id in node.engine.epoch.away for node in at)
+
+
 def _proposers(world: World) -> list[EngineNode]:
-    nodes = world.nodes.values()
-    return [node for node in nodes if any(alarm.name == "silent" for alarm in node.alarms)]
+    """Return the nodes that have marked a member as away, or proposed to evict one."""
+    nodes, names = world.nodes.values(), ("away", "silent")
+    return [node for node in nodes if any(alarm.name in names for alarm in node.alarms)]
 
 
 @pytest.mark.parametrize("names", ["a", "abc"])
-def test_killed_member_is_evicted_after_the_silence_and_not_before(names: str) -> None:
+def test_killed_member_is_away_after_the_silence_and_evicted_after_its_absence(names: str) -> None:
     world = World(1)
     lasting = _lasting(world, names)
     pod = _joined(world, "pod", *lasting)
@@ -50,7 +59,11 @@ def test_killed_member_is_evicted_after_the_silence_and_not_before(names: str) -
     pod.kill()
     world.spend(SILENCE_S)
     assert _proposers(world) == []
-    world.until(lambda: _is_evicted(pod, *lasting), "eviction", limit_s=5)
+    world.until(lambda: _is_away(pod, *lasting), "absence", limit_s=5)
+    world.spend(ABSENCE_S - 1)
+    assert _is_away(pod, *lasting)
+    world.until(lambda: _is_evicted(pod, *lasting), "eviction", limit_s=8)
+    assert not any(node.engine.epoch.away_since_us for node in lasting)
     assert _proposers(world) == lasting[:1]
     assert lasting[-1].get("note") == 1
     world.spend(2)
@@ -83,7 +96,7 @@ def test_neither_side_of_a_partition_proposes(alone: int) -> None:
     for pair in links:
         world.link(*pair)
     world.spend(2 * SILENCE_S)
-    assert [_is_evicted(pod, *lasting) for pod in pods] == [False, True, False]
+    assert [_is_away(pod, *lasting) for pod in pods] == [False, True, False]
 
 
 def test_caller_that_is_cut_off_during_the_roll_call_does_not_propose() -> None:
@@ -109,7 +122,7 @@ def _chain(world: World) -> tuple[EngineNode, EngineNode]:
     return a, pod
 
 
-def test_distant_idle_member_is_called_once_and_evicted_when_it_dies() -> None:
+def test_distant_idle_member_is_called_once_and_is_away_when_it_dies() -> None:
     world = World(5)
     a, pod = _chain(world)
     written = a.engine.state.vector[a.id]
@@ -117,7 +130,7 @@ def test_distant_idle_member_is_called_once_and_evicted_when_it_dies() -> None:
     assert a.engine.state.vector[a.id] == written + 1
     pod.kill()
     a.put("note", 1)
-    world.until(lambda: _is_evicted(pod, a), "eviction", limit_s=2.5 * SILENCE_S)
+    world.until(lambda: _is_away(pod, a), "absence", limit_s=2.5 * SILENCE_S)
 
 
 def test_distant_member_with_a_stalled_disk_is_kept_by_its_neighbour() -> None:
@@ -145,7 +158,67 @@ def test_silence_begins_anew_after_the_caller_was_away(event: str) -> None:
         world.now_us += 8_000_000
     world.spend(0.9 * SILENCE_S)
     assert _proposers(world) == []
-    world.until(lambda: _is_evicted(pod, a), "eviction", limit_s=10)
+    world.until(lambda: _is_away(pod, a), "absence", limit_s=10)
+
+
+def test_member_that_returns_keeps_its_id_and_is_present_again() -> None:
+    world = World(11)
+    a, b = _lasting(world, "ab")
+    pod = _joined(world, "pod", a)
+    for absence in range(3):
+        world.cut(pod)
+        pod.put("note", absence)
+        world.spend(ABSENCE_S / 2)
+        assert _is_away(pod, a, b)
+        assert AWAY_MEMBERS in used_features(b.engine.state)
+        world.link(pod, b)
+        world.until(lambda: not a.engine.epoch.away, "return", limit_s=3)
+        assert a.get("note") == absence
+    assert (pod.retired, a.engine.epoch.settled) == ([], {})
+
+
+def test_members_that_are_away_longest_are_evicted_if_too_many_are() -> None:
+    world = World(12)
+    (a,) = _lasting(world, "a")
+    pods = [_joined(world, f"pod-{number}", a) for number in range(MOST_AWAY + 1)]
+    for pod in reversed(pods):
+        pod.kill()
+        world.spend(5)
+    world.spend(2 * SILENCE_S)
+    assert [_is_evicted(pod, a) for pod in pods] == [False, False, True]
+
+
+def test_many_evictions_are_closed_within_a_small_limit_of_transactions() -> None:
+    world = World(15)
+    a, *others = world.cluster("abcd", replace(DEFAULT_LIMITS, batch_deltas=10))
+    pods = [_joined(world, f"pod-{number}", a) for number in range(4)]
+    for pod in pods:
+        pod.kill()
+    a.run(a.engine.membership.propose(*[pod.id for pod in pods], forced=False, now_us=world.now_us))
+    world.until(lambda: all(_is_evicted(pod, a, *others) for pod in pods), "evictions")
+
+
+def test_member_is_evicted_in_time_although_the_clock_was_ahead_when_it_went() -> None:
+    world = World(14)
+    (a,) = _lasting(world, "a")
+    pod = _joined(world, "pod", a)
+    pod.kill()
+    world.until(lambda: _is_away(pod, a), "absence")
+    a.engine.epoch.away_since_us[pod.id] += 3_600_000_000
+    world.until(lambda: _is_evicted(pod, a), "eviction", limit_s=ABSENCE_S + 10)
+
+
+def test_silent_member_is_evicted_at_once_beside_a_member_of_0_6_0(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("crdtmem.membership.membership.FEATURES", FEATURES - {AWAY_MEMBERS})
+    world = World(13)
+    a, *_ = _lasting(world)
+    pod = _joined(world, "pod", a)
+    world.spend(2)
+    pod.kill()
+    world.until(lambda: _is_evicted(pod, a), "eviction", limit_s=SILENCE_S + 5)
+    assert "away" not in [alarm.name for alarm in a.alarms]
 
 
 def test_nothing_is_written_while_a_member_lacks_the_feature(
@@ -163,14 +236,14 @@ def test_nothing_is_written_while_a_member_lacks_the_feature(
 
 
 @pytest.mark.slow
-def test_twelve_of_fifteen_members_are_evicted_by_one_proposal() -> None:
+def test_ten_of_fifteen_members_are_evicted_by_one_proposal() -> None:
     world = World(9)
     lasting = _lasting(world)
     pods = [_joined(world, f"pod-{number}", lasting[0]) for number in range(12)]
     for pod in pods:
         pod.kill()
-    world.spend(SILENCE_S + 6)
-    assert all(_is_evicted(pod, *lasting) for pod in pods)
+    world.spend(SILENCE_S + 12)
+    assert sum(_is_evicted(pod, *lasting) for pod in pods) == len(pods) - MOST_AWAY
     assert [alarm.name for alarm in lasting[0].alarms].count("silent") == 1
 
 

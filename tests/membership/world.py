@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import CrdtmemError
 from crdtmem.membership.eviction_votes import void_members
+from crdtmem.membership.members import absence_operation
 from tests.support.stepped_cluster import Cluster, Node, act
 
 ELEMENTS = ("x", "y")
@@ -37,7 +38,7 @@ ACTIONS = (
     *("write", "write", "write", "deliver", "deliver", "deliver"),
     *("pull", "pull", "hear", "gossip", "collect"),
 )
-"""The common actions; schedules add the rarer ``admit``, ``evict``, ``suspect`` and ``retire``."""
+"""The common actions; schedules add the rarer ``admit``, ``evict``, ``retire`` and others."""
 
 
 class Step(NamedTuple):
@@ -75,6 +76,7 @@ class World:
         self.events: list[Event] = []
         self.claims: dict[int, VersionVector] = {}
         self.cuts: dict[int, int] = {}
+        self.missed: set[int] = set()
 
     @property
     def nodes(self) -> list[Node]:
@@ -147,6 +149,16 @@ class World:
         if other.id in node.epoch.short_lived:
             self._evict(node, other, detail)
 
+    def _miss(self, node: Node, other: Node, _detail: int) -> None:
+        """Mark a short-lived member as away, rightly or not."""
+        if node.id in node.epoch.voters and other.id in node.epoch.short_lived:
+            node.write(absence_operation(other.id, is_away=True))
+            self.missed.add(other.id)
+
+    def _return(self, node: Node, _other: Node, _detail: int) -> None:
+        if node.id in node.epoch.away:
+            node.write(absence_operation(node.id, is_away=False))
+
     def _retire(self, node: Node, _other: Node, _detail: int) -> None:
         if node.epoch.is_member:
             node.retire()
@@ -193,7 +205,9 @@ class World:
                     raise Violation(f"{node} is past the final cut of {victim:x}")
         else:
             given_up = node.halted.cuts.keys() | void_members(node.epoch.records, node.halted.cuts)
-            if node.epoch.is_member and node.id not in given_up:
+            # No eviction asks a member that is away, or those that only it has admitted.
+            sponsors = {node.id, *(one.id for one in _sponsors(node))}
+            if node.epoch.is_member and node.id not in given_up and not sponsors & self.missed:
                 raise Violation(f"{node} halts without an eviction: {node.halted.reason}")
 
     def _check_values(self, node: Node) -> None:
@@ -213,6 +227,10 @@ class World:
         self._check_arrivals(before)
         for node in self.nodes:
             self.check(node)
+
+
+def _sponsors(node: Node) -> list[Node]:
+    return [] if node.sponsor is None else [node.sponsor, *_sponsors(node.sponsor)]
 
 
 def _precedes(earlier: Event, later: Event) -> bool:

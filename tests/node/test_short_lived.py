@@ -1,4 +1,4 @@
-"""A node with ``short_lived`` is listed as such, evicted when it is away, and taken back."""
+"""A node with ``short_lived`` is listed as such, evicted if it stays away, and taken back."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def test_stopped_node_is_evicted_and_returns_with_its_unsent_write(
         return settings_of(tmp_path, name, store=stores[name], **given)
 
     async def scenario() -> None:
-        async with started(settings("home", evict_after_ms=1_000)) as home:
+        async with started(settings("home", evict_after_ms=1_000, remove_after_ms=0)) as home:
             epoch = home.memory.engine.epoch
             joining = settings("pod", short_lived=True, join=home.peers.address)
             async with started(joining) as pod:
@@ -116,14 +116,14 @@ def test_receipt_says_that_the_absent_node_needs_no_operator(tmp_path: Path) -> 
             async with started(pod_of(tmp_path, home)) as pod:
                 await pod.memory.space("team").put("sent", 1)
             erasure = await home.memory.erase("ada", reason="asked")
-            assert "the cluster evicts it" in str(await home.memory.receipt(erasure))
+            assert "the cluster stops waiting for it" in str(await home.memory.receipt(erasure))
 
     run(scenario)
 
 
 def test_unreachable_node_gets_no_advice_to_open_its_port() -> None:
     (cause,) = causes_of(LinkFacts("eu/pod", "", None, is_short_lived=True))
-    assert "the cluster evicts it" in cause.remedy
+    assert "the cluster stops waiting for it" in cause.remedy
 
 
 @pytest.mark.slow
@@ -148,7 +148,7 @@ def test_newcomer_has_time_to_confirm_an_earlier_erasure(tmp_path: Path) -> None
 @pytest.mark.deep
 def test_shard_splits_beside_a_short_lived_member_and_the_new_shard_rescues_its_own() -> None:
     async def scenario() -> None:
-        async with fleet_of({"": [0]}, evict_after_ms=1_000) as fleet:
+        async with fleet_of({"": [0]}, evict_after_ms=1_000, remove_after_ms=0) as fleet:
             start_pod = partial(fleet.start, short_lived=True, region="eu")
             pod = await start_pod(0, "pod")
             await fleet.until_ready()

@@ -194,6 +194,7 @@ class Cluster:
             reconnect__minimum_ms=10,
             reconnect__maximum_ms=100,
             evict_after_ms=_SILENCE_MS,
+            remove_after_ms=0,
             **given,
             **({"join": ",".join(others), "mesh__keyring": str(ring)} if others else {}),
         )

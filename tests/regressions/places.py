@@ -21,7 +21,7 @@ from tests.support.waiting import eventually
 class TwoRegions:
     """Replaces the members of a cluster whose other region is unreachable."""
 
-    members = voters = frozenset({1, 2})
+    members = present = voters = frozenset({1, 2})
     leaving = frozenset()
 
     def region_of(self, member: int) -> str:

@@ -73,7 +73,8 @@ def test_each_feature_with_data_has_traces_and_an_example() -> None:
     named = {one.feature for one in (*DATATYPES.values(), *RESOLVERS.values())} - {""}
     assert named | {*SETTING_FEATURES.values()} <= traced
     # Shards and members need nodes, and have tests of their own.
-    assert (traced | {"prolonging", PLAIN}) - {"shards", "short-lived-members"} == USES.keys()
+    of_members = {"shards", "short-lived-members", "away-members"}
+    assert (traced | {"prolonging", PLAIN}) - of_members == USES.keys()
     assert not later_than(__version__, FEATURES)
 
 

@@ -290,7 +290,7 @@ def _check_identities(node: NodeParts, but: int) -> None:
         )
     epoch = node.memory.engine.epoch
     known = epoch.identities().keys() | epoch.excluded.keys() | {epoch.own, but}
-    lacking = [epoch.records[one] for one in sorted(epoch.members - known)]
+    lacking = [epoch.records[one] for one in sorted(epoch.present - known)]
     if lacking:
         names = ", ".join(
             f"{one.region}/{one.node or replica_text(one.replica)}" for one in lacking
@@ -400,6 +400,7 @@ def members_of(node: NodeParts) -> list[dict[str, Any]]:
             row["clock_offset_us"] = connection.clock_offset_us
         row["member"] = replica in epoch.members
         row["short_lived"] = _is_short_lived(node, replica)
+        row["away"] = replica in epoch.away
         row["lag"] = epoch.lag(replica, vector) if row["member"] else None
         row["lag_us"] = node.health.lag_us(replica) if row["member"] else None
         row["equal"] = equal.get(replica)
@@ -469,6 +470,7 @@ def _own_row(node: NodeParts, mesh: Mesh | None) -> dict[str, Any]:
         "keys": [] if meshing.ring is None else [f"{one:08x}" for one in meshing.ring.ids],
         "member": engine.epoch.is_member,
         "short_lived": _is_short_lived(node, engine.replica_id),
+        "away": False,
         "lag": 0,
         "lag_us": 0,
         "gateway": _gateway(mesh, node.settings.region, engine.replica_id),

@@ -65,6 +65,7 @@ FINDINGS: Final[Mapping[str, str]] = MappingProxyType({
     "writes_missing": "the node knows of changes of other members that do not arrive",
     "clock_skew": "a clock is further off the median than clock.skew_alarm_ms",
     "eviction": "members disagree about an eviction",
+    "quarantined": "acknowledged writes wait in the node's quarantine, and no read shows them",
     "budget_stranded": "rights of budgets are stranded with a former member",
     "erasure_pending": "a member or the archive cannot erase the bytes of a person now",
     "history_at_risk": "only one member holds a part of the history, and no other one fetches it",
@@ -92,6 +93,7 @@ def find_problems(node: NodeParts) -> Iterator[Finding]:
     yield from _membership_findings(node)
     yield from _member_findings(node)
     yield from _version_findings(node)
+    yield from _quarantine_findings(node)
     yield from budget_findings(node.memory.engine)
     yield from erasure_findings(node.runtime)
     yield from shard_findings(node.shards, node.memory.engine.epoch)
@@ -101,6 +103,18 @@ def find_problems(node: NodeParts) -> Iterator[Finding]:
     yield from _embedding_findings(node)
     yield from _clock_findings(node)
     yield from _machine_findings(node)
+
+
+def _quarantine_findings(node: NodeParts) -> Iterator[Finding]:
+    rescuer = node.memory.services.rescuer
+    if count := rescuer.waiting():
+        remedy = "see them with crdtmem rescue list; then run crdtmem rescue apply, or discard"
+        if rescuer.is_held_back:
+            remedy = f"they wait for the rescue of another member's writes: {remedy}"
+        elif rescuer.is_running:
+            remedy = "none yet: the node rescues them once all members have evicted its former id"
+        words = f"{count} acknowledged transactions are quarantined, so no read shows them"
+        yield Finding("quarantined", WARNING, words, remedy)
 
 
 def _embedding_findings(node: NodeParts) -> Iterator[Finding]:
@@ -259,8 +273,11 @@ def _member_findings(node: NodeParts) -> Iterator[Finding]:
 
 
 def _awaits_automatic_eviction(node: NodeParts, row: dict[str, Any]) -> bool:
-    """Return whether a short-lived member is gone, and its eviction is not overdue yet."""
-    patience_us = 2 * (node.settings.evict_after_ms * 1_000 + _DEAD_US)
+    """Return whether a short-lived member is gone, and the cluster is not late in handling that."""
+    settings = node.settings
+    patience_us = 2 * (settings.evict_after_ms * 1_000 + _DEAD_US)
+    if row["away"]:
+        patience_us += settings.remove_after_ms * 1_000
     return bool(row["short_lived"] and row["state"] != "alive" and row["since_us"] < patience_us)
 
 

@@ -132,7 +132,7 @@ class LinkWatch:
         for replica in self._links.keys() - replicas:
             if now_us - self._links[replica].changed_us > _STEADY_US:
                 del self._links[replica]
-        wanted = self._meshing.wanted_peers() - epoch.leaving - epoch.excluded.keys()
+        wanted = self._meshing.wanted_peers() - epoch.leaving - epoch.away - epoch.excluded.keys()
         reached = sessions.keys() | {
             far for one in sessions.values() for far in one.peer_connections
         }

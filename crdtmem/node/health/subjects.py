@@ -26,7 +26,7 @@ def erasure_findings(executor: Executor) -> Iterator[Finding]:
     if not engine.replica.erased.erasures:
         return
     latest = next(reversed(engine.replica.erased.erasures.values()))
-    for replica in sorted(engine.epoch.members):
+    for replica in sorted(engine.epoch.present):
         name = engine.epoch.name_of(replica) or f"{replica:016x}"
         own = executor.erasure_wait_reason if replica == engine.replica_id else ""
         # A newcomer's time to answer begins with its admission.

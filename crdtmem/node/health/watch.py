@@ -143,7 +143,7 @@ class HealthWatch:
         # A member that lacks a former member's write also lacks the later record of its eviction.
         writing = engine.epoch.writing(vector)
         self.lag_clock.note({one: vector[one] for one in writing}, passed_us)
-        others = engine.epoch.members - {engine.replica_id}
+        others = engine.epoch.present - {engine.replica_id}
         if self.load.is_due(passed_us, max(map(self.lag_us, others), default=0)):
             self.load.add(vector, engine.replica_id, resident_bytes() or 0, passed_us, at_us)
         self.links.check(self.lag_clock, passed_us)

@@ -18,6 +18,7 @@ from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.features import FOLLOWS, KAFKA_TOPICS
 from crdtmem.crdt.policy import SYSTEM_SPACE
+from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.membership.members import replica_text
 from crdtmem.node.access.key_records import commit_as_node
 from crdtmem.node.kafka.lines import Line, Registration, lines_of, numbered
@@ -67,6 +68,7 @@ class Directory:
         """The writers whose numbers are final, in the order of their records."""
         self.lines: list[Line] = []
         """The lines of these writers, each at the number of its first partition by ``STRIPES``."""
+        self._final = VersionVector()
         self.others: list[Announcement] = []
         """The other nodes with listeners that are alive."""
 
@@ -81,7 +83,7 @@ class Directory:
         if is_changed:
             self._read_records()
         if is_changed or len(self.writers) < len(self.registered):
-            stable = engine.epoch.stable_vector(engine.state.vector)
+            stable = self._stable()
             firsts = numbered(self._registrations, stable.covers)
             lines = lines_of(firsts)
             if len(lines) > len(self.lines) > 0:
@@ -99,6 +101,23 @@ class Directory:
         """Return whether a client is to be told, or reminded, that topics have more partitions."""
         told, self._told[client] = self._told.get(client, (0, 0)), self._notice
         return told[0] > 0 and told < self._notice
+
+    def _stable(self) -> VersionVector:
+        """Return the vector up to which no concurrent record of a writer can still arrive.
+
+        Only nodes with listeners write these records, so no other member is awaited while it is
+        away. A short-lived node writes none before all members know of its listeners.
+        """
+        engine = self._node.memory.engine
+        epoch, joined = engine.epoch, engine.state.vector
+        self._final.join(epoch.stable_vector(joined))
+        if unheard := epoch.away - self._announced.keys():
+            self._final.join(epoch.counted_by_all(epoch.members - unheard, joined, joined))
+        return self._final
+
+    def _is_announced_in(self, vector: VersionVector) -> bool:
+        own = self._announced.get(self._node.memory.engine.replica_id)
+        return own is not None and vector.covers(own[1])
 
     def _read_records(self) -> None:
         engine = self._node.memory.engine
@@ -166,8 +185,9 @@ class Directory:
 
     @property
     def may_become_stable(self) -> bool:
-        """Whether no member is known to be away, which would keep new numbers from being final."""
-        members = self._node.memory.engine.epoch.members
+        """Whether no member is known to be down that would keep new numbers from being final."""
+        epoch = self._node.memory.engine.epoch
+        members = epoch.members - (epoch.away - self._announced.keys())
         views = self._node.meshing.views()
         return all(one.state is State.ALIVE for one in views if one.record.member in members)
 
@@ -185,7 +205,9 @@ class Directory:
             return
         engine = self._node.memory.engine
         epoch, joined = engine.epoch, engine.state.vector
-        stable = epoch.stable_vector(joined)
+        stable = self._stable()
+        if epoch.own in epoch.short_lived and not self._is_announced_in(stable):
+            return
         followed = {one.follows[0] for one in self._registrations if one.follows}
         ended = {
             one for one, last in epoch.settled.items() if joined.get(one, 0) >= last

@@ -80,7 +80,7 @@ class ArchiveErasure:
         joined_by_all = [
             one
             for one in sorted(new)
-            if all(erased.has_seen(one, member) for member in engine.epoch.members)
+            if all(erased.has_seen(one, member) for member in engine.epoch.present)
         ]
         extents = [extent_of(engine.state, *place) for place in places]
         outlines: dict[str, list[Outline]] = {}

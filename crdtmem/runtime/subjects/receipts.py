@@ -98,7 +98,7 @@ def receipt_of(engine: Engine, identity: str, own_wait_reason: str = "") -> dict
         for replica, report in sorted(done.items())
     ]
     cleared = done.keys() | (_exempt(engine, identity, epoch.records, waits) - {engine.replica_id})
-    former = [one for one in epoch.records.keys() - epoch.members if _is_of_shard(engine, one)]
+    former = [one for one in epoch.records.keys() - epoch.present if _is_of_shard(engine, one)]
     copies = _reasons_copies_remain(engine, waits).get(identity)
     unmarked = [UNTRACEABLE] if written_by_earlier_versions(engine) else []
     if identity in (copied := _unrepeated_copies(engine)):
@@ -113,7 +113,7 @@ def receipt_of(engine: Engine, identity: str, own_wait_reason: str = "") -> dict
         "requested_by": erasure.by,
         "time_us": erasure.at_us,
         "acknowledgements": rows,
-        "pending": _hex_ids(epoch.members - cleared),
+        "pending": _hex_ids(epoch.present - cleared),
         "waits": {
             f"{replica:016x}": _why_member_is_pending(engine, identity, replica, wait)
             for replica, wait in waits.items()
@@ -124,6 +124,7 @@ def receipt_of(engine: Engine, identity: str, own_wait_reason: str = "") -> dict
         "not_covered": {
             "former_members": [
                 {"replica": f"{replica:016x}", "node": epoch.name_of(replica)}
+                | ({"away": True} if replica in epoch.away else {})
                 for replica in sorted(former)
                 if replica not in cleared
             ],
@@ -236,7 +237,7 @@ def _store_blockers(engine: Engine, own_wait_reason: str) -> dict[int, ErasureBl
     """Return for each member what prevents it from erasing its store, if anything."""
     waits = {
         replica: recorded_erasure_blocker(engine, STORE, replica)
-        for replica in sorted(engine.epoch.members)
+        for replica in sorted(engine.epoch.present)
     }
     if own_wait_reason and engine.replica_id in waits:
         waits[engine.replica_id] = waits[engine.replica_id]._replace(reason=own_wait_reason)

@@ -200,7 +200,7 @@ def signed_reports(
     executor: Executor, engine: Engine, identities: Sequence[str]
 ) -> Procedure[list[Transaction]]:
     """Return the writes of a signed report for each erasure, that the store lacks its bytes."""
-    erased, own, present = engine.replica.erased, engine.replica_id, sorted(engine.epoch.members)
+    erased, own, present = engine.replica.erased, engine.replica_id, sorted(engine.epoch.present)
     now_us, reports = executor.now_us(), dict[str, Any]()
     outside = [
         *(yield InStore(executor.store.unscrubbed_locations)),

@@ -99,6 +99,6 @@ def archive_blocker_reason(engine: Engine) -> str:
         return ""
     reasons = [
         recorded_erasure_blocker(engine, ARCHIVE, replica).reason
-        for replica in sorted(epoch.members)
+        for replica in sorted(epoch.present)
     ]
     return "; ".join(dict.fromkeys(filter(None, reasons)))

@@ -119,7 +119,7 @@ def test_short_lived_writers_share_one_line_and_their_groups_move_on() -> None:
             assert await client.commit(offsets) == {Code.NONE}
         assert len((await client.topic())["partitions"]) == 8
 
-    play(scene, evict_after_ms=1_000)
+    play(scene, evict_after_ms=1_000, remove_after_ms=0)
 
 
 @pytest.mark.deep

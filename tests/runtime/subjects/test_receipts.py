@@ -48,7 +48,9 @@ def _receipt(
         said = {"at_us": 6, "key": key, "members": names, "signature": signature}
         erased.done.setdefault("one", {})[replica] = said
     epoch = SimpleNamespace(
-        members={*_MEMBERS, *joined_since},
+        members=(members := {*_MEMBERS, *joined_since}),
+        present=members,
+        away=(),
         records=dict.fromkeys(
             (*_MEMBERS, 4), SimpleNamespace(features=FEATURES, is_short_lived=False)
         ),
