@@ -34,6 +34,10 @@ All kinds but ``read`` also take ``author``, ``trust``, ``about`` (a list of sub
 ``timeout_ms`` (the limit for waits), ``retries`` and ``session`` (false: neither demand nor extend
 the context).
 
+A ``lasting`` client behaves like the Python client. It leaves a silent node after ``patience_ms``,
+goes on at the node that has answered, and keeps its context unless a node says that writes in it
+are lost. With ``stays`` it is the agent beside a node, and uses no other while that one exists.
+
 A client performs one step at a time, in order. A call without an answer stays ``unknown``. Clients
 use a node only like an embedded caller does: submit, wait, read, await durability.
 """
@@ -135,6 +139,7 @@ class Client:
         self.remembered: dict[Place, frozenset[int]] = {}
         self._consumer = GroupClient(history, partial(self.random.getrandbits, 64))
         self._operations = 0
+        self._node = ""
         self._queue: deque[Step] = deque()
         self._step: Step | None = None
         self._call: Call | None = None
@@ -160,8 +165,7 @@ class Client:
 
     def _attempt(self, step: Step, attempt: int, operation_id: bytes) -> None:
         world = self.world
-        names = list(world.machines)
-        machine = world.machines[names[(step.machine + attempt) % len(names)]]
+        machine = self._machine_for(step, attempt)
         arguments = step.arguments
         timeout_us = arguments.get("timeout_ms", _TIMEOUT_MS) * 1_000
         now_us = world.kernel.now_us
@@ -183,7 +187,8 @@ class Client:
         call.ended = self._ended
         self.history.begin(call)
         world.note("ask", machine.name, step.kind, self.number)
-        world.kernel.after(timeout_us + GRACE_US, self._give_up, call)
+        patience_us = arguments.get("patience_ms", 0) * 1_000 or timeout_us + GRACE_US
+        world.kernel.after(patience_us, self._give_up, call)
         if machine.executor is None:
             self.history.answered(call, None, Overloaded("the node is down"))
             return
@@ -191,6 +196,17 @@ class Client:
             STEPS[step.kind](self, machine, call)
         except CrdtmemError as error:
             self.history.answered(call, None, error)
+
+    def _machine_for(self, step: Step, attempt: int) -> Machine:
+        machines, arguments = self.world.machines, step.arguments
+        names, at = list(machines), step.machine + attempt
+        if arguments.get("lasting") and self._node in machines:
+            at = names.index(self._node) + (attempt > 0 and not arguments.get("stays"))
+        machine = machines[names[at % len(names)]]
+        # The agent that a plan puts beside a short-lived node moves there once that exists.
+        is_early = arguments.get("stays") and step.machine < 0 and not machine.is_short_lived
+        self._node = "" if is_early else machine.name
+        return machine
 
     def _ended(self, call: Call) -> None:
         """Extend the context by the answer, then continue or retry."""
@@ -220,7 +236,11 @@ class Client:
             name = b"" if call.operation_id is None else call.operation_id
             self.world.kernel.after(pause_us, self._attempt, step, call.attempt + 1, name)
             return
-        if call.code == "not_covered":
+        if step.arguments.get("lasting"):
+            lost = {} if call.error is None else call.error.details.get("lost", {})
+            self.context = self.context.copy()
+            self.context.update({int(replica, 16): last for replica, last in lost.items()})
+        elif call.code == "not_covered":
             # The demanded deltas may never arrive: their writer was evicted, or is unreachable.
             self.world.sometimes("a client began a new session")
             self.context = VersionVector()

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from crdtmem.crdt.limits import Limits
 from crdtmem.engine import Engine
-from crdtmem.membership.node_info import EVICT_AFTER_US
+from crdtmem.membership.node_info import EVICT_AFTER_US, MOST_AWAY, REMOVE_AFTER_US
 from crdtmem.replica.effects import Alarm
 from crdtmem.replica.packer import OVERSHOOT_BYTES
 from crdtmem.replica.replica import Replica
@@ -43,7 +43,8 @@ class WorldConfig:
     further writes. A checkpoint is written whenever the log has grown by ``checkpoint_bytes``; then
     the sync log is cut to ``sync_log_bytes``. ``retention_us`` and ``is_deadline`` are those of
     ``HistoryCuts``, and ``fetches_history`` is the setting ``history.fetch``.
-    ``evict_after_us`` is the silence after which a short-lived member is evicted.
+    A short-lived member is away after a silence of ``evict_after_us``. It is removed after a
+    further ``remove_after_us``, or if more than ``most_away`` are away.
     ``buffer_bytes`` limits the unsent bytes on one stream.
     Nodes pack tables only if ``unpacked_bytes`` is set: then also at random, after
     ``packing_percent`` of all calls, and within a call beyond an excess of ``overshoot_bytes``.
@@ -58,6 +59,8 @@ class WorldConfig:
     is_deadline: bool = False
     fetches_history: bool = True
     evict_after_us: int = EVICT_AFTER_US
+    remove_after_us: int = REMOVE_AFTER_US
+    most_away: int = MOST_AWAY
     buffer_bytes: int = 1 << 22
     unpacked_bytes: int | None = None
     packing_percent: int = 0

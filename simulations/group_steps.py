@@ -172,12 +172,17 @@ class GroupClient:
 
     # ------------------------------------------------------------------ the backend
 
+    @property
+    def replica_id(self) -> int:
+        """The replica id of the present machine."""
+        return self._machine.engine.replica_id
+
     def now_us(self) -> int:
         """Return the time that the present machine's clock shows."""
         return self._machine.clock.now_us()
 
-    async def wait_for(self, context: Context) -> None:
-        """Wait until the machine has joined a context."""
+    async def wait_for(self, context: Context, **_options: Any) -> None:
+        """Wait until the machine has joined a context, for as long as the step allows."""
         if not self._machine.engine.state.vector.dominates(context.vector):
             await _requested(context)
 

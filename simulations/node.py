@@ -178,6 +178,19 @@ class Machine(Computer):
 
     # ------------------------------------------------------------------ process
 
+    def _node_info(self) -> NodeInfo:
+        config = self.world.config
+        return NodeInfo(
+            name=self.name,
+            cluster="simulated",
+            peers=len(self.peers),
+            joins=bool(self.seeds),
+            short_lived=self.is_short_lived,
+            evict_after_us=config.evict_after_us,
+            remove_after_us=config.remove_after_us,
+            most_away=config.most_away,
+        )
+
     def start(self) -> None:
         """Start the node: open the store, recover, listen, dial. Does nothing while it runs.
 
@@ -196,14 +209,7 @@ class Machine(Computer):
             engine = open_engine(
                 store,
                 region=self.region,
-                node=NodeInfo(
-                    name=self.name,
-                    cluster="simulated",
-                    peers=len(self.peers),
-                    joins=bool(self.seeds),
-                    short_lived=self.is_short_lived,
-                    evict_after_us=config.evict_after_us,
-                ),
+                node=self._node_info(),
                 limits=config.limits,
                 sync=config.sync,
                 draw_id=self.draw_id,
@@ -224,11 +230,11 @@ class Machine(Computer):
             retention_us=config.retention_us,
             is_deadline=config.is_deadline,
         )
+        self.storing = 0
         self.services = Services(executor)
         self.services.before_restart.append(self._drop_streams)
         self.services.after_restart.append(self._id_changed)
         self.executor = executor
-        self.storing = 0
         self.dark = False
         self.world.note("start", self.name, number=self.run_number)
         founds = self.founds

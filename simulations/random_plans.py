@@ -25,6 +25,7 @@ from typing import Any, Final
 from simulations.client_steps import Step
 from simulations.environment import MESHES
 from simulations.faults import FAULTS, Fault, Shape
+from simulations.faults.machines import FREEZES
 from simulations.faults.mesh import MESH
 from simulations.faults.network import ACCESS_LINES
 from simulations.faults.shelf import SHELF
@@ -34,6 +35,7 @@ from simulations.plan import Injection, Place, Plan
 from simulations.region_latency import REGIONS
 from simulations.workloads import WORKLOADS
 from simulations.workloads.bulky import LARGE_VALUES, bulky
+from simulations.workloads.failover import Failover
 from simulations.workloads.tenants import tenants
 
 _SECOND: Final = 1_000_000
@@ -51,6 +53,11 @@ _SHORT_LIVED: Final = 1 / 5
 """The share of plans with short-lived members; in half of these, lasting members retire too."""
 
 _SILENCE_US: Final = 10 * _SECOND
+_REMOVAL_US: Final = (2 * _SECOND, 10 * _SECOND, 90 * _SECOND, 90 * _SECOND)
+"""How long a member may be away. With the longest time, every member returns before its removal."""
+
+_FAILOVER: Final = 1 / 5
+"""The share of plans with freezes and with clients that live on through them."""
 
 _RECORDED: Final = 1 / 8
 _ADDED_STEPS: Final = 60
@@ -129,7 +136,33 @@ def draw_plan(seed: int) -> Plan:
         safety_us=safety_us,
         steady_per_s=chance("swarm/steady").choice((0, 0, 20)),
     )
+    if drawn is None and chance("swarm/failovers").random() < _FAILOVER:
+        plan = with_failover(plan)
     return with_short_lived(plan) if chance("swarm/pods").random() < _SHORT_LIVED else plan
+
+
+def with_failover(plan: Plan) -> Plan:
+    """Return a plan to which freezes are added, and clients that live on through them."""
+    random = Kernel(plan.seed).random("swarm/failover")
+    regions = {place.name: place.region for place in plan.machines}
+    shape = Shape(tuple(regions), regions, max(plan.safety_us, 12 * _SECOND))
+    rate_per_s = 2 * _ADDED_STEPS * _SECOND / shape.safety_us
+    steps = Failover().steps(random, 6, len(regions), shape.safety_us, rate_per_s)
+    # Negative numbers keep these clients apart from those of the plan, however many it has.
+    own = [replace(step, client=-1 - step.client) for step in steps]
+    added = []
+    for _ in range(random.randint(1, 3)):
+        # At a node that has clients, whose requests then wait in its socket.
+        step = random.choice(steps)
+        arguments = FAULTS["freeze"].draw(random, shape) | {"machine": shape.machines[step.machine]}
+        added.append(Injection(step.at_us * 3 // 4, "freeze", arguments))
+    return replace(
+        plan,
+        workloads=(*plan.workloads, Failover.name),
+        steps=tuple(sorted((*plan.steps, *own), key=lambda step: step.at_us)),
+        injections=tuple(sorted((*plan.injections, *added), key=lambda one: one.at_us)),
+        safety_us=shape.safety_us,
+    )
 
 
 def with_short_lived(plan: Plan) -> Plan:
@@ -144,14 +177,24 @@ def with_short_lived(plan: Plan) -> Plan:
         for name in names
     ]
     # Negative numbers name the newest machines.
-    steps = [replace(s, machine=-1 - s.machine % 3) if s.client % 2 else s for s in plan.steps]
+    steps = [replace(s, machine=-1 - s.machine % 3) if _uses_pods(s) else s for s in plan.steps]
+    # Clients that live on go on working while their nodes are away, and afterwards.
+    scale = shape.safety_us / plan.safety_us
+    steps = [
+        replace(s, at_us=int(s.at_us * scale)) if "lasting" in s.arguments else s for s in steps
+    ]
+    absences = {"remove_after_us": random.choice(_REMOVAL_US), "most_away": random.choice((1, 64))}
     return replace(
         plan,
-        config={**plan.config, "evict_after_us": _SILENCE_US},
-        steps=tuple(steps),
+        config={**plan.config, "evict_after_us": _SILENCE_US, **absences},
+        steps=tuple(sorted(steps, key=lambda step: step.at_us)),
         injections=tuple(sorted((*plan.injections, *added), key=lambda one: one.at_us)),
         safety_us=shape.safety_us,
     )
+
+
+def _uses_pods(step: Step) -> bool:
+    return bool(step.arguments.get("stays", step.client % 2))
 
 
 def draw_thin_plan(seed: int) -> Plan:
@@ -242,7 +285,7 @@ def _alone(
     if random.random() >= _ALONE:
         return None
     unmixed = {name for name, load in WORKLOADS.items() if not (load.is_mixed or load.needs)}
-    name = random.choice(sorted(unmixed - {tenants.name, bulky.name}))
+    name = random.choice(sorted(unmixed - {tenants.name, bulky.name, Failover.name}))
     rate_per_s = _STEPS * _SECOND / safety_us
     steps = WORKLOADS[name].steps(random, random.randint(2, 6), machines, safety_us, rate_per_s)
     return (name,), tuple(sorted(steps[:_STEPS], key=lambda step: step.at_us))
@@ -295,7 +338,7 @@ def _merged(steps: tuple[Step, ...], more: Mapping[str, list[Step]]) -> tuple[St
 
 def _injections(random: Random, shape: Shape) -> tuple[Injection, ...]:
     """Draw the kinds, number and times of faults. Some plans have none."""
-    special = MESH + SHELF + ACCESS_LINES + SHORT_LIVED
+    special = MESH + SHELF + ACCESS_LINES + SHORT_LIVED + FREEZES
     ordinary = sorted(name for name, fault in FAULTS.items() if fault not in special)
     enabled = [name for name in ordinary if random.random() < random.choice((0.1, 0.3, 0.6))]
     count = random.choice((0, 1, 2, 3, 5, 8, 13, 20)) if enabled else 0

@@ -258,7 +258,7 @@ class Run:
 
     def liveness(self) -> None:
         """Heal everything, wait for answers and convergence, and run the final checks."""
-        world = self.world
+        world, config = self.world, self.world.config
         heal_all(world)
         began_us = world.kernel.now_us
         within_s = self.plan.liveness_us / SECOND
@@ -272,7 +272,7 @@ class Run:
         world.run_until(
             lambda: not (is_unattended(world) and absent_members(world)),
             "eviction of the short-lived members that have gone",
-            within_s=within_s + world.config.evict_after_us / SECOND,
+            within_s=within_s + (config.evict_after_us + config.remove_after_us) / SECOND,
             checker="former_members",
         )
         finish_evictions(world)
@@ -311,7 +311,10 @@ class Run:
         )
 
     def _have_rescues_ended(self) -> bool:
-        return not any(one.services and one.services.rescuer.is_running for one in self.world.up())
+        rescuers = [one.services.rescuer for one in self.world.up() if one.services]
+        # A rescue may wait for ever for writes that are left to an operator.
+        may_wait = self.world.alarms["rescue"] or not is_unattended(self.world)
+        return all((one.is_held_back and may_wait) or not one.is_running for one in rescuers)
 
     def _is_quiet(self) -> bool:
         machines = self.world.machines.values()

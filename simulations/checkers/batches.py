@@ -14,8 +14,8 @@ from crdtmem.crdt.entries import ERASES, SEQUENCE_BITS, SEQUENCE_MASK, Stamp, un
 from crdtmem.crdt.policy import ERASURES_SPACE, SYSTEM_SPACE, policy_key
 from crdtmem.crdt.table_index import RIGHTS_LABEL
 from crdtmem.crdt.version_vector import VersionVector
-from crdtmem.membership.deduplication import RETRY_PREFIX
 from crdtmem.membership.rescue import RESCUE_PREFIX
+from crdtmem.replica.retried_writes import RETRY_PREFIX
 from crdtmem.replica.tasks import SPACE_LABEL
 from simulations.checkers.base import Checker, NewItems, identity_of
 from simulations.client_steps import KEYED

@@ -7,7 +7,9 @@ from typing import Final
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER, REGISTERS
-from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, unpack_dot
+from crdtmem.crdt.datatypes.flag import DisableWinsFlag
+from crdtmem.crdt.datatypes.set import RemoveWinsSet
+from crdtmem.crdt.entries import OPERATION_ID, SEQUENCE_BITS, SEQUENCE_MASK, unpack_dot
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_key
 from crdtmem.crdt.version_vector import VersionVector
 from simulations.checkers.base import CallChecker, Checker, lost_entries
@@ -17,6 +19,7 @@ from simulations.checkers.operations import (
     Operations,
     Place,
     Places,
+    RequestedOperation,
     TransactionChecker,
     competing,
     covers,
@@ -124,8 +127,8 @@ class Transactions(CallChecker):
     must change. A refused transaction must have written nothing, unless another attempt of it
     succeeded.
 
-    Operations that may have nothing to do, such as a removal, need not have written. Nor need a
-    rescue, which repeats no rights, positions of groups or erased data.
+    Operations that may have nothing to do, such as a removal, need not have written. The same rules
+    hold for a rescue, except that it repeats nothing of a person who was erased.
     """
 
     name = "transactions"
@@ -171,7 +174,8 @@ class Transactions(CallChecker):
 
     def _require_whole(self, applied: Applied) -> None:
         batch = self.history.batch_of(applied.first)
-        if batch is None or applied.is_rescue:
+        about = applied.call.step.arguments.get("about", ())
+        if batch is None or (applied.is_rescue and not self.history.erased.isdisjoint(about)):
             return
         written = {
             (segment.space, segment.datatype, key)
@@ -181,11 +185,23 @@ class Transactions(CallChecker):
             for key in ([segment.keys] if type(segment.keys) is str else segment.keys)
         }
         for item in applied.asked:
+            if applied.is_rescue and _may_leave_no_trace(item):
+                continue
             if item.name in _WRITES and item.place not in written:
                 message = f"{unpack_dot(applied.first)} lacks its {item.name} of {item.place}"
                 raise self.fail(message, applied.call.machine)
 
 
+def _may_leave_no_trace(item: RequestedOperation) -> bool:
+    """Return whether an operation's rescue may rightly write nothing.
+
+    Spending is settled with the rights that it used, and ``semantics`` judges whether a concurrent
+    removal has won against an addition.
+    """
+    return item.name in ("consume", "burn") or item.place[1] in _REMOVAL_WINS
+
+
+_REMOVAL_WINS: Final = (RemoveWinsSet.code, DisableWinsFlag.code)
 _JUDGED: Final = REGISTERS | {FACT}
 
 
@@ -222,13 +238,20 @@ class Conditions(TransactionChecker):
         first, end = applied.first, applied.first + applied.count
         written = [d for d in self._places.deltas(*place) if first <= d.dot < end]
         mine = competing(place[1], written)
+        stamps = {delta.dot: delta.stamp for delta in self._places.deltas(*place)}
+        seen = {stamps[dot].metadata.get(OPERATION_ID) for dot in observed & stamps.keys()} - {None}
+        # The other copies of a retried write, and its rescue, count as observed.
+        copies = {dot for dot, stamp in stamps.items() if stamp.metadata.get(OPERATION_ID) in seen}
         for delta in mine:
-            if not observed.issuperset(delta.superseded):
+            if not (observed | copies).issuperset(delta.superseded):
                 message = (
                     f"{unpack_dot(delta.dot)} supersedes "
                     f"{named(set(delta.superseded) - observed)}, which its client had not observed"
                 )
                 raise self.fail(message, call.machine)
+        if applied.is_rescue:
+            # Its condition held when it was first written.
+            return
         if not call.conditional or not self.history.forked.isdisjoint(
             (applied.replica, *applied.basis)
         ):

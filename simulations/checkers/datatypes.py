@@ -374,11 +374,18 @@ class Facts(SampledChecker):
                 f"a query of {space} finds {wrong} with a wrong value, or misses them", machine
             )
         for other in self.world.up():
+            if _renames_authors(machine) or _renames_authors(other):
+                continue
             if other is not machine and must_be_equal(self.history, machine, other):
                 theirs = _query_facts(other, space, scopes, now_us)
                 if theirs != answer:
                     message = f"it finds {answer!r:.200}, but {other.name} {theirs!r:.200}"
                     raise self.fail(message, machine)
+
+
+def _renames_authors(machine: Machine) -> bool:
+    """Return whether a node is in the pass that gives erased authors their pseudonyms."""
+    return machine.replica.erased.has_authors and machine.engine.eraser.has_work
 
 
 def _query_facts(

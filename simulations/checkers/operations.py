@@ -24,7 +24,7 @@ from crdtmem.crdt.batch import REMOVED, SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM
-from crdtmem.crdt.entries import RESCUE, SEQUENCE_BITS, SEQUENCE_MASK, Field, Stamp
+from crdtmem.crdt.entries import RESCUE, SEQUENCE_BITS, SEQUENCE_MASK, Field, Stamp, parse_dot
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.membership.rescue import RESCUE_PREFIX
 from simulations.checkers.base import Checker, NewItems
@@ -116,7 +116,7 @@ class Applied:
 
     ``call`` is the attempt that it answers: the last one at that replica, if any is known.
     ``context`` is the batch's context. It does not include the replica's own deltas before
-    ``first``; see ``basis``.
+    ``first``; see ``basis``. A rescue has the transaction that it repeats as its ``original``.
     """
 
     operation_id: bytes
@@ -128,6 +128,7 @@ class Applied:
     physical_us: int
     context: VersionVector
     is_rescue: bool = False
+    original: Applied | None = None
 
     @property
     def replica(self) -> int:
@@ -167,11 +168,12 @@ class Operations:
         self._calls: dict[bytes, list[Call]] = {}
         self._by_place: dict[Place, list[Applied]] = {}
         self.copies: dict[bytes, list[Applied]] = {}
+        # The ids of the operations with several copies.
+        self.retried: dict[bytes, None] = {}
         # All transactions in the order of their discovery, for a ``NewItems``.
         self.found: list[Applied] = []
-        # The keys whose state does not follow from the clients' operations. A rescue writes
-        # quarantined operations again as different ones, and an erasure removes data from each node
-        # at another time.
+        # The keys whose state does not follow from the clients' operations: an erasure removes data
+        # from each node at another time, and the parts of a rescue have ids of their own.
         self.unchecked: set[Place] = set()
         self._personal: dict[str, set[Place]] = {}
 
@@ -199,8 +201,11 @@ class Operations:
                         written.physical_us,
                         context,
                         RESCUE in written.metadata,
+                        self._original(name, written.metadata.get(RESCUE)),
                     )
                     self.copies.setdefault(name, []).append(applied)
+                    if len(self.copies[name]) > 1:
+                        self.retried[name] = None
                     self.found.append(applied)
                     for place in dict.fromkeys(item.place for item in asked):
                         self._by_place.setdefault(place, []).append(applied)
@@ -213,6 +218,10 @@ class Operations:
                         self.unchecked.update((segment.space, segment.datatype, k) for k in keys)
         for subject in self._history.erased & self._personal.keys():
             self.unchecked |= self._personal[subject]
+
+    def _original(self, name: bytes, dot: object) -> Applied | None:
+        first = parse_dot(dot)
+        return next((one for one in self.copies.get(name, ()) if one.first == first), None)
 
     def _latest_attempt(self, name: bytes, replica: int) -> Call:
         attempts = self._calls[name]

@@ -10,12 +10,16 @@ values from operations alone, without superseded dots or entries:
 * A log holds every append that no delete saw, once per operation, in canonical order. A pop takes
   the last one that its node showed.
 
+An operation that saw one copy of a retried operation saw all. A rescue saw what the lost operation
+had seen. Where retried operations saw each other in a circle, or the guarantees let a copy outlast
+its replacement (see ``retries``), either outcome is allowed, but no third one.
+
 With an ``Observed``, an operation takes back only what that contains; additions where removal wins
 take back everything that their node held. One node is checked at the end (``agreement`` compares
 the others), and a sample of the clients' readings.
 
-Keys with lifetimes, with an order of trust, written by a rescue or changed name by name are not
-checked, nor logs from which single entries were removed.
+Keys with lifetimes, with an order of trust, or changed name by name are not checked, nor logs
+from which single entries were removed.
 
 After Burckhardt, Gotsman, Yang and Zawirski, "Replicated Data Types: Specification, Verification,
 Optimality".
@@ -32,6 +36,7 @@ from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.replica.tasks import SPACE_LABEL
 from simulations.checkers.base import CallChecker
 from simulations.checkers.operations import Applied, Operations, Place, RequestedOperation, place_of
+from simulations.checkers.retries import UnprovenRetries
 from simulations.ground_truth import Call, History
 from simulations.world import World
 
@@ -58,22 +63,27 @@ class _Event(NamedTuple):
     name: str
     element: str
     value: Any
+    copies: tuple[Applied, ...] = ()
+    """The copies of its transaction, to see any of which is to see this operation."""
 
     def saw(self, other: _Event) -> bool:
         """Return whether ``other`` precedes this operation causally."""
-        if self.applied is other.applied:
-            return other.at < self.at
-        return self.applied.saw(other.applied)
+        if self.applied.operation_id == other.applied.operation_id:
+            return self.applied is other.applied and other.at < self.at
+        return any(map(self._writer.saw, other.copies))
 
     def observed(self, other: _Event) -> bool:
         """Return whether this operation may take back ``other``: seen, and in any ``Observed``."""
         if not self.saw(other):
             return False
-        dots = self.applied.call.observed
+        dots = self._writer.call.observed
         if dots is None or self.at or self.applied is other.applied:
             return True
-        first = other.applied.first
-        return any(first <= dot < first + other.applied.count for dot in dots)
+        return any(one.first <= dot < one.first + one.count for one in other.copies for dot in dots)
+
+    @property
+    def _writer(self) -> Applied:
+        return self.applied.original or self.applied
 
 
 class Semantics(CallChecker):
@@ -85,6 +95,7 @@ class Semantics(CallChecker):
     def __init__(self, world: World, history: History) -> None:
         super().__init__(world, history)
         self._operations = history.index(Operations)
+        self._unproven = history.index(UnprovenRetries)
 
     def finished(self) -> None:
         """Check the remaining readings, and every key on one node."""
@@ -115,34 +126,31 @@ class Semantics(CallChecker):
         known = [applied for applied in self._operations.at(place) if applied.is_in(vector)]
         if place in self._operations.unchecked or any(_is_special(a) for a in known):
             return
-        kind = _NAMES[place[1]]
         events = [event for applied in known for event in _events(applied, place)]
-        if len(events) > _MOST_EVENTS:
+        if len(events) > _MOST_EVENTS or any(_removes_entries(event, place) for event in events):
             return
-        if kind == "log":
-            self._check_log(place, events, reading, vector, where)
+        kind, copies = _NAMES[place[1]], self._operations.copies
+        # A write that saw a lost copy counts too: its rescue repeats that.
+        united = [one._replace(copies=tuple(copies[one.applied.operation_id])) for one in events]
+        shown, expected = _shown(kind, reading), self._expected(kind, united, vector)
+        if shown == expected:
             return
-        if kind in _REGISTERS:
-            shown = sorted(_text(thaw(entry[1])) for entry in reading.entries)
-            expected = sorted(_text(event.value) for event in _surviving(events))
-        elif kind in _REMOVAL_WINS:
-            expected, shown = sorted(_present(events)), _shown(kind, reading)
-        else:
-            expected = sorted({event.element for event in _surviving(events)})
-            shown = _shown(kind, reading)
-        if shown != expected:
-            raise self.fail(f"{place} {_difference(shown, expected)}", where)
+        if _has_cycle(united) or self._unproven.concern(known):
+            apart = self._expected(kind, events, vector)
+            is_between = set(expected) & set(apart) <= set(shown) <= {*expected, *apart}
+            is_emptied = kind in _REGISTERS and not shown and _stands_last(united)
+            if is_between and not is_emptied:
+                return
+        raise self.fail(f"{place} {_difference(shown, expected)}", where)
 
-    def _check_log(
-        self,
-        place: Place,
-        events: list[_Event],
-        reading: Any,
-        vector: Mapping[int, int],
-        where: str,
-    ) -> None:
-        if any(event.name == "remove" for event in events):
-            return
+    def _expected(self, kind: str, events: list[_Event], vector: Mapping[int, int]) -> list[str]:
+        """Return what a key has to show after some operations."""
+        if kind in _REGISTERS:
+            return sorted(_text(event.value) for event in _surviving(events))
+        if kind in _REMOVAL_WINS:
+            return sorted(_present(events))
+        if kind != "log":
+            return sorted({event.element for event in _surviving(events)})
         standing = [
             event
             for event in events
@@ -150,11 +158,7 @@ class Semantics(CallChecker):
         ]
         popped = self._popped(events)
         survivors = sorted(_surviving(standing, adds_take=False), key=_rank)
-        survivors = [event for event in survivors if _rank(event) not in popped]
-        expected = [_text(event.value) for event in survivors]
-        shown = [_text(value) for value in reading.value]
-        if shown != expected:
-            raise self.fail(f"{place} {_difference(shown, expected)}", where)
+        return [_text(event.value) for event in survivors if _rank(event) not in popped]
 
     def _popped(self, events: list[_Event]) -> dict[tuple[int, int, int], list[_Event]]:
         """Return the ranks of the appends that pops took, each with these pops."""
@@ -165,7 +169,7 @@ class Semantics(CallChecker):
             shown = [
                 event
                 for event in seen
-                if self._operations.standing(event.applied, pop.applied.basis)
+                if event.applied is _first_seen(event, pop)
                 and not any(pop.saw(end) and end.observed(event) for end in ends)
                 and not any(pop.saw(earlier) for earlier in popped.get(_rank(event), ()))
             ]
@@ -179,14 +183,44 @@ class Semantics(CallChecker):
         return popped
 
 
+def _first_seen(event: _Event, pop: _Event) -> Applied:
+    """Return the transaction that holds an append where a pop saw it, or else its rescue."""
+    writer = pop.applied.original or pop.applied
+    seen = [one for one in event.copies if writer.saw(one)] or [event.applied]
+    first = min(seen, key=lambda one: one.rank)
+    return event.applied if event.applied.original is first else first
+
+
+def _removes_entries(event: _Event, place: Place) -> bool:
+    return event.name == "remove" and _NAMES[place[1]] == "log"
+
+
+def _has_cycle(events: list[_Event]) -> bool:
+    """Return whether retried operations have seen each other in a circle."""
+    left = [event for event in events if len(event.copies) > 1]
+    while True:
+        seen = {one.applied.operation_id for one in left if _is_seen_by_other(one, left)}
+        kept = [event for event in left if event.applied.operation_id in seen]
+        if len(kept) == len(left):
+            return bool(left)
+        left = kept
+
+
+def _is_seen_by_other(event: _Event, events: list[_Event]) -> bool:
+    name = event.applied.operation_id
+    return any(other.applied.operation_id != name and other.saw(event) for other in events)
+
+
+def _stands_last(events: list[_Event]) -> bool:
+    """Return whether a register was set by an operation that no delete can have followed."""
+    return bool(events) and all(event.name in _ADDS for event in events)
+
+
 def _is_special(applied: Applied) -> bool:
     """Return whether this checker does not model a transaction.
 
     That is so with a trust order, with a lifetime, and for changes of single names of a dict.
-    A rescue repeats an operation without what its new writer has seen.
     """
-    if applied.is_rescue:
-        return True
     return bool(applied.call.step.arguments.get("trust")) or any(
         item.expires or item.name == "change" for item in applied.asked
     )
@@ -210,12 +244,13 @@ def _text(value: Any) -> str:
 def _events(applied: Applied, place: Place) -> list[_Event]:
     """Return a transaction's operations on a key, one event per element, in order."""
     found: list[_Event] = []
+    itself = (applied, applied.original) if applied.original else (applied,)
     for number, item in enumerate(applied.asked):
         if item.place != place:
             continue
         for element, value in _elements(item):
             # Only the first event has position 0: an ``Observed`` applies to that one alone.
-            found.append(_Event(applied, number + len(found), item.name, element, value))
+            found.append(_Event(applied, number + len(found), item.name, element, value, itself))
     return found
 
 
@@ -290,7 +325,11 @@ def _takes_back(one: _Event, other: _Event) -> bool:
 
 
 def _shown(kind: str, reading: Any) -> list[str]:
-    """Return the elements that a reading of a set or flag shows."""
+    """Return the values or elements that a reading shows."""
+    if kind in _REGISTERS:
+        return sorted(_text(thaw(entry[1])) for entry in reading.entries)
+    if kind == "log":
+        return [_text(value) for value in reading.value]
     if kind.startswith("flag"):
         return [_WHOLE] if reading.value else []
     return sorted(_text(element) for element in reading.value)

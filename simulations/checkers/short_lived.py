@@ -62,6 +62,12 @@ class Rescues(Checker):
         running = {one.name: one for one in self.world.up() if one.is_short_lived}
         if not running or history.harms or self.world.alarms["rescue"]:
             return
+        # A write may wait for that of a lasting member, which is left to an operator.
+        for name, machine in list(running.items()) if not is_unattended(self.world) else ():
+            if machine.services and machine.services.rescuer.is_held_back:
+                del running[name]
+        if not running:
+            return
         vector = next(iter(running.values())).engine.state.vector
         held = [one for batch in history.between({}, vector) for one in history.transactions(batch)]
         repeated = {name for one in held for name in (one.operation_id, one.metadata.get(RESCUE))}

@@ -6,13 +6,18 @@ from typing import Any
 
 from crdtmem.crdt.batch import REMOVED, Batch
 from crdtmem.crdt.entries import as_siblings
-from crdtmem.membership.members import REGISTER
+from crdtmem.crdt.features import AWAY_PREFIX
+from crdtmem.crdt.policy import SYSTEM_SPACE
+from crdtmem.membership.members import REGISTER, replica_text
 from crdtmem.replica.tasks import SPACE_LABEL, TASK_PREFIX, latest_task
 from simulations.checkers.base import Checker, NewItems, SampledChecker, lacks_lost_entry
-from simulations.checkers.operations import Operations
+from simulations.checkers.operations import Operations, Places
 from simulations.ground_truth import History
 from simulations.node import Machine
 from simulations.world import World
+
+_TaskAt = tuple[str, int, tuple[str, ...], str]
+"""A machine, its replica, and the space and key of a task."""
 
 
 class Tasks(SampledChecker):
@@ -22,6 +27,9 @@ class Tasks(SampledChecker):
     was done. Two homes that decide at once leave siblings. What an evicted replica decided beyond
     its cut is not part of the history that members share, so a node is compared with itself, under
     one id.
+
+    Only a home that was away may have decided beside its stand-in. The task may then run twice,
+    but the two give different numbers, and a task that is done stays done.
 
     Tasks that were rescued or forked are not checked, nor those that a client tried to remove:
     they may be added again, and then begin anew.
@@ -35,11 +43,13 @@ class Tasks(SampledChecker):
         super().__init__(world, history)
         self._operations = history.index(Operations)
         self._new_calls = NewItems(history.calls)
+        self._places = history.index(Places)
+        self._has_absences = False
         self._removed: set[str] = set()
-        # By machine, replica, space and key: the number, whether the task was done, and the claim.
-        self._seen: dict[tuple[str, int, tuple[str, ...], str], tuple[int, bool, str]] = {}
+        # The number, whether the task was done, the claim and the home.
+        self._seen: dict[_TaskAt, tuple[int, bool, str, str]] = {}
         # The slots that were checked last. They are immutable, so the same one needs no new check.
-        self._checked: dict[tuple[str, int, tuple[str, ...], str], object] = {}
+        self._checked: dict[_TaskAt, object] = {}
 
     def removed(self, machine: Machine) -> None:
         """Drop the tasks that were seen on the machine."""
@@ -69,19 +79,33 @@ class Tasks(SampledChecker):
                 if self._checked.get(place) is slot:
                     continue
                 self._checked[place] = slot
-                entries = as_siblings(slot)
-                # Clients may add a task twice; the first decision about it notes their author.
-                if sum("by" in entry[1] for entry in entries) > 1:
-                    raise self.fail(f"two replicas decided about {key!r}: {entries}", machine)
-                task = latest_task(entry[1] for entry in entries)
-                assert task is not None
-                now = task["number"], task["state"] == "done", task["claim"]
-                before = self._seen.get(place, now)
-                if now[:2] < before[:2] or (before[1] and now != before):
-                    raise self.fail(f"{key!r} went from {before} back to {now}", machine)
-                if now[0] == before[0] and now[2] != before[2]:
-                    raise self.fail(f"{before[2]!r} and {now[2]!r} have {key!r} at once", machine)
-                self._seen[place] = now
+                self._check_task(machine, place, [entry[1] for entry in as_siblings(slot)])
+
+    def _check_task(self, machine: Machine, place: _TaskAt, values: list[Any]) -> None:
+        key, task = place[3], latest_task(values)
+        assert task is not None
+        # Clients may add a task twice; the first decision about it notes their author.
+        terms = [value["terms"] for value in values if "by" in value]
+        was_away = self._was_away(machine)
+        if len(terms) > (len(set(terms)) if was_away else 1):
+            raise self.fail(f"two replicas decided about {key!r}: {values}", machine)
+        now = task["number"], task["state"] == "done", task["claim"], task["home"]
+        before = self._seen.get(place, now)
+        is_other_home = was_away and now[3] != before[3] and task["state"] in ("done", "cancelled")
+        is_back = now[:2] < before[:2] or (before[1] and now[:3] != before[:3])
+        if (before[1] and not now[1]) or (is_back and not is_other_home):
+            raise self.fail(f"{key!r} went from {before} back to {now}", machine)
+        if now[0] == before[0] and now[2] != before[2]:
+            raise self.fail(f"{before[2]!r} and {now[2]!r} have {key!r} at once", machine)
+        self._seen[place] = now
+
+    def _was_away(self, machine: Machine) -> bool:
+        """Return whether any member has ever been marked as away."""
+        keys = [AWAY_PREFIX + replica_text(one) for one in machine.engine.epoch.records]
+        self._has_absences = self._has_absences or any(
+            self._places.deltas(SYSTEM_SPACE, REGISTER, key) for key in keys
+        )
+        return self._has_absences
 
 
 class TaskDecisions(Checker):
@@ -138,7 +162,9 @@ class TaskDecisions(Checker):
                 continue
             latest = max(one["number"] for one in before)
             states = {one["state"] for one in before if one["number"] == latest}
-            if "cancelled" in states and task["state"] != "cancelled":
+            # A home that was away may have finished the task meanwhile.
+            is_done = any(one["state"] == "done" for one in before)
+            if "cancelled" in states and task["state"] != "cancelled" and not is_done:
                 if ("retry", key) not in granted:
                     raise self.fail(f"{key!r} was cancelled, and is {task['state']} again")
             if task["number"] > latest:

@@ -13,7 +13,7 @@ from typing import Final
 from simulations.errors import BadPlan
 from simulations.faults.base import Fault, Lasting, Shape
 from simulations.faults.disk import DISKS, mend_disk
-from simulations.faults.machines import MACHINES, MEMORY
+from simulations.faults.machines import FREEZES, MACHINES, MEMORY
 from simulations.faults.mesh import MESH
 from simulations.faults.network import ACCESS_LINES, NETWORK, clean_links
 from simulations.faults.shelf import SHELF
@@ -25,6 +25,7 @@ __all__ = ["FAULTS", "Fault", "Lasting", "Shape", "clean_links", "heal_all"]
 
 _ALL: Final = (
     *NETWORK, *MACHINES, *DISKS, *MEMORY, *SYSTEM, *MESH, *SHELF, *ACCESS_LINES, *SHORT_LIVED,
+    *FREEZES,
 )  # fmt: skip
 
 FAULTS: Final[dict[str, Fault]] = {fault.name: fault for fault in _ALL}

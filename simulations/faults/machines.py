@@ -179,6 +179,34 @@ class Pause(Impairment):
         machine.resume()
 
 
+class Freeze(Fault):
+    """A process that stands still for seconds, and hears its clients before its peers."""
+
+    name = "freeze"
+    kind = "process"
+    about = "a process stands still until its clients have left, and wakes before its links do"
+
+    def draw(self, random: Random, shape: Shape) -> dict[str, Any]:
+        """Draw the machine, the time that it stands still, and the delay of its links."""
+        return {
+            "machine": shape.one(random),
+            "for_us": random.randrange(SECOND, 6 * SECOND),
+            "cut_us": random.choice((0, 100_000, 3 * SECOND)),
+        }
+
+    def apply(self, world: World, arguments: Arguments) -> None:
+        """Pause the process and cut it off; schedule the end of both."""
+        for_us, cut_us = int(arguments["for_us"]), int(arguments["cut_us"])
+        for machine in machines_named(world, arguments["machine"]):
+            sides = [machine.name], [name for name in world.machines if name != machine.name]
+            machine.pause()
+            world.network.cut(*sides)
+            world.kernel.after(for_us, machine.resume)
+            world.kernel.after(for_us + cut_us, world.network.heal, *sides)
+
+
+FREEZES: Final[tuple[Fault, ...]] = (Freeze(),)
+
 MACHINES: Final[tuple[Fault, ...]] = (
     Skew(), Jumps(), Drift(), Crash(), Die(), CrashLoop(), Stop(), Pause(),
 )  # fmt: skip

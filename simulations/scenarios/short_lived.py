@@ -6,6 +6,7 @@ _REGIONS = ("eu-west", "us-east", "ap-southeast")
 _WORKLOADS = ("tasks", "budgets", "streams", "erasure")
 _QUEUE = ["stage", "tasks"]
 _SILENCE_S = 20
+_ABSENCE_S = 10
 _PATIENCE_S = 6 * _SILENCE_S
 _WAVE = 5
 _RIGHTS = 2
@@ -41,10 +42,10 @@ def thousand_members_come_and_go(stage: Stage) -> None:
 def members_keep_dying(stage: Stage) -> None:
     """A short-lived member is killed every few seconds, more often than the silence lasts.
 
-    An eviction needs the promise of every member that stays, and at any moment one of those is
-    dead. What must hold: evictions become final all the same, while the deaths go on.
+    Two members may be away. An eviction needs the promise of every other one, and at any moment one
+    of those is dead. What must hold: evictions become final all the same, while the deaths go on.
     """
-    stage.settings(evict_after_us=_SILENCE_S * 1_000_000)
+    stage.settings(evict_after_us=_SILENCE_S * 1_000_000, most_away=2)
     stage.regions(*_REGIONS)
     stage.start()
     killed = []
@@ -58,9 +59,46 @@ def members_keep_dying(stage: Stage) -> None:
     stage.expect(not stay, "the members that died four silences ago are evicted")
 
 
+@scenario("A sidecar is away three times", simulator_only="its clients keep their sessions")
+def sidecar_is_away(stage: Stage) -> None:
+    """A short-lived member is cut off three times for longer than the silence, and returns.
+
+    Meanwhile another one has died, and stays away. A third joins and retires during each absence.
+    What must hold: the member keeps its id and its rights, and nothing is rescued; its task moves
+    on; erasures and retirements wait for neither absent member; no client loses its session.
+    """
+    stage.settings(evict_after_us=_SILENCE_S * 1_000_000, remove_after_us=240_000_000)
+    stage.regions(*_REGIONS)
+    stage.start()
+    pod, dead = _join(stage, 2)
+    replica, gone = stage.replica_id(pod), stage.replica_id(dead)
+    stage.do(_REGIONS[0], "bounded_counter", "budget", "mint", 2 * _RIGHTS)
+    _hand_out_work(stage, [pod, dead])
+    stage.crash(dead)
+    stage.remove(dead)
+    for absence in range(3):
+        stage.cut(pod)
+        stage.load("failover", rate_per_s=2, for_s=2 * _SILENCE_S, clients=2, on=[pod])
+        stage.load("erasure", rate_per_s=1, for_s=_SILENCE_S, clients=2, on=_REGIONS)
+        stage.do(pod, "counter", "ledger", "increment", 1)
+        stage.run(1.5 * _SILENCE_S)
+        (guest,) = _join(stage, 1)
+        _await_retirement(stage, guest)
+        if not absence:
+            _check_tasks(stage, 2)
+        stage.heal()
+        stage.run(_SILENCE_S)
+    spent = stage.do(pod, "bounded_counter", "budget", "consume", _RIGHTS)
+    stage.run(1)
+    stage.expect(spent.ok and stage.replica_id(pod) == replica, "it has kept its id and rights")
+    stage.expect(stage.read(_REGIONS[2], "ledger", "counter") == 3, "its ledger is exact")
+    stage.expect(gone in stage.members(_REGIONS[0]), "the dead member is still only away")
+    stage.wait_until(lambda: gone not in stage.members(_REGIONS[0]), "its eviction", within_s=400)
+
+
 def come_and_go(stage: Stage, members: int, *, by: str = "peers", rate_per_s: float = 4) -> None:
     """Play ``members_come_and_go`` with any number of members; the rate is that of a workload."""
-    stage.settings(evict_after_us=_SILENCE_S * 1_000_000)
+    stage.settings(evict_after_us=_SILENCE_S * 1_000_000, remove_after_us=_ABSENCE_S * 1_000_000)
     stage.regions(*_REGIONS, by=by)
     stage.start()
     lasting = {stage.replica_id(region) for region in _REGIONS}
@@ -93,6 +131,12 @@ def come_and_go(stage: Stage, members: int, *, by: str = "peers", rate_per_s: fl
     _check_budget(stage, _RIGHTS * members - sum(receipt.ok for receipt in spent))
     length = len(stage.token(_REGIONS[0]))
     stage.expect(length <= _TOKEN_CHARACTERS, f"a context is short, with {length} characters")
+
+
+def _await_retirement(stage: Stage, pod: str) -> None:
+    former = stage.replica_id(pod)
+    stage.retire(pod)
+    stage.wait_until(lambda: former not in stage.members(_REGIONS[0]), f"retirement of {pod}")
 
 
 def _await_members(stage: Stage, lasting: set[int]) -> None:

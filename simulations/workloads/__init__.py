@@ -8,7 +8,16 @@ from __future__ import annotations
 
 from typing import Final
 
-from simulations.workloads import agents, bulky, datatypes, groups, replays, subjects, tenants
+from simulations.workloads import (
+    agents,
+    bulky,
+    datatypes,
+    failover,
+    groups,
+    replays,
+    subjects,
+    tenants,
+)
 from simulations.workloads.base import Workload
 
 __all__ = ["WORKLOADS", "Workload"]
@@ -35,6 +44,7 @@ _ALL: Final[tuple[Workload, ...]] = (
     groups.Groups(),
     tenants.tenants,
     bulky.bulky,
+    failover.Failover(),
     replays.Conversations(),
     replays.AgentRuns(),
     replays.Editing(),

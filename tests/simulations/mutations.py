@@ -55,6 +55,7 @@ _ALL: Final = (
     _plant(kernel.half_a_transaction, "ledgers", "transactions", seed=1),
     _plant(kernel.forgets_operation_ids, "retrying", "counters", seed=21, seeds=30),
     _plant(kernel.copies_are_not_compensated, "retrying", "counters", seed=9, seeds=20),
+    _plant(kernel.late_copies_stay, "freezes", "lasting_clients", "semantics", seed=5),
     _plant(kernel.conditions_are_not_checked, "registers", "conditions", seed=1),
     _plant(kernel.trust_ignored, "trust", "trust", seed=1),
     _plant(kernel.sibling_limit_ignored, "tight", "sibling_limit", seed=1),
@@ -112,6 +113,7 @@ _ALL: Final = (
     _plant(membership.erasures_wait_for_former_members, "pods", "former_members", seed=5),
     _plant(membership.silence_evicts_a_lasting_member, "pods", "former_members", seed=1),
     _plant(membership.retirement_waits_for_no_heir, "pods", "acknowledged", seed=1),
+    _plant(membership.absence_ends_the_membership, "absences", "lasting_clients", seed=3),
     _plant(membership.returning_members_rescue_nothing, "pods", "rescues", seed=8, seeds=20),
     # ---------------------------------------------------------------- tasks
     _plant(tasks.homes_ignore_due_times, "tasks", "task_decisions", seed=1),

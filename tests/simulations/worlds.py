@@ -126,6 +126,23 @@ _FOR_PODS: Final = Recipe(
     liveness_s=120.0,
 )
 
+
+def _absences(seed: int) -> Plan:
+    """Return a plan whose agents work beside two short-lived nodes, which are cut off together."""
+    plan = Recipe(("failover",), machines=2, rate_per_s=6.0, safety_s=40.0)(seed)
+    pods = {"peers": [plan.machines[0].name], "ends": ["stays"] * 2, "for_us": 4 * _SECOND}
+    steps = [
+        replace(step, machine=-1 - step.client // 2 % 2) if step.arguments["stays"] else step
+        for step in plan.steps
+    ]
+    return replace(
+        plan,
+        config={"evict_after_us": 5 * _SECOND},
+        steps=tuple(steps),
+        injections=(Injection(0, "short_lived", {**pods, "cut_us": 25 * _SECOND}),),
+    )
+
+
 WORLDS: Final[dict[str, Callable[[int], Plan]]] = {
     # ---------------------------------------------------------------- by what is written
     "registers": Recipe(("registers", "hot_key"), _APART),
@@ -347,6 +364,8 @@ WORLDS: Final[dict[str, Callable[[int], Plan]]] = {
         config={"limits.early_batches_per_peer": 24},
     ),
     "pods": lambda seed: with_short_lived(_FOR_PODS(seed)),
+    "absences": _absences,
+    "freezes": Recipe(("failover",), ("freeze",), 3, machines=3, clients=6, safety_s=12.0),
     "thin": draw_thin_plan,
     "crowd": Recipe(
         ("registers",),

@@ -228,7 +228,9 @@ class KafkaListeners(Watcher):
         """Check that numbers and groups settle in the healed world."""
         wait = partial(self._world.run_until, within_s=30, checker="kafka")
         for name, listener in self._listeners.items():
-            wait(partial(self._has_all_numbers, listener), f"number for each writer on {name}")
+            # A short-lived member's machine may have been removed.
+            if name in self._world.machines:
+                wait(partial(self._has_all_numbers, listener), f"number for each writer on {name}")
         for group in sorted({one.group for one in self.consumers}):
             wait(partial(self.works_once, group), f"single node at which {group} works")
 

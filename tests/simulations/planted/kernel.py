@@ -23,6 +23,7 @@ from crdtmem.replica.derived_state import KnownOperations
 from crdtmem.replica.effects import Effect, Reply
 from crdtmem.replica.expiry import ExpiryQueue
 from crdtmem.replica.group_commit import Flight, LocalBatch, Pending
+from crdtmem.replica.late_copies import LateCopies
 from crdtmem.replica.replica import Replica
 from crdtmem.replica.staging import apply_operation
 from crdtmem.replica.staging import bulk as staging_bulk
@@ -333,7 +334,7 @@ def forgets_operation_ids(patches: Patches) -> None:
 
 def copies_are_not_compensated(patches: Patches) -> None:
     """The second copy of a retried operation is not compensated."""
-    patches.replace(Retries, "due", lambda self, state: [])
+    patches.replace(Retries, "due", lambda self, *_: [])
 
 
 def conditions_are_not_checked(patches: Patches) -> None:
@@ -350,3 +351,8 @@ def sibling_limit_ignored(patches: Patches) -> None:
 def answers_durable_everywhere(patches: Patches) -> None:
     """A wait for ``majority`` or ``all`` ends when the write is durable on its own node."""
     patches.replace(Epoch, "regions_reached", lambda self, vector: set(self.regions()))
+
+
+def late_copies_stay(patches: Patches) -> None:
+    """The copy of a retried write stays after a later write has replaced its other copy."""
+    patches.replace(LateCopies, "_removals", lambda self, _overlay: iter(()))

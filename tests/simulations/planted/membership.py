@@ -92,13 +92,13 @@ def silent_members_are_never_proposed(patches: Patches) -> None:
 
 def silence_evicts_a_lasting_member(patches: Patches) -> None:
     """A lasting member is proposed together with the silent ones."""
-    advance = SilenceWatch._advance
+    look = SilenceWatch.look
 
-    def with_lasting(self: SilenceWatch, lasting: list[int], *more: Any) -> Any:
-        must_call, victims = advance(self, lasting, *more)
-        return must_call, victims and [*victims, *lasting[2:3]]
+    def with_lasting(self: SilenceWatch, *given: Any) -> Any:
+        found, lasting = look(self, *given), self._staying(short_lived=False)
+        return found._replace(victims=found.victims and (*found.victims, *lasting[2:3]))
 
-    patches.replace(SilenceWatch, "_advance", with_lasting)
+    patches.replace(SilenceWatch, "look", with_lasting)
 
 
 def erasures_wait_for_former_members(patches: Patches) -> None:
@@ -117,6 +117,11 @@ def retirement_waits_for_no_heir(patches: Patches) -> None:
         return [Reply(attempt.ticket, Departed(0, "unconfirmed"))]
 
     patches.replace(Departure, "begin", at_once)
+
+
+def absence_ends_the_membership(patches: Patches) -> None:
+    """A short-lived member is evicted as soon as it is away."""
+    patches.replace(SilenceWatch, "_overdue", lambda self, _now_us: set(self._epoch.away))
 
 
 def returning_members_rescue_nothing(patches: Patches) -> None:
