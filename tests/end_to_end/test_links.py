@@ -2,28 +2,24 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
-import shutil
 import signal
-import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from crdtmem import connect_sync
 from crdtmem.cli.members import is_alive
+from tests.end_to_end.linked_machines import Machine, machines
 from tests.support.capabilities import needs
-from tests.support.networks import Internet, Link, Place
+from tests.support.networks import Internet, Link
 from tests.support.processes import crdtmem
-from tests.support.waiting import wait_for_start, wait_until
+from tests.support.waiting import wait_until
 
 needs("namespaces", "nft")
 
@@ -36,70 +32,6 @@ HOME = Link(delay_ms=10, translated=True)
 def without_depth(monkeypatch: pytest.MonkeyPatch) -> None:
     """Hide a variable of the tests, which a node would refuse as an unknown setting."""
     monkeypatch.delenv("CRDTMEM_DEEP", raising=False)
-
-
-class Machine:
-    """A node in a place. Its name is that of its region, or REGION_NAME."""
-
-    def __init__(self, stack: ExitStack, place: Place, folder: Path, name: str, *more: str) -> None:
-        region, _, node = name.partition("_")
-        self.place, self.name = place, f"{region}/{node or 'node-1'}"
-        self.socket, self.log = str(folder / f"{name}.sock"), folder / f"{name}.log"
-        command = [*place.prefix, sys.executable, "-m", "crdtmem", "node", f"--region={region}"]
-        command += [f"--node-name={node}"] if node else []
-        command += [f"--store=sqlite:///{name}.db", f"--listen={place.host}:7420", *more]
-        with self.log.open("w") as log:
-            self.process = subprocess.Popen(command, cwd=folder, stdout=log, stderr=log)
-        stack.callback(self.process.wait)
-        stack.callback(self.process.kill)
-        wait_for_start(lambda: self.listens() or self.process.poll(), f"socket of {name}")
-        assert self.process.poll() is None, self.log.read_text()
-        self.memory = stack.enter_context(connect_sync(self.socket))
-
-    def listens(self) -> bool:
-        """Return whether the socket accepts clients; its file appears a moment earlier."""
-        with socket.socket(socket.AF_UNIX) as probe:
-            return probe.connect_ex(self.socket) == 0
-
-    def row(self, other: Machine) -> dict[str, Any]:
-        rows = self.memory.call("members", ())
-        return next((row for row in rows if row["node"] == other.name), {})
-
-    def alarms(self) -> dict[str, str]:
-        return {one["id"]: one["message"] for one in self.memory.call("health", ())["alarms"]}
-
-    def raised(self) -> list[str]:
-        """Return the id of each alarm that ever stood."""
-        return re.findall(r"alarm (\w+(?::\S+)?): ", self.log.read_text().replace("cleared:", ""))
-
-    def doctor(self) -> tuple[int, dict[str, list[str]]]:
-        """Return the exit code, and the causes by member."""
-        ended = crdtmem("doctor", "--json", "--node", self.socket)
-        links = json.loads(ended.stdout).get("links", ())
-        causes = {link["node"]: [one["name"] for one in link["causes"]] for link in links}
-        return ended.returncode, causes
-
-    def holds(self, key: str) -> bool:
-        return self.memory.space("team").get(key) is not None
-
-
-@contextmanager
-def machines(
-    folder: Path, before: Callable[[Internet], None] = lambda _: None, **links: Link
-) -> Iterator[tuple[Any, ...]]:
-    """Run a node behind each link, which joins the first; yield the network and the machines."""
-    with Internet(*links.values()) as network, ExitStack() as stack:
-        before(network)
-        started: list[Machine] = []
-        for name, place in zip(links, network.places, strict=True):
-            joins = [f"--join={network.places[0].host}:7420"] if started else []
-            if started:
-                shutil.copy(folder / f"{next(iter(links))}.db.keys", folder / f"{name}.db.keys")
-            started.append(Machine(stack, place, folder, name, *joins))
-        for one in started:
-            wait_until(lambda one=one: one.memory.call("health", ())["ready"], "readiness")
-            one.memory.session(durability="all", timeout_ms=40_000).space("team").put(one.name, 1)
-        yield network, *started
 
 
 def throughout(seconds: float, condition: Callable[[], object]) -> None:
