@@ -218,9 +218,9 @@ def unspent(
     """Return the settlement of one counter that follows from an account, or ``None``.
 
     The *cut* is the last sequence of the retired id that the cluster has joined. Rights that the id
-    consumed or burned after the cut are counted as such. Rights that it minted or released after
-    the cut are lost. Rights that it transferred after the cut stay stranded, because the target may
-    have spent them, unless ``never_received(target)`` is true.
+    consumed or burned after the cut are counted as such. Rights that it released after the cut are
+    lost, and a rescue repeats its mints. Rights that it transferred after the cut stay stranded,
+    because the target may have spent them, unless ``never_received(target)`` is true.
     """
     holder, cut = account.replica, state.vector.get(account.replica, 0)
     entries = held_at(place, state)
