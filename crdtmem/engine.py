@@ -117,6 +117,7 @@ class Engine:
         self.skew = SkewWatch(identity.replica, self.node.skew_alarm_us, self._name_of)
         self.sync = Sync(self, sync)
         self.sync.is_excluded = self.node.excluded
+        self.sync.events.other_members = lambda: self.epoch.members - {identity.replica}
         self.membership.is_covered = lambda: self.sync.state_source.holds_all
         self.membership.is_connected = lambda replica: replica in self.sync.by_replica
         self.membership.without_internal_replies = self._consume_internal_replies

@@ -6,18 +6,22 @@ from a peer that has joined all of them. It changes to another peer if that one 
 not answer, or has a gap there itself. What was stored is never requested again.
 
 Of the events that were cut from a stream, a peer sends only the last one of each replica, without
-its data.
+its data. Events that every member lacks are given up: see ``lost_events``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Set
+from dataclasses import field
+from itertools import count
 from typing import Final
 
 from crdtmem.crdt.datatypes.stream import StreamType
+from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.streams.event import EventGap, EventPage, received_row
 from crdtmem.lean_dataclass import lean_dataclass
-from crdtmem.replica.effects import Effect, FillGap, ReadEvents
+from crdtmem.replica.effects import Alarm, Effect, FillGap, ReadEvents
+from crdtmem.sync.lost_events import LostEventsSearch
 from crdtmem.sync.messages import EventsPart, EventsRequest
 from crdtmem.sync.session import PeerSession, SyncConfig
 
@@ -25,6 +29,9 @@ _MOST_ACTIVE_GAPS: Final = 8
 """The most gaps that are filled at a time."""
 
 _PART_BYTES: Final = 256 << 10
+
+_FIRST_QUESTION: Final = 1 << 62
+"""The questions of a search have numbers from here on, which no gap has as its position."""
 
 
 @lean_dataclass(slots=True)
@@ -38,6 +45,9 @@ class _GapRequest:
     session: PeerSession | None = None
     due_us: int = 0
     is_stored: bool = True
+    lacking: set[int] = field(default_factory=set)
+    """The peers that have had a gap there themselves, since the last page arrived."""
+    search: LostEventsSearch | None = None
 
 
 class EventGaps:
@@ -49,7 +59,10 @@ class EventGaps:
         self._requests: dict[int, _GapRequest] = {}
         # By gap and peer: when a peer that lacked these events itself may be asked again.
         self._ask_again_us: dict[tuple[int, int], int] = {}
+        self._questions = count(_FIRST_QUESTION)
         self.next_us: int | None = None
+        self.other_members: Callable[[], Set[int]] = frozenset
+        """Returns the other members, also those that are away; none until the engine sets it."""
 
     def __len__(self) -> int:
         return len(self._requests)
@@ -68,15 +81,17 @@ class EventGaps:
         for position, pending in self._requests.items():
             if active >= _MOST_ACTIVE_GAPS:
                 break
+            if pending.search is not None and now_us >= pending.due_us:
+                effects += self._end_search(pending, pending.search)
             asked, due_us = pending.session, pending.due_us
             if asked is not None and due_us:
                 due_us = asked.patient(due_us, self._config.request_us)
-            if not pending.is_stored or (asked is not None and now_us < due_us):
+            if not pending.is_stored or pending.search or (asked is not None and now_us < due_us):
                 active += 1
                 if pending.is_stored:
                     self._wake(due_us)
                 continue
-            session = self._peer_for(pending.gap, now_us, pending.session)
+            session = self._peer_for(pending, now_us)
             pending.session = session
             if session is None:
                 self._wake(now_us + self._config.push_us)
@@ -93,10 +108,9 @@ class EventGaps:
         if self.next_us is None or at_us < self.next_us:
             self.next_us = at_us
 
-    def _peer_for(
-        self, gap: EventGap, now_us: int, asked: PeerSession | None
-    ) -> PeerSession | None:
-        """Return a peer that joined all events of a gap; one other than ``asked`` if possible."""
+    def _peer_for(self, pending: _GapRequest, now_us: int) -> PeerSession | None:
+        """Return a peer that joined all events of a gap; one that was not asked, if possible."""
+        gap, asked, lacking = pending.gap, pending.session, pending.lacking
         able = [
             session
             for _, session in sorted(self._by_replica.items())
@@ -105,7 +119,8 @@ class EventGaps:
             and session.vector.dominates(gap.through)
             and self._ask_again_us.get((gap.position, session.replica), 0) <= now_us
         ]
-        return min(able, key=lambda session: (session.is_doubted, session is asked), default=None)
+        able.sort(key=lambda one: (one.is_doubted, one is asked, one.replica in lacking))
+        return able[0] if able else None
 
     def requested(self, session: PeerSession, message: EventsRequest, _: int) -> list[Effect]:
         """Handle a peer's ``EventsRequest``: return the effect that reads the stored events."""
@@ -119,6 +134,8 @@ class EventGaps:
 
     def received(self, session: PeerSession, message: EventsPart, now_us: int) -> list[Effect]:
         """Store the events that a peer sent, if they were requested of it."""
+        if message.gap >= _FIRST_QUESTION:
+            return self._note_answer(session, message, now_us)
         pending = self._requests.get(message.gap)
         if pending is None or pending.session is not session or not pending.is_stored:
             return []
@@ -126,10 +143,50 @@ class EventGaps:
         if message.stuck and not message.events:
             self._ask_again_us[gap.position, session.replica] = now_us + self._config.request_us
             pending.session = None
-            return self.plan(now_us)
+            pending.lacking.add(session.replica)
+            return self._begin_search(pending, now_us) + self.plan(now_us)
         rows = [received_row(gap, *event) for event in message.events]
         pending.is_stored = False
+        pending.lacking.clear()
         return [FillGap(gap, rows, message.ended)]
+
+    def _begin_search(self, pending: _GapRequest, now_us: int) -> list[Effect]:
+        """Begin to search for lost events, once no member could send any."""
+        others = self.other_members()
+        if not (others and others <= pending.lacking):
+            return []
+        origins = sorted(pending.gap.through.keys() - others)
+        pending.search = LostEventsSearch(pending.gap, others, origins)
+        return self._go_on(pending, pending.search, now_us)
+
+    def _note_answer(self, session: PeerSession, message: EventsPart, now_us: int) -> list[Effect]:
+        for pending in self._requests.values():
+            if (search := pending.search) is not None and search.question == message.gap:
+                if search.note_answer(session.replica, lacks=message.stuck and not message.events):
+                    return self._go_on(pending, search, now_us) + self.plan(now_us)
+                break
+        return []
+
+    def _go_on(self, pending: _GapRequest, search: LostEventsSearch, now_us: int) -> list[Effect]:
+        pending.due_us = now_us + self._config.request_us
+        asked = search.ask(self._by_replica, next(self._questions))
+        return asked or self._end_search(pending, search)
+
+    def _end_search(self, pending: _GapRequest, search: LostEventsSearch) -> list[Effect]:
+        """Store the gap without the lost writes, if the search has found any."""
+        pending.search, pending.due_us, rest = None, 0, search.rest
+        pending.lacking.clear()
+        if not search.lost:
+            return []
+        pending.is_stored = False
+        words = (
+            f"no member has the events, if any, that {search.lost} writes of former members added "
+            f"to the stream {rest.stream!r} in {space_text(rest.space)}: it goes on without them"
+        )
+        return [
+            FillGap(rest, [], rest.after.dominates(rest.through)),
+            Alarm("lost events", words, {"writes": search.lost}),
+        ]
 
     def filled(self, position: int, rest: EventGap | None, now_us: int) -> list[Effect]:
         """Continue after a page was stored; ``rest`` is the remaining gap, ``None`` if closed."""
