@@ -29,9 +29,9 @@ api.facts Judged LeftOut Recalled Recollection Remembered Said Verdict settle
 api.files FileInfo FileVersion Files
 api.handles BoundedCounter Counter Document Flag Log Map Register Set
 api.facts.spread SpreadFacts
-api.learning.counts Learned
-api.learning.extractor Extractor NewFact
-api.learning.failed_turns FailedTurn
+learning.counts Learned
+learning.extractor Extractor NewFact
+learning.failed_turns FailedTurn
 api.moved_facts MovedFacts
 api.select Item Selected
 api.session MemoryProtocol OpenTransaction Session
@@ -59,14 +59,14 @@ errors ProtocolMismatch QuotaExceeded RemoteError ReplicaHalted SiblingLimit Sto
 errors StoreError StoreFailed StoreFull StoreLocked StoreReadOnly StoreVersion Unauthenticated
 errors Undecided UnknownName Unreachable WrongCluster WrongShard
 hosting.attach attach
-api.teams.answers UndoneAgent
-api.teams.team Team
-integrations.agent_memory AgentMemory
-integrations.conversation Conversation
-integrations.memories Memories
+teams.answers UndoneAgent
+teams.team Team
+agent.agent_memory AgentMemory
+agent.conversation Conversation
+agent.memories Memories
 memory Memory
-recall.models.model_extractor ModelExtractor
-recall.models.model_judge ModelJudge
+learning.model_extractor ModelExtractor
+learning.model_judge ModelJudge
 recall.pair_screen PairScreen
 replica.changes Change Lagging Part
 replica.read_results Conflict EntryView Reading
@@ -94,7 +94,7 @@ def __getattr__(name: str) -> Any:
     try:
         return getattr(importlib.import_module(home), name)
     except (ImportError, AttributeError, TypeError) as error:
-        from crdtmem.libraries import old_library_error
+        from crdtmem.common.libraries import old_library_error
 
         if old := old_library_error(error):
             raise ImportError(str(old)) from error

@@ -1,3 +1,6 @@
+from crdtmem.agent.agent_memory import AgentMemory as AgentMemory
+from crdtmem.agent.conversation import Conversation as Conversation
+from crdtmem.agent.memories import Memories as Memories
 from crdtmem.api.backend import ChangeFeed as ChangeFeed
 from crdtmem.api.blob import Blob as Blob
 from crdtmem.api.document_conflict import DocumentConflict as DocumentConflict
@@ -31,10 +34,6 @@ from crdtmem.api.handles import Log as Log
 from crdtmem.api.handles import Map as Map
 from crdtmem.api.handles import Register as Register
 from crdtmem.api.handles import Set as Set
-from crdtmem.api.learning.counts import Learned as Learned
-from crdtmem.api.learning.extractor import Extractor as Extractor
-from crdtmem.api.learning.extractor import NewFact as NewFact
-from crdtmem.api.learning.failed_turns import FailedTurn as FailedTurn
 from crdtmem.api.moved_facts import MovedFacts as MovedFacts
 from crdtmem.api.select import Item as Item
 from crdtmem.api.select import Selected as Selected
@@ -62,8 +61,6 @@ from crdtmem.api.streams.windows import Window as Window
 from crdtmem.api.tasks.tasks import Task as Task
 from crdtmem.api.tasks.tasks import TaskCounts as TaskCounts
 from crdtmem.api.tasks.tasks import Tasks as Tasks
-from crdtmem.api.teams.answers import UndoneAgent as UndoneAgent
-from crdtmem.api.teams.team import Team as Team
 from crdtmem.api.undo import Undone as Undone
 from crdtmem.api.versions import KeyHistory as KeyHistory
 from crdtmem.api.versions import Version as Version
@@ -116,12 +113,13 @@ from crdtmem.errors import Unreachable as Unreachable
 from crdtmem.errors import WrongCluster as WrongCluster
 from crdtmem.errors import WrongShard as WrongShard
 from crdtmem.hosting.attach import attach as attach
-from crdtmem.integrations.agent_memory import AgentMemory as AgentMemory
-from crdtmem.integrations.conversation import Conversation as Conversation
-from crdtmem.integrations.memories import Memories as Memories
+from crdtmem.learning.counts import Learned as Learned
+from crdtmem.learning.extractor import Extractor as Extractor
+from crdtmem.learning.extractor import NewFact as NewFact
+from crdtmem.learning.failed_turns import FailedTurn as FailedTurn
+from crdtmem.learning.model_extractor import ModelExtractor as ModelExtractor
+from crdtmem.learning.model_judge import ModelJudge as ModelJudge
 from crdtmem.memory import Memory as Memory
-from crdtmem.recall.models.model_extractor import ModelExtractor as ModelExtractor
-from crdtmem.recall.models.model_judge import ModelJudge as ModelJudge
 from crdtmem.recall.pair_screen import PairScreen as PairScreen
 from crdtmem.replica.changes import Change as Change
 from crdtmem.replica.changes import Lagging as Lagging
@@ -155,4 +153,6 @@ from crdtmem.synchronous.handles import SyncSpace as SyncSpace
 from crdtmem.synchronous.handles import SyncSpreadFacts as SyncSpreadFacts
 from crdtmem.synchronous.handles import SyncStream as SyncStream
 from crdtmem.synchronous.handles import SyncSubscription as SyncSubscription
+from crdtmem.teams.answers import UndoneAgent as UndoneAgent
+from crdtmem.teams.team import Team as Team
 from crdtmem.version import __version__ as __version__

@@ -27,7 +27,6 @@ else:
 # Old package, present package, and the modules that moved from one to the other: ``old=new`` where
 # the name changed too.
 _TABLE: Final = """
-crdtmem crdtmem wall=wall_clock
 crdtmem crdtmem.api exporting=export facts handles session spaces=space versions
 crdtmem crdtmem.api.facts recall_query=search_query
 crdtmem crdtmem.api.importing importer=writing
@@ -38,6 +37,9 @@ crdtmem crdtmem.cli.demo datagram_relay=udp_link relay=tcp_link
 crdtmem crdtmem.client client_address=address client_calls=failover client_events=connection
 crdtmem crdtmem.client client_feed=change_feed client_nodes=failover client_stream=connection
 crdtmem crdtmem.client client_transport=transport client_websocket=websocket
+crdtmem crdtmem.common backoff bounded_dict callbacks daemon_threads event_loops html_tables
+crdtmem crdtmem.common lean_dataclass libraries older_pickles ownership telemetry wall=wall_clock
+crdtmem crdtmem.common wall_clock
 crdtmem crdtmem.crdt batch causality=version_vector clock=hybrid_clock codec columns digest entries
 crdtmem crdtmem.crdt joining=join limits merging=merge_states policy resolve=resolvers snapshot
 crdtmem crdtmem.crdt table
@@ -78,12 +80,20 @@ crdtmem crdtmem.sync sync_repair=anti_entropy sync_requests=requests sync_sessio
 crdtmem crdtmem.sync sync_telling=acknowledgements sync_transfer=snapshot_send
 crdtmem crdtmem.sync transfer_messages=messages
 crdtmem simulations.workloads editing=text_editing
+crdtmem.api crdtmem learning teams
 crdtmem.api crdtmem.api.importing import_events=writing
 crdtmem.api crdtmem.api.shards shard_answers=answers tenants
 crdtmem.api crdtmem.api.streams audit views windows
 crdtmem.api crdtmem.api.tasks task_reads=reads task_requests=requests task_worker=worker
+crdtmem.api.facts crdtmem.api.facts choice=prompts
+crdtmem.api.facts.choice crdtmem.api.facts.prompts dialogue phrases reads searches selection
 crdtmem.api.files crdtmem.api.files view=files
 crdtmem.api.files crdtmem.api.texts texts=updates words
+crdtmem.api.learning crdtmem.learning authors backlog comparisons concurrent_facts counts
+crdtmem.api.learning crdtmem.learning dated_writes edits extractor failed_turns forgetting learner
+crdtmem.api.learning crdtmem.learning marks message_steps pacing relearning steps sweeping
+crdtmem.api.learning crdtmem.learning turn_comparer turn_facts turn_worker turn_writes turns
+crdtmem.api.teams crdtmem.teams answers arbiter findings handover lines origins team
 crdtmem.api.wire crdtmem.api.wire events=streams
 crdtmem.cli crdtmem dashes=cli
 crdtmem.cli crdtmem.cli copies=backup ending=exit_codes exporting=export fact_history=facts
@@ -100,14 +110,18 @@ crdtmem.demo crdtmem.cli.demo agents child cluster ledger link picture report st
 crdtmem.facts crdtmem.api.facts assembling=prompt deciding=decision disagreements=conflicts fact
 crdtmem.facts crdtmem.api.facts instructions keeping=facts reading=reader saying=claim_input
 crdtmem.history crdtmem.history erased_past=subjects
+crdtmem.integrations crdtmem.agent adapter_names agent_memory background_learning background_work
+crdtmem.integrations crdtmem.agent conversation layout memories memory_tools open_turns outcome
+crdtmem.integrations crdtmem.agent team_member team_state team_tools
 crdtmem.integrations crdtmem.integrations.mcp mcp_graph=graph mcp_tools=tools
+crdtmem.integrations crdtmem.synchronous reach
 crdtmem.integrations.bridge crdtmem.integrations.bridge.kafka schemas
 crdtmem.integrations.bridge crdtmem.integrations.bridge.postgres postgres_server=server
 crdtmem.integrations.bridge crdtmem.integrations.bridge.postgres postgres_source=source
 crdtmem.integrations.folder crdtmem.integrations.folder exchange=disk secrets=ignore
 crdtmem.integrations.langgraph crdtmem.api.checkpoints threads
-crdtmem.integrations.langgraph crdtmem.integrations reach
 crdtmem.integrations.langgraph crdtmem.integrations.langgraph names=batch
+crdtmem.integrations.langgraph crdtmem.synchronous reach
 crdtmem.membership crdtmem.coordination decisions rights tasks
 crdtmem.node crdtmem.node judges=model_workers
 crdtmem.node.health crdtmem.node.health disk=machine replication=watch
@@ -135,11 +149,14 @@ crdtmem.node.http crdtmem.node.http.routes routes_subjects=subjects routes_tasks
 crdtmem.node.http crdtmem.node.http.routes routes_values=values
 crdtmem.node.peers crdtmem.node.peers key_streams=key_connections node_key=keyring
 crdtmem.node.peers crdtmem.node.peers streams=connections tcp_stream=connections
+crdtmem.recall crdtmem models=learning
+crdtmem.recall crdtmem.learning chat_model model_extractor model_judge
 crdtmem.recall crdtmem.recall folders=index_state fusion=scoring index_paths=index_state
 crdtmem.recall crdtmem.recall keeper=index_keeper owners=documents scope_filter=documents
 crdtmem.recall crdtmem.recall index_worker=index_keeper words=query_terms
-crdtmem.recall crdtmem.recall.models chat_model model_extractor model_judge model_service
 crdtmem.recall.embedders crdtmem.recall.embedders hashed=static
+crdtmem.recall.models crdtmem.learning chat_model model_extractor model_judge
+crdtmem.recall.models crdtmem.recall model_service
 crdtmem.replica crdtmem.replica contested_keys=key_order select_last=key_order space_order=key_order
 crdtmem.replica crdtmem.replica home_walks=fact_walks task_records=tasks
 crdtmem.replica crdtmem.replica.facts fact_index=index fact_rows=rows

@@ -45,6 +45,8 @@ from crdtmem.api.session import MemoryBase
 from crdtmem.api.shards.answers import unmerged_erasure
 from crdtmem.api.shards.one_store import one_shard_fields, warn_of_other_shards
 from crdtmem.api.span_summary import trace_calls
+from crdtmem.common.html_tables import Results
+from crdtmem.common.telemetry import tracer
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.codes import LOG, REGISTER
@@ -63,7 +65,6 @@ from crdtmem.engine import Engine
 from crdtmem.errors import NotCovered
 from crdtmem.history.time_travel import HistoryReader
 from crdtmem.history.timeline import history_gap
-from crdtmem.html_tables import Results
 from crdtmem.local.former_names import BatchFeed as BatchFeed
 from crdtmem.local.former_names import FormerNames
 from crdtmem.local.lone_store import explained, refuse_if_lost
@@ -108,7 +109,6 @@ from crdtmem.runtime.task_reads import LocalTaskReads
 from crdtmem.runtime.turns import Turns
 from crdtmem.store import Store, open_store
 from crdtmem.store.streams.archive import Archive, open_archive
-from crdtmem.telemetry import tracer
 
 # Imported by the methods that need them, so that programs without facts start faster.
 if TYPE_CHECKING:

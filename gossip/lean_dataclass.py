@@ -1,1 +1,1 @@
-../crdtmem/lean_dataclass.py
+../crdtmem/common/lean_dataclass.py

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from crdtmem import wall_clock
+from crdtmem.common import wall_clock
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy
 from crdtmem.crdt.version_vector import Context

@@ -193,10 +193,9 @@ def test_no_modules_import_each_other() -> None:
 
 LAYERS = {
     "crdtmem": (
-        "__main__ cli integrations synchronous hosting node memory client local recall history "
-        "runtime engine store api coordination membership sync replica ownership telemetry errors "
-        "system callbacks event_loops html_tables "
-        "wall_clock version backoff bounded_dict daemon_threads libraries simulated testing"
+        "__main__ cli integrations agent synchronous hosting node memory client teams learning "
+        "local recall history runtime engine store api coordination membership sync replica common "
+        "errors system version simulated testing"
     ),
     "gossip": (
         "__main__ driver mesh transport echo key_delivery key_rotation regions pool wire effects "

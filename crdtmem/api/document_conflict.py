@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from crdtmem.html_tables import Row, Tabular
+from crdtmem.common.html_tables import Row, Tabular
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,8 @@ from crdtmem.api.document_conflict import DocumentConflict
 from crdtmem.api.key_watch import KeyWatch
 from crdtmem.api.places import listed, page_size
 from crdtmem.api.shards.tenants import backend_of
-from crdtmem.backoff import Backoff
+from crdtmem.common.backoff import Backoff
+from crdtmem.common.html_tables import Results
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, pack, plain
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
@@ -34,7 +35,6 @@ from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.table_index import RIGHTS_LABEL
 from crdtmem.crdt.version_vector import AnyContext, AnyObserved, Context, Observed
 from crdtmem.errors import HistoryGap, InsufficientRights, InvalidValue
-from crdtmem.html_tables import Results
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.transaction import Committed, Operation, Options
 

@@ -40,6 +40,7 @@ from crdtmem.api.places import AnyDatatype, AnySpace, code_of, space_name, warn_
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.api.space import Space
 from crdtmem.api.transaction_calls import DEFERRED_STEPS, TransactionCalls, add_step
+from crdtmem.common.telemetry import trace_read, tracer
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import COUNTER, REGISTER
 from crdtmem.crdt.entries import SUBJECTS
@@ -53,7 +54,6 @@ from crdtmem.replica.transaction import (
     WriteOptions,
     with_added_subjects,
 )
-from crdtmem.telemetry import trace_read, tracer
 
 if TYPE_CHECKING:
     from crdtmem.api.moved_facts import MovedFacts, MoveProgress

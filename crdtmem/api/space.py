@@ -27,6 +27,7 @@ from crdtmem.api.listing import keys_by_datatype, keys_of
 from crdtmem.api.places import code_of
 from crdtmem.api.policies import find_policy
 from crdtmem.api.transaction_calls import TransactionCalls
+from crdtmem.common.html_tables import Results
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import REGISTER
@@ -34,7 +35,6 @@ from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.version_vector import AnyContext
 from crdtmem.errors import InvalidValue, UnknownName
-from crdtmem.html_tables import Results
 from crdtmem.replica.read_results import Conflict
 from crdtmem.replica.transaction import Operation, check_space
 

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
+from crdtmem.common.telemetry import memory_span, tracer, traces_reads
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.replica.transaction import (
     Committed,
@@ -14,7 +15,6 @@ from crdtmem.replica.transaction import (
     Transaction,
     WriteOptions,
 )
-from crdtmem.telemetry import memory_span, tracer, traces_reads
 
 READS: Final[Mapping[str, tuple[Callable[[Any], int], int | None]]] = {
     "read": (lambda reading: int(reading.exists), 1),

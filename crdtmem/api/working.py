@@ -19,8 +19,8 @@ from types import FrameType
 from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar
 
 from crdtmem.api.lost_writes import goes_on
-from crdtmem.backoff import Backoff
-from crdtmem.daemon_threads import DaemonThreads
+from crdtmem.common.backoff import Backoff
+from crdtmem.common.daemon_threads import DaemonThreads
 from crdtmem.errors import (
     CrdtmemError,
     Defect,

@@ -17,8 +17,8 @@ from crdtmem.cli.durations import Duration
 from crdtmem.cli.exit_codes import EXIT_FOUND, print_json
 from crdtmem.cli.terminal import one_line
 from crdtmem.cli.times import local_time
+from crdtmem.common.wall_clock import now_us
 from crdtmem.errors import ConfigError
-from crdtmem.wall_clock import now_us
 
 if TYPE_CHECKING:
     from crdtmem.client.client import Client

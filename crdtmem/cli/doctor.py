@@ -16,9 +16,6 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from crdtmem.api.history_text import history_notes
-from crdtmem.api.learning.backlog import QueuedTurn
-from crdtmem.api.learning.failed_turns import failed_summary
-from crdtmem.api.learning.turns import LEARNING
 from crdtmem.api.recall_notes import language_notes, ranking_notes
 from crdtmem.cli.base import ask, connector, node_options
 from crdtmem.cli.check import Check
@@ -38,6 +35,9 @@ from crdtmem.errors import (
     UnknownName,
     Unreachable,
 )
+from crdtmem.learning.backlog import QueuedTurn
+from crdtmem.learning.failed_turns import failed_summary
+from crdtmem.learning.turns import LEARNING
 
 if TYPE_CHECKING:
     from crdtmem.client.client import Client

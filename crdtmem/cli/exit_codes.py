@@ -119,7 +119,7 @@ def _library_words(error: BaseException) -> tuple[str, str] | None:
     """Return a message and a hint if a library is missing or too old."""
     if isinstance(error, ModuleNotFoundError) and error.name and "." not in error.name:
         return f"the library {error.name} is not installed", "install it; see also `pip check`"
-    from crdtmem.libraries import old_library_error
+    from crdtmem.common.libraries import old_library_error
 
     old = old_library_error(error)
     return None if old is None else (old.message, old.hint)

@@ -21,7 +21,7 @@ from crdtmem.cli.fact_options import (
 from crdtmem.cli.progress import Watching
 from crdtmem.crdt.text.counted import counted
 from crdtmem.crdt.verdicts import RELATIONS
-from crdtmem.recall.models.model_judge import ModelJudge
+from crdtmem.learning.model_judge import ModelJudge
 
 if TYPE_CHECKING:
     from crdtmem.api.facts import Facts, Judged

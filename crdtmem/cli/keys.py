@@ -16,8 +16,8 @@ from crdtmem.cli.tables import draw_table
 from crdtmem.cli.terminal import one_line
 from crdtmem.cli.times import local_time
 from crdtmem.client.client import Client
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.space_names import space_text
-from crdtmem.wall_clock import now_us
 
 _LONGEST_MS = 100 * 365 * 86_400_000
 

@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from crdtmem.api.learning.learner import Learned, Learner
 from crdtmem.cli.base import ask, find_space, node_options, write_options
 from crdtmem.cli.exit_codes import json_text
 from crdtmem.cli.fact_options import model_headers_option, model_options
 from crdtmem.crdt.text.counted import counted
 from crdtmem.crdt.user_groups import groups_of
-from crdtmem.recall.models.model_extractor import ModelExtractor
+from crdtmem.learning.learner import Learned, Learner
+from crdtmem.learning.model_extractor import ModelExtractor
 
 if TYPE_CHECKING:
     from crdtmem.client.client import Client

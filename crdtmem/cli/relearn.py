@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from crdtmem.api.learning.failed_turns import failed_turns
-from crdtmem.api.learning.relearning import relearn
 from crdtmem.cli.base import ask, find_space, node_options
 from crdtmem.cli.exit_codes import print_json
 from crdtmem.cli.terminal import one_line
 from crdtmem.crdt.text.counted import counted
 from crdtmem.crdt.user_groups import groups_of
+from crdtmem.learning.failed_turns import failed_turns
+from crdtmem.learning.relearning import relearn
 
 if TYPE_CHECKING:
     from crdtmem.client.client import Client

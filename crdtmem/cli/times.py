@@ -10,11 +10,11 @@ import click
 from crdtmem.api.moments import is_exact, parse_as_of, parse_moment
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.client.client import Client
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
-from crdtmem.wall_clock import now_us
 
 _AS_OF: Final = "crdtmem.as_of"
 

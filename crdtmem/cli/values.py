@@ -268,7 +268,7 @@ def set_command(
 
 def _options(observed: str | None, expect: str | None, ttl_ms: int | None) -> Options | None:
     """Return the options of a write, ``None`` if there are none; raises ``click.UsageError``."""
-    from crdtmem.wall_clock import now_us
+    from crdtmem.common.wall_clock import now_us
 
     if observed is None and expect is None and ttl_ms is None:
         return None

@@ -14,8 +14,8 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from crdtmem.client.serving_process import FoundSocket
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.errors import ConfigError
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.system.socket_paths import check_socket_path
 
 SOCKET_ROUTE: Final = "/v1/socket"

@@ -36,6 +36,8 @@ from crdtmem.api.wire.verbs import KEYS_PER_GET, VERBS
 from crdtmem.client.connection import NodeConnection
 from crdtmem.client.failover import Calls, Nodes
 from crdtmem.client.known_commits import known_commit
+from crdtmem.common.telemetry import memory_span, parent_of, trace_read, tracer, traces_reads
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.features import CLAIMS_FOR_PERSONS
@@ -57,8 +59,6 @@ from crdtmem.errors import (
 )
 from crdtmem.replica.read_results import FoldedReading, Reading
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
-from crdtmem.telemetry import memory_span, parent_of, trace_read, tracer, traces_reads
-from crdtmem.wall_clock import now_us
 
 # Imported by the methods that need them, so that programs which only read and write start faster.
 if TYPE_CHECKING:

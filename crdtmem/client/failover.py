@@ -24,12 +24,13 @@ from typing import Any, Final, TypeVar
 
 from crdtmem.api.lost_writes import lost_of, without_lost
 from crdtmem.api.wire.values import decode_context, encode_context
-from crdtmem.backoff import Backoff
 from crdtmem.client.address import Address, is_key
 from crdtmem.client.connection import AnswerParts, NodeConnection, copy_error
 from crdtmem.client.losses import Losses
 from crdtmem.client.tls import ClientTls
 from crdtmem.client.transport import open_connection
+from crdtmem.common.backoff import Backoff
+from crdtmem.common.ownership import Owner
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import shard_of_replica
 from crdtmem.crdt.limits import Limits
@@ -48,7 +49,6 @@ from crdtmem.errors import (
     Unreachable,
     WrongCluster,
 )
-from crdtmem.ownership import Owner
 
 SILENCE_MS: Final = 10_000
 """The time-out of a client without ``timeout_ms``, which counts only silence."""

@@ -29,6 +29,7 @@ from crdtmem.api.wire.verbs import VERBS, Access, Merge
 from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.routed_feed import RoutedFeed, Subscribe
 from crdtmem.client.router import Choice, Router, Work
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes import DATATYPES
@@ -50,7 +51,6 @@ from crdtmem.errors import (
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.shard import require_one_tenant, written_spaces
 from crdtmem.replica.transaction import Committed, Operation, Transaction, WriteOptions
-from crdtmem.wall_clock import now_us
 
 if TYPE_CHECKING:
     from crdtmem.api.select import Selected

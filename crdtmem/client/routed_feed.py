@@ -20,12 +20,12 @@ from crdtmem.api.shards.tenants import united
 from crdtmem.client.change_feed import ClientFeed
 from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.router import Router
+from crdtmem.common.event_loops import retrieve_error
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.fold_index import marks_in
 from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Closed, HistoryGap, WrongShard
-from crdtmem.event_loops import retrieve_error
 from crdtmem.replica.changes import ChangeReader, Lagging, Part
 from crdtmem.replica.shard import lowered
 

@@ -16,9 +16,9 @@ from contextlib import asynccontextmanager
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from crdtmem.api.lost_writes import wait_unless_lost
-from crdtmem.bounded_dict import BoundedDict
 from crdtmem.client.cluster_client import ON_WRITE, ClusterClient
 from crdtmem.client.failover import Nodes
+from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import NotCovered

@@ -1,4 +1,4 @@
-"""Sends a step of an agent's turn to a node, with its commit: see ``api.learning.steps``."""
+"""Sends a step of an agent's turn to a node, with its commit: see ``learning.steps``."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from crdtmem.api.wire.steps import decode_outcome, encode_step
 from crdtmem.client.connection import NodeConnection
 from crdtmem.client.failover import Calls
 from crdtmem.client.known_commits import known_commit
+from crdtmem.common.telemetry import memory_span, parent_of, tracer
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.errors import FrameTooLarge
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
-from crdtmem.telemetry import memory_span, parent_of, tracer
 
 
 class _NotCommitted(Exception):

@@ -11,8 +11,8 @@ import os
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.errors import ConfigError
-from crdtmem.lean_dataclass import hashable_dataclass
 
 if TYPE_CHECKING:
     import ssl

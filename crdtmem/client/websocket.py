@@ -115,7 +115,7 @@ def _new_session(middleware: aiohttp.ClientMiddlewareType) -> aiohttp.ClientSess
     try:
         return aiohttp.ClientSession(timeout=unlimited, middlewares=(middleware,))
     except TypeError as error:
-        from crdtmem.libraries import old_library_error
+        from crdtmem.common.libraries import old_library_error
 
         raise old_library_error(error) or error from None
 

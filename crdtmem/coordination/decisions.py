@@ -19,12 +19,12 @@ from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 from typing import Any, ClassVar, Final
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.coordination.reachability import Reachability
 from crdtmem.crdt.batch import Segment, SpaceKey, SpaceName
 from crdtmem.crdt.entries import Entry, as_siblings
 from crdtmem.crdt.shelved_entries import block_of
 from crdtmem.crdt.table import State
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.membership.members import REGISTER, Epoch, replica_text
 from crdtmem.replica.subjects.derived_writes import DerivedWrite, is_erased
 from crdtmem.replica.subjects.erased import ErasedSubjects

@@ -24,13 +24,13 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, Final, Literal, NamedTuple
 
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.coordination.decisions import PATIENCE_US, entries_of
 from crdtmem.coordination.rights import RightsRequests
 from crdtmem.crdt.batch import SpaceKey
 from crdtmem.crdt.features import SHORT_LIVED_MEMBERS
 from crdtmem.crdt.policy import AUDIT_SPACE, SYSTEM_SPACE
 from crdtmem.errors import Closed, ConditionFailed, CrdtmemError, LocalError, NotCovered
-from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.membership.members import REGISTER, replica_text, system_entries
 from crdtmem.membership.membership import Membership
 from crdtmem.replica.effects import Effect, Reply

@@ -19,6 +19,7 @@ from collections.abc import Iterable
 from dataclasses import field
 from typing import Any, Final
 
+from crdtmem.common.lean_dataclass import hashable_dataclass, lean_dataclass
 from crdtmem.coordination.stranded import (
     Account,
     Settlement,
@@ -32,7 +33,6 @@ from crdtmem.crdt.entries import Entry
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.table import State
 from crdtmem.errors import CrdtmemError, NotCovered
-from crdtmem.lean_dataclass import hashable_dataclass, lean_dataclass
 from crdtmem.membership.members import REGISTER, Epoch, canonical, replica_text, system_entries
 from crdtmem.replica.effects import Effect, Reply
 from crdtmem.replica.transaction import Operation, Transaction

@@ -14,6 +14,7 @@ import hashlib
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.batch import REMOVED, Batch, Segment
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.datatypes.bounded import (
@@ -28,7 +29,6 @@ from crdtmem.crdt.datatypes.running_totals import Amounts
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Entry, Field
 from crdtmem.crdt.field_order import are_lone
 from crdtmem.crdt.table import State
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.membership.reconstruct_operations import PastDelta, columns, held_at, place_of
 from crdtmem.replica.place_operations import Place
 from crdtmem.replica.transaction import Operation, Transaction

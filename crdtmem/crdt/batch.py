@@ -29,6 +29,7 @@ import hashlib
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.columns import (
     Distances,
@@ -54,7 +55,6 @@ from crdtmem.crdt.entries import (
 )
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import MalformedFrame
-from crdtmem.lean_dataclass import lean_dataclass
 
 BATCH_VERSION: Final = 1
 REDACTED_VERSION: Final = 2

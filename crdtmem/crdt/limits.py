@@ -17,8 +17,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field, fields
 from typing import Any, Final
 
+from crdtmem.common.older_pickles import reads_older_pickles
 from crdtmem.errors import ConfigError
-from crdtmem.older_pickles import reads_older_pickles
 
 # The room for the frame, the batch header and the dependencies around a batch's body:
 # a thousand replicas take at most 27 bytes each.

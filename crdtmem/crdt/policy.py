@@ -19,11 +19,11 @@ from dataclasses import asdict, dataclass, replace
 from functools import lru_cache
 from typing import Any, Final
 
+from crdtmem.common.older_pickles import reads_older_pickles
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import plain, plain_recursively
 from crdtmem.crdt.user_spaces import FACTS_PER_USER, main_space_of
 from crdtmem.errors import InvalidValue
-from crdtmem.older_pickles import reads_older_pickles
 
 SYSTEM_SPACE: Final[SpaceName] = ("crdtmem",)
 """The space that holds policies, members and evictions. Users cannot write to it directly."""

@@ -27,6 +27,7 @@ from itertools import accumulate, repeat
 from operator import attrgetter, itemgetter
 from typing import Any, Final
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.chunks import SNAPSHOT_VERSION, check, checked_number, columns_of, decode_chunk
 from crdtmem.crdt.codec import array_header, pack, unpack
 from crdtmem.crdt.entries import (
@@ -46,7 +47,6 @@ from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import MalformedFrame
-from crdtmem.lean_dataclass import hashable_dataclass
 
 ENTRIES_PER_CHUNK: Final = 500
 """So many facts are encoded in some milliseconds; more entries would hardly make chunks smaller."""

@@ -22,6 +22,7 @@ import hashlib
 from collections.abc import Collection, Iterable
 from typing import Any, Final
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack, plain
 from crdtmem.crdt.entries import ERASES, SUBJECTS, Entry, Field, Metadata, Stamp, ascending
@@ -29,7 +30,6 @@ from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.errors import ConditionFailed, InvalidValue
-from crdtmem.lean_dataclass import hashable_dataclass
 
 CHANGED_AT_SOURCE: Final = "$changed_us"
 """The metadata of a transaction that copies data of another system: when it changed there.

@@ -14,11 +14,11 @@ from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, 
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from crdtmem.api.versions import KeyHistory, VersionPager, VersionRow
+from crdtmem.common.event_loops import retrieve_error
 from crdtmem.crdt.batch import Segment, SpaceKey, SpaceName
 from crdtmem.crdt.prolonging import PROLONGS
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
-from crdtmem.event_loops import retrieve_error
 from crdtmem.history.log_index import LogIndex
 from crdtmem.history.subjects import shown_versions
 from crdtmem.history.timeline import Excerpt, JoinedState

@@ -28,7 +28,7 @@ from crdtmem.api.versions import (
     rows_of_state,
     with_labels_removed_by_deleter,
 )
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_keys

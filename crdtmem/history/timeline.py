@@ -28,6 +28,7 @@ from collections.abc import Generator, Iterable, Mapping, Sequence
 from dataclasses import field, replace
 from typing import Any, Final, NamedTuple
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.batch import Segment, SpaceKey, SpaceName, decode_batch
 from crdtmem.crdt.codec import unpack
 from crdtmem.crdt.datatypes import NESTED, SHAPES
@@ -42,7 +43,6 @@ from crdtmem.crdt.table_walks import TableViews
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import HistoryGap, MalformedFrame
 from crdtmem.history.batch_excerpt import cut_out
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.replica.fact_walks import fact_parts
 from crdtmem.replica.facts.users import UserSpaces, united
 from crdtmem.replica.install_snapshot import Installation, Kind, dots_from_flat

@@ -18,9 +18,9 @@ from crdtmem.client.client import Client, connect
 from crdtmem.client.connection import copy_error
 from crdtmem.client.failover import SILENCE_MS
 from crdtmem.client.serving_process import process_at, unresponsive_process_hint
+from crdtmem.common.event_loops import retrieve_error
 from crdtmem.crdt.version_vector import AnyContext
 from crdtmem.errors import ConfigError, CrdtmemError, StoreLocked, StoreReadOnly, Unreachable
-from crdtmem.event_loops import retrieve_error
 from crdtmem.hosting.candidate import CANDIDATES, Candidate, FileCandidate
 from crdtmem.hosting.reading_copy import ReadingCopy
 from crdtmem.recall.embedders.choice import ModelChoice

@@ -25,14 +25,14 @@ from concurrent.futures import Future
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from crdtmem.backoff import Backoff
 from crdtmem.client.address import Address, parse_address
 from crdtmem.client.connection import NodeConnection
 from crdtmem.client.serving_process import FoundSocket
 from crdtmem.client.transport import open_connection
+from crdtmem.common.backoff import Backoff
+from crdtmem.common.event_loops import OwnLoop, cancel_and_wait
+from crdtmem.common.ownership import Owner, in_children
 from crdtmem.errors import Closed, ConfigError, CrdtmemError, StoreLocked, Unreachable
-from crdtmem.event_loops import OwnLoop, cancel_and_wait
-from crdtmem.ownership import Owner, in_children
 from crdtmem.recall.embedders.choice import ModelChoice
 from crdtmem.store import open_store
 from crdtmem.system.event_loop import new_server_loop

@@ -19,6 +19,8 @@ from pathlib import Path
 from typing import Any, Final, Never
 
 from crdtmem.api.shards.one_store import one_shard_fields
+from crdtmem.common.ownership import in_children
+from crdtmem.common.telemetry import tracer
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.errors import ConfigError, CrdtmemError
 from crdtmem.hosting.inspection import Inspection
@@ -32,7 +34,6 @@ from crdtmem.node.handlers.store import store_verbs
 from crdtmem.node.rpc.connection import ControlService
 from crdtmem.node.rpc.server import ControlServer
 from crdtmem.node.rpc.socket_path import SocketPath
-from crdtmem.ownership import in_children
 from crdtmem.recall.embedders.choice import ModelChoice
 from crdtmem.recall.store_model import use_model
 from crdtmem.runtime.admission import AdmissionControl, Bounds
@@ -44,7 +45,6 @@ from crdtmem.runtime.process_tuning import is_own_process
 from crdtmem.runtime.recovery import open_engine
 from crdtmem.store import Store
 from crdtmem.store.streams.archive import Archive, open_archive
-from crdtmem.telemetry import tracer
 
 _CONNECTIONS: Final = 512
 """Most connections of a host. Each attached process has one, and another per memory."""

@@ -13,6 +13,7 @@ import os
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
+from crdtmem.common.wall_clock import now_us
 from crdtmem.node.handlers.request import Handler, VerbRequest, handlers_of
 from crdtmem.node.handlers.store import memory_status
 from crdtmem.node.health.alarms import StandingAlarm
@@ -26,7 +27,6 @@ from crdtmem.node.health.machine import (
 from crdtmem.node.health.subjects import erasure_findings
 from crdtmem.store import file_of
 from crdtmem.version import __version__
-from crdtmem.wall_clock import now_us
 
 if TYPE_CHECKING:
     from crdtmem.memory import Memory

@@ -19,27 +19,27 @@ from google.adk.plugins import BasePlugin
 from google.adk.tools import BaseTool
 from google.genai import types
 
-from crdtmem.api.facts.messages import ASSISTANT, USER, Message, time_us
-from crdtmem.api.facts.prompt import line_of
-from crdtmem.api.learning.extractor import Extractor
-from crdtmem.bounded_dict import BoundedDict
-from crdtmem.errors import InvalidValue
-from crdtmem.integrations.adapter_names import OfferedTool, adapter_name, offered_tools
-from crdtmem.integrations.agent_memory import AgentMemory
-from crdtmem.integrations.conversation import TURN_GOES_ON, Conversation, ending_with
-from crdtmem.integrations.memories import Memories, Place, placed, tagged
-from crdtmem.integrations.open_turns import NO_TURN, TURN_FINDERS, UsersTurn
-from crdtmem.integrations.outcome import (
+from crdtmem.agent.adapter_names import OfferedTool, adapter_name, offered_tools
+from crdtmem.agent.agent_memory import AgentMemory
+from crdtmem.agent.conversation import TURN_GOES_ON, Conversation, ending_with
+from crdtmem.agent.memories import Memories, Place, placed, tagged
+from crdtmem.agent.open_turns import NO_TURN, TURN_FINDERS, UsersTurn
+from crdtmem.agent.outcome import (
     as_sent,
     is_broken_off,
     is_in_tool,
     note_inner_answer,
     user_texts,
 )
+from crdtmem.api.facts.messages import ASSISTANT, USER, Message, time_us
+from crdtmem.api.facts.prompt import line_of
+from crdtmem.common.bounded_dict import BoundedDict
+from crdtmem.errors import InvalidValue
 from crdtmem.integrations.own_connections import with_own_connections
-from crdtmem.integrations.reach import AnyMemory
+from crdtmem.learning.extractor import Extractor
+from crdtmem.learning.model_extractor import ModelExtractor
 from crdtmem.recall.model_errors import check_finish
-from crdtmem.recall.models.model_extractor import ModelExtractor
+from crdtmem.synchronous.reach import AnyMemory
 
 _OPEN_ANSWERS: Final = 1_000
 

@@ -18,7 +18,7 @@ from claude_agent_sdk import HookMatcher
 
 from crdtmem.api.facts.messages import USER, message_of
 from crdtmem.api.session import MemoryProtocol, Session
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.crdt.text.timestamps import microseconds
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue

@@ -13,13 +13,10 @@ from langgraph.config import get_config
 from langgraph.runtime import get_runtime
 from langgraph.types import Command
 
-from crdtmem.api.learning.extractor import Extractor
-from crdtmem.errors import InvalidValue
-from crdtmem.integrations.adapter_names import OfferedTool, adapter_name, offered_tools
-from crdtmem.integrations.agent_memory import AgentMemory
-from crdtmem.integrations.conversation import Conversation
-from crdtmem.integrations.langchain_run import AsyncRun, BlockingRun, in_users_turn
-from crdtmem.integrations.memories import (
+from crdtmem.agent.adapter_names import OfferedTool, adapter_name, offered_tools
+from crdtmem.agent.agent_memory import AgentMemory
+from crdtmem.agent.conversation import Conversation
+from crdtmem.agent.memories import (
     Memories,
     Place,
     appended,
@@ -28,10 +25,13 @@ from crdtmem.integrations.memories import (
     prepended,
     tagged,
 )
-from crdtmem.integrations.outcome import running_tool
-from crdtmem.integrations.reach import AnyMemory
+from crdtmem.agent.outcome import running_tool
+from crdtmem.errors import InvalidValue
+from crdtmem.integrations.langchain_run import AsyncRun, BlockingRun, in_users_turn
+from crdtmem.learning.extractor import Extractor
+from crdtmem.learning.model_extractor import ModelExtractor
 from crdtmem.recall.model_errors import check_finish
-from crdtmem.recall.models.model_extractor import ModelExtractor
+from crdtmem.synchronous.reach import AnyMemory
 
 
 class CrdtMemory(AgentMiddleware):

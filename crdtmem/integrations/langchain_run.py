@@ -19,17 +19,17 @@ from langchain_core.callbacks import BaseCallbackHandler
 from langgraph.config import get_config
 from langgraph.errors import GraphBubbleUp
 
-from crdtmem.api.facts.messages import Message
-from crdtmem.integrations.conversation import Conversation, unanswered
-from crdtmem.integrations.memories import Memories
-from crdtmem.integrations.outcome import (
+from crdtmem.agent.conversation import Conversation, unanswered
+from crdtmem.agent.memories import Memories
+from crdtmem.agent.outcome import (
     as_sent,
     is_broken_off,
     is_in_tool,
     note_inner_answer,
     user_texts,
 )
-from crdtmem.integrations.reach import sync_method
+from crdtmem.api.facts.messages import Message
+from crdtmem.synchronous.reach import sync_method
 
 _log = logging.getLogger("crdtmem.agent")
 

@@ -35,26 +35,26 @@ from agents.memory import (
 )
 from agents.tracing import Span, TracingProcessor, get_current_span, get_current_trace
 
+from crdtmem.agent.adapter_names import offered_tools
+from crdtmem.agent.agent_memory import AgentMemory
+from crdtmem.agent.conversation import TURN_GOES_ON, Conversation, ending_with, unanswered
+from crdtmem.agent.memories import Memories, Place, message_index, placed, tagged
+from crdtmem.agent.open_turns import NO_TURN, TURN_FINDERS, UsersTurn
+from crdtmem.agent.outcome import as_sent, is_in_tool, note_inner_answer, user_texts
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, message_of
-from crdtmem.api.learning.extractor import Extractor
 from crdtmem.api.session import MemoryProtocol, Session
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
-from crdtmem.integrations.adapter_names import offered_tools
-from crdtmem.integrations.agent_memory import AgentMemory
-from crdtmem.integrations.conversation import TURN_GOES_ON, Conversation, ending_with, unanswered
-from crdtmem.integrations.memories import Memories, Place, message_index, placed, tagged
-from crdtmem.integrations.open_turns import NO_TURN, TURN_FINDERS, UsersTurn
 from crdtmem.integrations.openai_guardrails import WatchedGuardrails
 from crdtmem.integrations.openai_results import is_failure, last_results, parsed
-from crdtmem.integrations.outcome import as_sent, is_in_tool, note_inner_answer, user_texts
 from crdtmem.integrations.own_connections import with_own_connections
-from crdtmem.integrations.reach import AnyMemory
 from crdtmem.integrations.run_events import RunEvents
 from crdtmem.integrations.transcripts import Transcript, adapter_memory
+from crdtmem.learning.extractor import Extractor
+from crdtmem.learning.model_extractor import ModelExtractor
 from crdtmem.recall.model_errors import check_finish
-from crdtmem.recall.models.model_extractor import ModelExtractor
 from crdtmem.synchronous import Shared
+from crdtmem.synchronous.reach import AnyMemory
 
 T = TypeVar("T")
 

@@ -23,24 +23,24 @@ from pydantic_ai.messages import (
 )
 from pydantic_ai.models import Model, ModelRequestContext, infer_model
 
-from crdtmem.api.facts.messages import ASSISTANT, USER, Message, text_of_content, time_us
-from crdtmem.api.learning.extractor import Extractor
-from crdtmem.errors import InvalidValue
-from crdtmem.integrations.adapter_names import OfferedTool, offered_tools
-from crdtmem.integrations.agent_memory import AgentMemory
-from crdtmem.integrations.conversation import TURN_GOES_ON, Conversation, unanswered
-from crdtmem.integrations.memories import Memories, Place, placed
-from crdtmem.integrations.outcome import (
+from crdtmem.agent.adapter_names import OfferedTool, offered_tools
+from crdtmem.agent.agent_memory import AgentMemory
+from crdtmem.agent.conversation import TURN_GOES_ON, Conversation, unanswered
+from crdtmem.agent.memories import Memories, Place, placed
+from crdtmem.agent.outcome import (
     as_sent,
     is_in_tool,
     note_inner_answer,
     running_tool,
     user_texts,
 )
+from crdtmem.api.facts.messages import ASSISTANT, USER, Message, text_of_content, time_us
+from crdtmem.errors import InvalidValue
 from crdtmem.integrations.own_connections import with_own_connections
-from crdtmem.integrations.reach import AnyMemory
+from crdtmem.learning.extractor import Extractor
+from crdtmem.learning.model_extractor import ModelExtractor
 from crdtmem.recall.model_errors import check_finish
-from crdtmem.recall.models.model_extractor import ModelExtractor
+from crdtmem.synchronous.reach import AnyMemory
 
 _JSON: TypeAdapter[Any] = TypeAdapter(Any, config={"ser_json_bytes": "base64"})
 

@@ -15,12 +15,12 @@ from concurrent.futures import Future, ThreadPoolExecutor, wait
 from typing import Any, Final, Self
 
 from crdtmem.api.shards.tenants import joined_at
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
+from crdtmem.common.ownership import in_children
 from crdtmem.crdt.subjects import subjects_of
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Unreachable
 from crdtmem.integrations.transcripts import json_to_entry, require_shared
-from crdtmem.ownership import in_children
 from crdtmem.synchronous import Shared
 
 log = logging.getLogger(__name__)

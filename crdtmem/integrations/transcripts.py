@@ -22,9 +22,9 @@ from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import ConditionFailed, InvalidValue
-from crdtmem.integrations.reach import AdapterMemory
 from crdtmem.synchronous import Shared
 from crdtmem.synchronous.handles import SyncMemoryProtocol, SyncSession
+from crdtmem.synchronous.reach import AdapterMemory
 
 _log = logging.getLogger(__name__)
 

@@ -29,7 +29,8 @@ from itertools import repeat
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.crdt.batch import Batch, Segment, superseded_dots
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.bounded import BoundedCounterType
@@ -51,7 +52,6 @@ from crdtmem.crdt.field_order import are_lone
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
-from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.membership.reconstruct_operations import (
     PastDelta,
     columns,

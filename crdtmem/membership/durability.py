@@ -16,11 +16,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.folds import awaited
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, DurabilityTimeout, UnknownName
-from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.membership.members import Epoch
 from crdtmem.replica.effects import Effect, Reply
 

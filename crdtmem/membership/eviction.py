@@ -45,13 +45,13 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.entries import SEQUENCE_MASK
 from crdtmem.crdt.features import FORMER_PREFIX, RETIRE_PREFIX, SHORT_LIVED_MEMBERS
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ConditionFailed, InvalidValue, UnknownName
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.membership.eviction_votes import (
     PROMISE_PREFIX,
     PROPOSAL_PREFIX,

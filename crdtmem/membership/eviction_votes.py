@@ -40,12 +40,12 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Entry
 from crdtmem.crdt.features import AWAY_PREFIX, FORMER_PREFIX, RETIRE_PREFIX
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.membership.members import (
     REGISTER,
     Epoch,

@@ -25,6 +25,7 @@ from dataclasses import replace
 from string import hexdigits
 from typing import Any, Final
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.batch import BatchHeader
 from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, as_siblings
 from crdtmem.crdt.features import (
@@ -42,7 +43,6 @@ from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, UnknownName
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.replica.transaction import Operation
 
 REGISTER: Final = 1

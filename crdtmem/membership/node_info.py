@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from crdtmem.lean_dataclass import hashable_dataclass
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.replica.group_commit import FLIGHT_DELTAS
 
 EVICT_AFTER_US: Final = 60_000_000

@@ -26,6 +26,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import field
 from typing import Any, Final, NamedTuple
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.batch import REMOVED, Batch, Segment, SpaceName
 from crdtmem.crdt.codec import pack, thaw
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
@@ -59,7 +60,6 @@ from crdtmem.crdt.policy import (
 from crdtmem.crdt.subjects import ERASURE
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.membership.aftermath import Aftermath
 from crdtmem.membership.deduplication import compensation_id, own_id
 from crdtmem.membership.members import REGISTER, replica_text

@@ -38,13 +38,13 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.crdt.entries import Entry, as_siblings
 from crdtmem.crdt.features import AWAY_MEMBERS, SHORT_LIVED_MEMBERS
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
-from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.membership.members import REGISTER, Epoch, absence_operation, replica_text
 from crdtmem.membership.node_info import NodeInfo
 from crdtmem.replica.transaction import Operation, Transaction

@@ -15,6 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.policy import AUDIT_SPACE
 from crdtmem.crdt.slices import sliced
@@ -23,7 +24,6 @@ from crdtmem.crdt.table_index import TASKS_LABEL
 from crdtmem.replica.packer import sampled_weight
 from crdtmem.runtime.allocator import resident_bytes
 from crdtmem.runtime.allowance import packing_status
-from crdtmem.wall_clock import elapsed_us
 
 if TYPE_CHECKING:
     from crdtmem.memory import Memory

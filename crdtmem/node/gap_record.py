@@ -19,6 +19,7 @@ import logging
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.version_vector import Beginning, VersionVector
@@ -35,7 +36,6 @@ from crdtmem.membership.members import REGISTER, canonical, replica_text, system
 from crdtmem.node.access.key_records import commit_as_node
 from crdtmem.node.settings import HistorySettings
 from crdtmem.replica.transaction import Operation
-from crdtmem.wall_clock import elapsed_us
 
 if TYPE_CHECKING:
     from crdtmem.engine import Engine

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.features import HISTORY_ON_REQUEST
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.history.holders import (
@@ -22,7 +23,6 @@ from crdtmem.history.holders import (
 )
 from crdtmem.membership.members import replica_text
 from crdtmem.node.gap_record import DAY_US, HistoryRecord, announcement_of
-from crdtmem.wall_clock import now_us
 
 if TYPE_CHECKING:
     from crdtmem.node.parts import NodeParts

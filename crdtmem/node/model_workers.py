@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Final
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.space_names import parse_space
 from crdtmem.crdt.user_groups import groups_of
+from crdtmem.learning.model_judge import ModelJudge
 from crdtmem.node.health.alarms import WARNING, Finding
 from crdtmem.node.settings import JudgeSettings, LearnSettings
-from crdtmem.recall.models.model_judge import ModelJudge
 
 if TYPE_CHECKING:
     from crdtmem.api.facts.judging import Judged, Screen
-    from crdtmem.api.learning.counts import Learned
+    from crdtmem.learning.counts import Learned
     from crdtmem.memory import Memory
 
 AUTHOR: Final = "judge"
@@ -162,9 +162,9 @@ class NodeLearners(_SpaceWorkers):
 
     async def _work(self, space: SpaceName) -> None:
         # Imported late, so that a node is ready sooner.
-        from crdtmem.api.learning.failed_turns import failed_summary
-        from crdtmem.api.learning.learner import Learner
-        from crdtmem.recall.models.model_extractor import ModelExtractor
+        from crdtmem.learning.failed_turns import failed_summary
+        from crdtmem.learning.learner import Learner
+        from crdtmem.learning.model_extractor import ModelExtractor
 
         settings = self._settings
         self._failures.pop(space, None)

@@ -30,6 +30,8 @@ from typing import Any, Final
 
 from crdtmem.api.opening import Opening
 from crdtmem.client.client import Client
+from crdtmem.common.telemetry import tracer
+from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import Context
 from crdtmem.engine import Engine
@@ -88,9 +90,7 @@ from crdtmem.store.streams.archive import open_archive
 from crdtmem.sync.session import SyncConfig
 from crdtmem.system.event_loop import new_server_loop
 from crdtmem.system.process import on_signal
-from crdtmem.telemetry import tracer
 from crdtmem.version import __version__
-from crdtmem.wall_clock import elapsed_us
 from gossip.wire.node_keys import NodeKey
 
 _log = logging.getLogger("crdtmem.node")

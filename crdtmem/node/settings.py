@@ -45,6 +45,7 @@ from pydantic import BaseModel, ConfigDict, Field, PrivateAttr, model_validator
 from pydantic import BeforeValidator as Before
 
 from crdtmem.api.text_files import text_of
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.placement import MOST_SHARDS
 from crdtmem.crdt.space_names import parse_space
@@ -55,7 +56,6 @@ from crdtmem.node import shadowing as shadowing
 from crdtmem.recall.embedders.choice import DETERMINISTIC, OWN_PREFIX, ModelChoice
 from crdtmem.runtime.admission import Bounds
 from crdtmem.system.socket_paths import check_socket_path
-from crdtmem.wall_clock import now_us
 from gossip.config import Config, profile
 from gossip.errors import ConfigError as MeshConfigError
 

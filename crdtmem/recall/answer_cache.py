@@ -24,8 +24,8 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Any, Final, Generic, TypeVar
 
+from crdtmem.common.lean_dataclass import hashable_dataclass, lean_dataclass
 from crdtmem.crdt.user_spaces import main_space_of
-from crdtmem.lean_dataclass import hashable_dataclass, lean_dataclass
 
 Question = TypeVar("Question")
 

@@ -22,9 +22,9 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
 from crdtmem.crdt.text.spelling import composed
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.recall.growing_list import GrowingList
 from crdtmem.recall.query_terms import name_words, speaker_before
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from crdtmem.backoff import Backoff
+from crdtmem.common.backoff import Backoff
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.errors import StoreError
 from crdtmem.recall.fact_documents import documents

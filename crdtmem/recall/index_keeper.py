@@ -25,7 +25,7 @@ from typing import Final, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.errors import StoreError
 from crdtmem.recall.cues import PINNED
 from crdtmem.recall.documents import Catalogue, SearchDocument

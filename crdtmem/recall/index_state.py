@@ -14,10 +14,10 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from itertools import chain, repeat
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
+from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.version_vector import Context
 from crdtmem.recall.growing_list import GrowingList
-from crdtmem.wall_clock import elapsed_us
 
 if TYPE_CHECKING:
     from crdtmem.errors import CrdtmemError

@@ -37,6 +37,7 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.datatypes.fact import CLAIM, FactType, is_pinned
 from crdtmem.crdt.entries import VECTOR, as_siblings
@@ -79,7 +80,6 @@ from crdtmem.replica.effects import Alarm
 from crdtmem.replica.facts.users import keys_in
 from crdtmem.replica.paging import in_parts
 from crdtmem.runtime.asyncio_runtime import Runtime
-from crdtmem.wall_clock import elapsed_us
 
 # The modules of an index are imported with the first one, on the indexes' thread.
 if TYPE_CHECKING:

@@ -20,7 +20,7 @@ from collections.abc import Generator, Iterable, Sequence
 from itertools import islice, pairwise
 from typing import Any, Final, TypeVar
 
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.chunks import decode_chunk
 from crdtmem.crdt.datatypes.codes import FACT

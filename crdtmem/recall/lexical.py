@@ -44,10 +44,10 @@ from unicodedata import unidata_version
 import numpy as np
 from numpy.typing import NDArray
 
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.text.look_alikes import searchable
 from crdtmem.errors import MalformedFrame, StoreCorrupt, StoreVersion
-from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.recall.cues import PINNED, marks_of_document
 from crdtmem.recall.documents import ONE, SearchDocument, Slots, grown, room_for
 from crdtmem.recall.postings import Holders, Postings

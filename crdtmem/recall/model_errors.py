@@ -17,9 +17,9 @@ from email.utils import parsedate_to_datetime
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 
+from crdtmem.common.wall_clock import now_us
 from crdtmem.errors import ConfigError, CrdtmemError, InvalidValue, Unreachable
 from crdtmem.recall.provider_reason import provider_reason
-from crdtmem.wall_clock import now_us
 
 CHECK_SETTINGS: Final = "check the service's address (most end in /v1), its model and its key"
 

@@ -39,7 +39,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crdtmem.api.facts.search_query import RecallQuery
-from crdtmem.lean_dataclass import hashable_dataclass
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.recall.cues import (
     ANYTHING,
     ASKS,

@@ -30,6 +30,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from crdtmem.api.wire.values import encode_context
+from crdtmem.common.event_loops import retrieve_error
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.datatypes.fact import FactType
@@ -38,7 +40,6 @@ from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.user_spaces import is_user_space, main_space_of, user_space
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, InvalidValue, StoreCorrupt, StoreFailed, StoreVersion
-from crdtmem.event_loops import retrieve_error
 from crdtmem.recall.answer_cache import AnswerCache, CacheUsage, EncodedAnswer, Name
 from crdtmem.recall.fact_cache import FactCache, ReadFacts
 from crdtmem.recall.indexer import RecallIndexer
@@ -48,7 +49,6 @@ from crdtmem.replica.facts.views import FactViews, Position
 from crdtmem.replica.read_results import SpaceReader
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.turns import Turns
-from crdtmem.wall_clock import now_us
 
 # Imported with the first question.
 if TYPE_CHECKING:

@@ -21,11 +21,11 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from crdtmem.common.daemon_threads import DaemonThreads
+from crdtmem.common.event_loops import retrieve_error
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM, checked_claim
-from crdtmem.daemon_threads import DaemonThreads
 from crdtmem.errors import InvalidValue, LimitExceeded, Unreachable
-from crdtmem.event_loops import retrieve_error
 from crdtmem.recall.fact_documents import text_of
 from crdtmem.recall.indexer import RecallIndexer
 from crdtmem.replica.effects import Alarm

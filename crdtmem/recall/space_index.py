@@ -21,8 +21,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crdtmem.api.facts.trusted_answers import kept_hits, trusted_answers
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.errors import InvalidValue
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.recall.cues import STATEMENT, Wanted, marks_of_document
 from crdtmem.recall.cues import wanted as wanted_by
 from crdtmem.recall.dates import OUTSIDE, named_periods

@@ -14,7 +14,7 @@ from collections.abc import Collection, Sequence
 from threading import Lock
 from typing import Final
 
-from crdtmem.ownership import in_children
+from crdtmem.common.ownership import in_children
 from crdtmem.recall.query_terms import words
 from crdtmem.store.error_translation import translated
 from crdtmem.store.sqlite.connection import SqliteConnection

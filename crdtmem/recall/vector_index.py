@@ -23,7 +23,7 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.crdt.entries import pack_dot
 from crdtmem.errors import InvalidValue
 from crdtmem.recall.documents import Slots, dot_rows, grown, highest, ranked, room_for

@@ -21,8 +21,8 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.errors import InvalidValue
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.recall.documents import ONE
 
 Rows = NDArray[np.int8]

@@ -20,8 +20,8 @@ from __future__ import annotations
 from dataclasses import field
 from typing import TYPE_CHECKING, Any
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.errors import CrdtmemError
-from crdtmem.lean_dataclass import hashable_dataclass
 
 if TYPE_CHECKING:
     from crdtmem.crdt.batch import Batch

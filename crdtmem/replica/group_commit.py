@@ -15,6 +15,7 @@ from dataclasses import field
 from operator import attrgetter
 from typing import Any, Final
 
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.crdt.batch import (
     Batch,
     BatchHeader,
@@ -31,7 +32,6 @@ from crdtmem.crdt.streams.event import EventGap
 from crdtmem.crdt.table import Overlay, State
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import CrdtmemError
-from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.replica.transaction import Operation, Transaction
 
 _space_of: Final = attrgetter("space")

@@ -24,6 +24,7 @@ from dataclasses import field, replace
 from enum import IntEnum
 from typing import Any, Final
 
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.crdt.batch import Batch, SpaceName, decode_batch
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.datatypes import NESTED, SHAPES
@@ -46,7 +47,6 @@ from crdtmem.crdt.streams.event import event_rows
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import MalformedFrame
-from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.replica.derived_state import Collectible, collectible_in_slices
 from crdtmem.replica.group_commit import Flight
 

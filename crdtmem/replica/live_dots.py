@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.crdt.batch import Batch, Segment, SpaceName, decode_batch, superseded_dots
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.datatypes import NESTED, SHAPES
@@ -22,7 +23,6 @@ from crdtmem.crdt.snapshot import SnapshotHeader, decode_header, load_chunk
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import MalformedFrame
-from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.replica.install_snapshot import Kind, dots_from_flat
 
 _NOTHING: Final = DotBitmap()

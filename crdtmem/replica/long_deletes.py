@@ -17,7 +17,8 @@ from dataclasses import replace
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import DOCUMENT, MAP, REGISTER
 from crdtmem.crdt.datatypes.document import visible
@@ -34,7 +35,6 @@ from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.table import Table
 from crdtmem.crdt.text.spelling import other_forms
-from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.replica.transaction import Operation, Options, Transaction
 
 if TYPE_CHECKING:

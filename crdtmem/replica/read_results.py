@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from reprlib import Repr
 from typing import Any, Final
 
+from crdtmem.common.html_tables import Row, Tabular
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.base import live_entries
@@ -34,7 +35,6 @@ from crdtmem.crdt.slices import finish, sliced, sorted_in_slices
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.version_vector import Context, Observed
-from crdtmem.html_tables import Row, Tabular
 
 _INTERNAL: Final = frozenset({VECTOR, CHANGES, OPERATION_ID})
 """Metadata of no use to a reader: embeddings, changes of names, and operation ids (bytes)."""

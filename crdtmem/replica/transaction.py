@@ -17,6 +17,8 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Any, Final, TypeVar
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
+from crdtmem.common.older_pickles import reads_older_pickles
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import (
     MAX_DEPTH,
@@ -67,8 +69,6 @@ from crdtmem.crdt.user_spaces import FACTS_PER_USER, is_user_space, main_space_o
 from crdtmem.crdt.verdicts import VERDICTS, feature_of
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue, LimitExceeded, UnknownName
-from crdtmem.lean_dataclass import hashable_dataclass
-from crdtmem.older_pickles import reads_older_pickles
 
 OVERWRITTEN: Final = "overwritten"
 """Writes an earlier version of a value, which only the history holds.

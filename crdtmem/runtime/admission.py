@@ -44,9 +44,9 @@ from operator import itemgetter
 from typing import Any, Final, NamedTuple, Protocol
 from weakref import WeakValueDictionary
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.batch import SpaceKey
 from crdtmem.errors import Overloaded
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.sync.intake import Room
 
 SMALL_BYTES: Final = 64 * 1024

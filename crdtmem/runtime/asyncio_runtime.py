@@ -27,11 +27,12 @@ from threading import RLock
 from typing import Any, Final, Protocol, TypeVar
 from weakref import WeakSet, finalize, ref
 
+from crdtmem.common.ownership import Owner
+from crdtmem.common.wall_clock import elapsed_us, now_us
 from crdtmem.crdt.batch import Batch
 from crdtmem.crdt.table import Table
 from crdtmem.engine import Engine
 from crdtmem.errors import Closed, CrdtmemError, StoreCorrupt
-from crdtmem.ownership import Owner
 from crdtmem.replica.effects import Alarm, Effect, Reply
 from crdtmem.replica.group_commit import Flight
 from crdtmem.replica.long_deletes import Interrupted
@@ -44,7 +45,6 @@ from crdtmem.runtime.shared_changes import SharedChanges
 from crdtmem.runtime.shelf import DiskShelf
 from crdtmem.runtime.signing import Sign, signer_of
 from crdtmem.store import Store
-from crdtmem.wall_clock import elapsed_us, now_us
 
 T = TypeVar("T")
 _log = logging.getLogger("crdtmem")

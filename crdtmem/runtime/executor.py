@@ -22,6 +22,7 @@ from functools import partial
 from inspect import GEN_RUNNING, getgeneratorstate
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.features import features_in, unread_features
 from crdtmem.crdt.hybrid_clock import SteadyClock
@@ -30,7 +31,6 @@ from crdtmem.crdt.table import Table
 from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.engine import Engine
 from crdtmem.errors import Closed, CrdtmemError, Defect, StoreError, StoreLocked, Undecided
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.replica.effects import Alarm, Effect, Notify, Persist, ReadLog, Reply, SetTimer
 from crdtmem.replica.group_commit import Flight
 from crdtmem.replica.transaction import Transaction

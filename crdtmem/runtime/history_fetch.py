@@ -46,11 +46,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.crdt.entries import unpack_dot
 from crdtmem.crdt.features import HISTORY_ON_REQUEST
 from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.errors import Closed, CrdtmemError
-from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.replica.effects import Alarm, FillHistory
 from crdtmem.runtime.checkpoints import Checkpointer
 from crdtmem.runtime.executor import Executor, InStore, Pause, Procedure

@@ -21,8 +21,8 @@ from contextlib import contextmanager
 from threading import RLock
 from typing import TYPE_CHECKING, Final
 
+from crdtmem.common.wall_clock import elapsed_us, thread_cpu_us
 from crdtmem.system.open_files import raise_open_files_limit
-from crdtmem.wall_clock import elapsed_us, thread_cpu_us
 
 if TYPE_CHECKING:
     from crdtmem.crdt.table import State

@@ -26,6 +26,7 @@ from collections.abc import Callable, Mapping
 from itertools import islice
 from typing import Final
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.coordination.stranded import account_of
 from crdtmem.crdt.batch import BatchHeader, decode_batch, hash_of
 from crdtmem.crdt.codec import pack, unpack
@@ -33,7 +34,6 @@ from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.redaction import is_redacted
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import MalformedFrame, StoreCorrupt
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.replica.install_snapshot import Assembler, Installation, Kind
 from crdtmem.store import Store
 from crdtmem.store.base import KIND_BATCH, KIND_MARKER, LogRecord

@@ -17,6 +17,7 @@ from collections.abc import Callable, Collection, Container, Iterable, Mapping, 
 from dataclasses import field, replace
 from typing import TYPE_CHECKING, Any, Final
 
+from crdtmem.common.lean_dataclass import hashable_dataclass, lean_dataclass
 from crdtmem.crdt.batch import Batch, Segment, decode_batch, hash_of, superseded_dots
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE, NESTED
 from crdtmem.crdt.datatypes.map import MapType
@@ -34,7 +35,6 @@ from crdtmem.errors import (
     MalformedFrame,
     WrongShard,
 )
-from crdtmem.lean_dataclass import hashable_dataclass, lean_dataclass
 from crdtmem.membership.members import Epoch, replica_text
 from crdtmem.membership.rescue import LostTransaction, LostWrite, Manner, Rescue, marks_of
 from crdtmem.replica.transaction import Committed

@@ -13,7 +13,7 @@ import asyncio
 from collections.abc import Callable, Generator, Iterator
 from typing import Final, TypeVar
 
-from crdtmem.wall_clock import elapsed_us
+from crdtmem.common.wall_clock import elapsed_us
 
 T = TypeVar("T")
 

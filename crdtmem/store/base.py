@@ -31,8 +31,8 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Protocol, TypeVar
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.errors import StoreError
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.store.streams.table import EventTable
 
 T = TypeVar("T")

@@ -22,8 +22,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
+from crdtmem.common.ownership import in_children
 from crdtmem.errors import StoreFailed, StoreLocked
-from crdtmem.ownership import in_children
 from crdtmem.store.error_translation import translated
 from crdtmem.system.files import (
     lock_file,

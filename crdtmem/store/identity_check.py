@@ -42,8 +42,8 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import Any
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.errors import StoreCorrupt
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.store.files import sync_directory, sync_file
 from crdtmem.system.files import inode_generation, open_file, read_at, write_at
 from crdtmem.system.machine import read_machine_id

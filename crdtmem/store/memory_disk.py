@@ -16,8 +16,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import field, replace
 from itertools import count
 
+from crdtmem.common.lean_dataclass import hashable_dataclass, lean_dataclass
 from crdtmem.errors import StoreError
-from crdtmem.lean_dataclass import hashable_dataclass, lean_dataclass
 from crdtmem.store.base import KIND_BATCH, LogRecord, content_digest
 from crdtmem.store.identity_check import BootState, Mark, StorePosition
 from crdtmem.store.sqlite.connection import SqliteConnection

@@ -17,10 +17,10 @@ from dataclasses import field, fields
 from enum import IntEnum
 from typing import Any, ClassVar, Final, NamedTuple, Self
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import SEQUENCE_MASK
 from crdtmem.crdt.version_vector import VersionVector
-from crdtmem.lean_dataclass import hashable_dataclass
 
 _TEXT_LIMIT: Final = 1_024
 _FEATURES_LIMIT: Final = 256

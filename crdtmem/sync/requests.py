@@ -22,9 +22,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.version_vector import VersionVector
-from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.sync.session import PeerSession, SyncConfig
 
 _FIRST_WINDOW_DELTAS: Final = 256

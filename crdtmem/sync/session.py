@@ -17,13 +17,13 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.batch import Batch
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.snapshot import SnapshotHeader
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import MalformedFrame
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.replica.causal_delivery import OfferResult
 from crdtmem.replica.effects import Effect, Send
 from crdtmem.replica.install_snapshot import Installation

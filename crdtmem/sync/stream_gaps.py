@@ -16,10 +16,10 @@ from dataclasses import field
 from itertools import count
 from typing import Final
 
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.streams.event import EventGap, EventPage, received_row
-from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.replica.effects import Alarm, Effect, FillGap, ReadEvents
 from crdtmem.sync.lost_events import LostEventsSearch
 from crdtmem.sync.messages import EventsPart, EventsRequest

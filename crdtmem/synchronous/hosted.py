@@ -17,12 +17,12 @@ from pathlib import Path
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-from crdtmem.callbacks import keep_callbacks_off
-from crdtmem.event_loops import cancel_and_wait
+from crdtmem.common.callbacks import keep_callbacks_off
+from crdtmem.common.event_loops import cancel_and_wait
+from crdtmem.common.telemetry import tracer
 from crdtmem.hosting.candidate import FileCandidate
 from crdtmem.synchronous.shared import Opener
 from crdtmem.synchronous.shell import LoopCalls, carry_out
-from crdtmem.telemetry import tracer
 
 _STORES: Final = WeakKeyDictionary[object, Path]()
 

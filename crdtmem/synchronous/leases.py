@@ -19,9 +19,9 @@ from typing import Any, Final, TypeVar, cast
 from weakref import WeakSet, WeakValueDictionary
 
 from crdtmem.client.client import Client
+from crdtmem.common.ownership import in_children
 from crdtmem.errors import Closed
 from crdtmem.hosting.attach import _names_store, hosting_candidate
-from crdtmem.ownership import in_children
 from crdtmem.synchronous.hosted import HostedCalls
 from crdtmem.synchronous.shared import Opener, Shared
 from crdtmem.synchronous.shell import LoopHandle

@@ -8,11 +8,11 @@ from os import PathLike
 from typing import Any, Self, cast
 
 from crdtmem.client.client import connect
+from crdtmem.common.event_loops import refuse_on_own_loop
+from crdtmem.common.ownership import call_in_children
 from crdtmem.crdt.version_vector import Context
-from crdtmem.event_loops import refuse_on_own_loop
 from crdtmem.hosting.attach import attach
 from crdtmem.memory import Memory
-from crdtmem.ownership import call_in_children
 from crdtmem.synchronous.handles import SyncMemoryProtocol
 from crdtmem.synchronous.shell import LoopHandle
 

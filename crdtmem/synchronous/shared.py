@@ -14,11 +14,11 @@ from os import PathLike
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
 from crdtmem.client.client import Client
+from crdtmem.common.event_loops import refuse_on_own_loop
+from crdtmem.common.ownership import in_children
 from crdtmem.errors import Closed, StoreLocked
-from crdtmem.event_loops import refuse_on_own_loop
 from crdtmem.hosting.attach import attach, awaited_lock
 from crdtmem.memory import Memory
-from crdtmem.ownership import in_children
 from crdtmem.synchronous.shell import LoopHandle
 
 T = TypeVar("T")

@@ -31,15 +31,15 @@ from crdtmem.api.space import Space
 from crdtmem.api.streams.stream import Stream
 from crdtmem.api.tasks.tasks import Tasks, meant_error
 from crdtmem.api.working import stop_flag
-from crdtmem.errors import Closed, CrdtmemError
-from crdtmem.event_loops import (
+from crdtmem.common.event_loops import (
     OwnLoop,
     cancel_and_wait,
     refuse_on_own_loop,
     retrieve_error,
     running_loop,
 )
-from crdtmem.ownership import Owner, forget_forever
+from crdtmem.common.ownership import Owner, forget_forever
+from crdtmem.errors import Closed, CrdtmemError
 
 T = TypeVar("T")
 S = TypeVar("S", bound="Shell")

@@ -20,8 +20,8 @@ from traceback import walk_stack
 from types import FrameType
 from typing import Any, Final
 
+from crdtmem.common.event_loops import on_system_thread, refuse_on_own_loop, running_loop
 from crdtmem.errors import Closed
-from crdtmem.event_loops import on_system_thread, refuse_on_own_loop, running_loop
 from crdtmem.synchronous.shell import carry_out
 from crdtmem.testing.failures import Stuck
 from crdtmem.testing.loop import VirtualLoop

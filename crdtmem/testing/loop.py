@@ -22,8 +22,8 @@ from functools import partial
 from itertools import count
 from typing import Any, Final, TypeVar
 
-from crdtmem.daemon_threads import DaemonThreads, fulfil
-from crdtmem.event_loops import OWN_LOOPS
+from crdtmem.common.daemon_threads import DaemonThreads, fulfil
+from crdtmem.common.event_loops import OWN_LOOPS
 from crdtmem.simulated.event_heap import EventHeap
 
 T = TypeVar("T")

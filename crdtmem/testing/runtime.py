@@ -8,8 +8,8 @@ from concurrent.futures import Executor, Future
 from random import Random
 from typing import Any, Final
 
+from crdtmem.common.daemon_threads import fulfil
 from crdtmem.crdt.batch import Batch
-from crdtmem.daemon_threads import fulfil
 from crdtmem.engine import Engine
 from crdtmem.errors import Closed
 from crdtmem.replica.effects import Alarm, Effect

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from os import PathLike
 from typing import Any, Final
 
+from crdtmem.common.event_loops import refuse_on_own_loop
 from crdtmem.errors import UnknownName
-from crdtmem.event_loops import refuse_on_own_loop
 from crdtmem.testing.regions import Regions
 from crdtmem.testing.reports import save_picture
 

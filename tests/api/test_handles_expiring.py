@@ -13,12 +13,12 @@ from crdtmem import SyncMemory
 from crdtmem.api.session import MemoryBase
 from crdtmem.api.space import Space
 from crdtmem.client.client import connect
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
 from crdtmem.memory import Memory
 from crdtmem.replica.transaction import Committed
-from crdtmem.wall_clock import now_us
 from tests.support.memories import fresh_url, with_memory
 from tests.support.served_memory import play, served
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from crdtmem.errors import InvalidValue
-from crdtmem.recall.models.model_judge import ModelJudge
+from crdtmem.learning.model_judge import ModelJudge
 from tests.recall.judged_pairs import PAIRS
 from tests.support.capabilities import CHAT_MODEL
 from tests.support.servers import LlamaServer

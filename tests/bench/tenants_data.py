@@ -15,6 +15,7 @@ from random import Random
 from typing import Final
 
 from crdtmem import Policy, SyncMemory
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import BatchHeader, ReplicaTable, encode_batch
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.fact import CLAIM, FactType
@@ -22,7 +23,6 @@ from crdtmem.crdt.fact_ids import fact_id, normalised
 from crdtmem.crdt.user_spaces import user_space
 from crdtmem.store import open_store
 from crdtmem.store.base import LogRecord
-from crdtmem.wall_clock import now_us
 
 SPACE: Final = ("app",)
 FACTS_PER_USER: Final = 100

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from crdtmem import connect_sync
+from crdtmem.agent.agent_memory import AgentMemory
 from crdtmem.crdt.turns import USER_TURN
-from crdtmem.integrations.agent_memory import AgentMemory
 from tests.compatibility.released_node import ReleasedNode, folder
 from tests.support.capabilities import needs
 

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any
 
 from crdtmem import AgentMemory, Fact, Shared, Team
-from crdtmem.api.teams.findings import Findings
+from crdtmem.teams.findings import Findings
 from tests.integrations.remembered import stored
 
 QUESTION, ANSWER, FINDING = "How is the port?", "Done.", "The port of Hamburg is on strike."

@@ -9,8 +9,8 @@ import pytest
 
 from crdtmem import Context, HistoryGap, Memory, Policy
 from crdtmem.client.client import connect
+from crdtmem.common.wall_clock import now_us
 from crdtmem.runtime import asyncio_runtime
-from crdtmem.wall_clock import now_us
 from tests.support.processes import NodeProcess
 
 _DAY_US = 24 * 3_600 * 1_000_000

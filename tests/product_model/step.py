@@ -14,8 +14,8 @@ from random import Random
 from typing import Any
 
 from crdtmem.api.wire.verbs import VERBS, Routing
+from crdtmem.common.wall_clock import now_us
 from crdtmem.errors import CrdtmemError
-from crdtmem.wall_clock import now_us
 from tests.product_model.answers import differences, types_in
 from tests.product_model.calls import MEMORY, Call, NotOffered, Refusal, links_of, plain
 from tests.product_model.doors.base import Answer, Door, parts_of

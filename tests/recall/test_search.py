@@ -18,12 +18,12 @@ from hypothesis.stateful import (
 )
 
 from crdtmem.api.facts.search_query import RecallPage, RecallQuery
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.policy import Policy
 from crdtmem.memory import Memory
 from crdtmem.recall.embedders.base import FunctionEmbedder
 from crdtmem.recall.search import SearchService
 from crdtmem.recall.space_index import Hit
-from crdtmem.wall_clock import now_us
 from tests.recall.embedding_models import letters, remember
 from tests.support.depth import deep, examples
 from tests.support.fact_samples import facts_of

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import StoreFull
 from crdtmem.membership.members import MEMBER_PREFIX, replica_of_key
@@ -17,7 +18,6 @@ from crdtmem.replica.group_commit import Flight
 from crdtmem.runtime.recovery import open_engine
 from crdtmem.store import MemoryDisk, open_store
 from crdtmem.sync.messages import Hello
-from crdtmem.wall_clock import now_us
 from simulations.environment import WorldConfig
 from simulations.plan import Injection, Place, Plan
 from simulations.runner import run as run_plan

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from crdtmem.api.session import MemoryBase
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import decode_batch
 from crdtmem.crdt.datatypes import DATATYPES, NESTED
 from crdtmem.crdt.limits import Limits
@@ -25,7 +26,6 @@ from crdtmem.replica.paging import PART_BYTES
 from crdtmem.replica.read_results import describe
 from crdtmem.replica.replica import Identity
 from crdtmem.replica.transaction import Operation, Options, Transaction
-from crdtmem.wall_clock import now_us
 from tests.support.depth import quick_first
 from tests.support.engines import SPACE, EngineNode, World
 from tests.support.kernel_node import KernelNode, operation, settle

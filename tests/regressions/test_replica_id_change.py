@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.engine import Engine
 from crdtmem.errors import StoreCorrupt
@@ -21,7 +22,6 @@ from crdtmem.runtime.recovery import open_engine
 from crdtmem.runtime.replica_id_change import RETIRED, Retirement, add_lost, read_lost
 from crdtmem.runtime.rescue_writes import sort_out
 from crdtmem.store import MemoryDisk, MemoryStore, Store, open_memory_store
-from crdtmem.wall_clock import now_us
 from simulations.faults import clean_links
 from simulations.node import Machine
 from simulations.world import World

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.memory import Memory
@@ -15,7 +16,6 @@ from crdtmem.replica.facts.index import FactQuery
 from crdtmem.replica.read_results import SpaceReader
 from crdtmem.replica.select import newest as select_newest
 from crdtmem.replica.select import selection as select
-from crdtmem.wall_clock import now_us
 from tests.support.memories import fresh_url, with_memory
 
 _UNSEEN = Observed(())

@@ -33,8 +33,8 @@ FUNCTION_LINES = 70
 
 # Packages and modules that touch neither files, sockets, clocks nor chance. All others may.
 PURE = frozenset({
-    "bounded_dict", "coordination", "crdt", "engine", "errors", "html_tables", "lean_dataclass",
-    "membership", "older_pickles", "replica", "sync",
+    "common.bounded_dict", "common.html_tables", "common.lean_dataclass", "common.older_pickles",
+    "coordination", "crdt", "engine", "errors", "membership", "replica", "sync",
 })  # fmt: skip
 
 # The edge of the mesh: the rest of it is a pure machine.
@@ -50,7 +50,7 @@ _READERS = frozenset({"scenarios", "workloads.replays", "workloads.text_editing"
 # What a simulated world may not use of production: it would reach the real one.
 _EDGE = frozenset({
     "__main__", "cli", "client", "memory", "node", "runtime.asyncio_runtime",
-    "runtime.memory_pressure", "synchronous", "wall_clock",
+    "runtime.memory_pressure", "synchronous", "common.wall_clock",
 })  # fmt: skip
 _PURE_BY_EXCEPTION = frozenset({"node.peers.sealed_connection", "node.peers.topology"})
 

@@ -14,10 +14,10 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal, Protocol
 
 from crdtmem.api.facts.fact import Fact
+from crdtmem.common.older_pickles import reads_older_pickles
 from crdtmem.crdt.datatypes.fact import SAME_FACT, repeats
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
-from crdtmem.older_pickles import reads_older_pickles
 from crdtmem.replica.transaction import Options
 
 _log = logging.getLogger("crdtmem.facts")

@@ -23,11 +23,11 @@ from crdtmem.api.facts.orphans import orphans_of
 from crdtmem.api.facts.outdated_turns import BY_EVIDENCE
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.facts.verdicts import ending, withdrawals
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.datatypes.fact import SCOPES, FactType
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.verdicts import REPLACED_BY, SAME
 from crdtmem.errors import ConditionFailed, LimitExceeded, UnknownName
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.replica.facts.index import FactQuery, Position, look_up
 from crdtmem.replica.transaction import Committed, Operation, Options
 

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
 from crdtmem.api.facts.fact import Fact
-from crdtmem.callbacks import run_callback
+from crdtmem.common.callbacks import run_callback
 from crdtmem.crdt.fact_ids import citation
 from crdtmem.errors import InvalidValue
 

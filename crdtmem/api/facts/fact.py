@@ -8,12 +8,12 @@ from functools import cache, partial
 from typing import Any, Final, Self
 
 from crdtmem.api.facts.kinds import stored_kind
+from crdtmem.common.html_tables import Row, Tabular
+from crdtmem.common.older_pickles import reads_older_pickles
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.verdicts import CONFLICTS, REPLACED_BY
 from crdtmem.crdt.version_vector import Context, Observed
-from crdtmem.html_tables import Row, Tabular
-from crdtmem.older_pickles import reads_older_pickles
 
 _LINES_SHOWN: Final = 20
 

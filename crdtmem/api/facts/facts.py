@@ -55,6 +55,7 @@ from crdtmem.api.facts.turn_step import PromptRequest, Step
 from crdtmem.api.facts.verdicts import Side, VerdictWrites, is_restatement, withdrawal, withdrawals
 from crdtmem.api.shards.tenants import joined_at
 from crdtmem.api.transaction_calls import TransactionCalls
+from crdtmem.common.older_pickles import reads_older_pickles
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import plain
 from crdtmem.crdt.datatypes.fact import CONTENT, KIND, FactType, claim_digest, content_of, repeats
@@ -76,7 +77,6 @@ from crdtmem.crdt.version_vector import (
     context_of_observed,
 )
 from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue, LimitExceeded, UnknownName
-from crdtmem.older_pickles import reads_older_pickles
 from crdtmem.replica.facts.index import Position, check_scopes
 from crdtmem.replica.transaction import (
     Committed,
@@ -283,7 +283,7 @@ class Facts(FactsRead):
         rerank: Reranker | None = None,
     ) -> Assembled:
         """Carry out ``prompt`` for an interface that checks the other layout itself."""
-        from crdtmem.api.facts.choice.reads import CandidateReader
+        from crdtmem.api.facts.prompts.reads import CandidateReader
 
         given = [messages] if isinstance(messages, str | Mapping) else messages
         if not (isinstance(given, Iterable) and isinstance(conversation, str)):

@@ -24,7 +24,7 @@ from crdtmem.api.facts.judging import Judged, Judging
 from crdtmem.api.facts.model_calls import CallBudget
 from crdtmem.api.lost_writes import goes_on
 from crdtmem.api.shards.tenants import backend_of
-from crdtmem.backoff import Backoff
+from crdtmem.common.backoff import Backoff
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.space_names import space_text

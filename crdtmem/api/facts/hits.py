@@ -7,12 +7,12 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, overload
 
 from crdtmem.api.facts.fact import Fact, listing
+from crdtmem.common.html_tables import Row, Tabular, table
+from crdtmem.common.older_pickles import reads_older_pickles
 from crdtmem.crdt.entries import unpack_dot
 from crdtmem.crdt.fact_ids import citation
 from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.crdt.version_vector import Context
-from crdtmem.html_tables import Row, Tabular, table
-from crdtmem.older_pickles import reads_older_pickles
 
 if TYPE_CHECKING:
     from crdtmem.api.facts.search_query import RecallPage

@@ -19,7 +19,7 @@ from crdtmem.api.facts.fact import Claim, Fact, Verdict
 from crdtmem.api.facts.model_calls import waiting_out_rate_limits
 from crdtmem.api.facts.nearest import are_of_one_replica
 from crdtmem.api.shards.tenants import backend_of
-from crdtmem.callbacks import run_callback
+from crdtmem.common.callbacks import run_callback
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.verdicts import COMPATIBLE, CONFLICTS, JUDGED, RELATIONS, REPLACES

@@ -38,6 +38,7 @@ from crdtmem.api.facts.shared_fact import once_per_fact
 from crdtmem.api.facts.tokens import about_tokens, quarters_in, tokens_of
 from crdtmem.api.facts.trusted_answers import trusted_answers
 from crdtmem.api.taken_back import without_undone
+from crdtmem.common.older_pickles import reads_older_pickles
 from crdtmem.crdt.codec import plain
 from crdtmem.crdt.fact_ids import citation
 from crdtmem.crdt.streams.event import Event
@@ -46,7 +47,6 @@ from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.crdt.verdicts import CONFLICTS, REPLACED_BY, SAME
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
-from crdtmem.older_pickles import reads_older_pickles
 
 HITS_FOR_PROMPTS: Final = 50
 """The number of hits that a prompt considers by default."""

@@ -30,6 +30,7 @@ from crdtmem.api.facts.verdicts import StoredFacts
 from crdtmem.api.holders import missing_versions_note
 from crdtmem.api.policies import find_policy
 from crdtmem.api.shards.tenants import backend_of
+from crdtmem.common.html_tables import Results, table
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import plain, plain_recursively
 from crdtmem.crdt.datatypes.fact import FactType
@@ -42,7 +43,6 @@ from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.crdt.verdicts import has_effects
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.errors import InvalidValue, LimitExceeded, UnknownName
-from crdtmem.html_tables import Results, table
 from crdtmem.replica.changes import Lagging
 from crdtmem.replica.facts.index import FactQuery, Position, check_scopes, look_up
 from crdtmem.replica.filters import named_users

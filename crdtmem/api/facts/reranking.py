@@ -33,7 +33,7 @@ from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.hits import Recalled, Recollection, unfolded
 from crdtmem.api.facts.search_query import WEAK
 from crdtmem.api.facts.trusted_answers import kept_hits
-from crdtmem.callbacks import run_callback
+from crdtmem.common.callbacks import run_callback
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.verdicts import REPLACES, SAME
 from crdtmem.errors import InvalidValue

@@ -14,11 +14,11 @@ from types import MappingProxyType
 from typing import Any, Final, Protocol
 
 from crdtmem.api.facts.fact import Fact
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import make_fields_plain
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.replica.facts.index import FactQuery, check_scopes
 from crdtmem.replica.facts.views import Position
 

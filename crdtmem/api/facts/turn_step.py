@@ -1,6 +1,6 @@
 """Defines the requests and the outcome of a *step*: the part of a turn that a node does at once.
 
-``api.learning.steps`` carries a step out, and ``api.wire.steps`` encodes it.
+``learning.steps`` carries a step out, and ``api.wire.steps`` encodes it.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from crdtmem.api.files.records import content_hash
 from crdtmem.api.files.writer import FileWriter, RecordChanged, record_value
 from crdtmem.api.texts.updates import text_of, text_update
 from crdtmem.api.texts.words import merge
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.errors import CrdtmemError
 
 _MOST_CHECKED: Final = 10_000

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, NoReturn
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.errors import CrdtmemError, InvalidValue
-from crdtmem.lean_dataclass import hashable_dataclass
 
 
 @hashable_dataclass(slots=True)

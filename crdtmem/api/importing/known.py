@@ -74,7 +74,8 @@ from crdtmem.api.importing.records import (
 from crdtmem.api.importing.tables import fact_stated_by
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning, placement_of, tenant_of
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import FACT, LOG, MAP, REGISTER
@@ -88,7 +89,6 @@ from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.user_groups import group_of
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, Forbidden, LimitExceeded, NotCovered
-from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.membership.members import FEATURES_PREFIX, MEMBER_PREFIX
 from crdtmem.replica.transaction import Operation, Options, Transaction, check_space
 

@@ -21,11 +21,11 @@ from crdtmem.api.export import (
     to_json,
 )
 from crdtmem.api.importing.events import ImportEvent
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.entries import OPERATION_ID, ORIGIN, unpack_dot
 from crdtmem.crdt.policy import SYSTEM_SPACE
-from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.replica.transaction import OVERWRITTEN, Operation, Transaction
 
 _PLAIN: Final = frozenset({("register", "set"), ("multi_value", "set")})

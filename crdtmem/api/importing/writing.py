@@ -25,6 +25,7 @@ from crdtmem.api.importing.known import ImportPlanner, Planned, PlannedPart, sev
 from crdtmem.api.importing.planning import author_of, plan
 from crdtmem.api.importing.tables import fact_stated_by
 from crdtmem.api.session import MemoryProtocol
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import SUBJECTS
 from crdtmem.crdt.limits import Limits
@@ -33,7 +34,6 @@ from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.subjects import subjects_of, with_persons
 from crdtmem.crdt.text.counted import counted
 from crdtmem.errors import CrdtmemError, InvalidValue, LimitExceeded
-from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.replica.transaction import Operation, PutRun, Transaction, with_added_subjects
 
 IN_FLIGHT: Final = 64

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.backend import InternalBackend
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.streams.event import EventsRead, bucket_of
@@ -13,7 +14,6 @@ from crdtmem.crdt.streams.fields import STREAM
 from crdtmem.crdt.streams.groups import GroupState, buckets_in, check_selection
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import HistoryGap, InvalidValue
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.replica.transaction import Operation
 
 _MOST_LAG: Final = 10_000

@@ -12,12 +12,12 @@ from crdtmem.api.lost_writes import goes_on, wait_unless_lost
 from crdtmem.api.places import page_size
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.api.streams.groups import StreamPlace, count_events
+from crdtmem.common.event_loops import retrieve_error
 from crdtmem.crdt.entries import parse_dot, unpack_dot
 from crdtmem.crdt.folds import short_between
 from crdtmem.crdt.streams.event import Event, EventsRead
 from crdtmem.crdt.version_vector import AnyContext, Context, VersionVector, is_folded
 from crdtmem.errors import HistoryGap, InvalidValue, LocalError, NotCovered
-from crdtmem.event_loops import retrieve_error
 from crdtmem.replica.transaction import Operation, Transaction
 
 if TYPE_CHECKING:

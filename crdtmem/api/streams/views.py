@@ -26,11 +26,11 @@ from operator import add
 from typing import Any, Final, Literal, TypeAlias, TypeVar, cast
 
 from crdtmem.api.taken_back import UndoneEvents, without_undone
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.entries import parse_dot, unpack_dot
 from crdtmem.crdt.streams.event import ORIGINALS, Event, EventsRead, shares_operations
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import HistoryGap, InvalidValue, NotCaughtUp
-from crdtmem.lean_dataclass import hashable_dataclass
 
 V = TypeVar("V")
 

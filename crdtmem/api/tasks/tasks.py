@@ -25,6 +25,7 @@ from crdtmem.api.tasks.reads import LARGEST_PAGE
 from crdtmem.api.tasks.requests import TaskRequest, await_settled
 from crdtmem.api.tasks.worker import TaskWorker
 from crdtmem.api.working import StopFlag
+from crdtmem.common.older_pickles import reads_older_pickles
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, pack, thaw
 from crdtmem.crdt.datatypes.bounded import parse_replica
@@ -41,7 +42,6 @@ from crdtmem.errors import (
     InvalidValue,
     LimitExceeded,
 )
-from crdtmem.older_pickles import reads_older_pickles
 from crdtmem.replica.tasks import (
     HIGHEST_PRIORITY,
     LATEST_US,

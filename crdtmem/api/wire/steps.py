@@ -1,4 +1,4 @@
-"""Encodes the body and the answer of the verb ``turn``: see ``api.learning.steps``.
+"""Encodes the body and the answer of the verb ``turn``: see ``learning.steps``.
 
 A step is ``[scopes, prompt or nil, begins, resent, absent, unseen]``, and its prompt is ``[scopes,
 messages, conversation, budget, kept or nil]``. A message is ``[role, text, id]``, the last two as

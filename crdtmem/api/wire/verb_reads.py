@@ -23,16 +23,16 @@ from crdtmem.api.conflicts import open_conflicts
 from crdtmem.api.places import AnyDatatype, AnySpace, code_of, moment_us, require_query, space_name
 from crdtmem.api.span_summary import READS
 from crdtmem.api.wire.values import decode_context
-from crdtmem.backoff import Backoff
+from crdtmem.common.backoff import Backoff
+from crdtmem.common.html_tables import Results
+from crdtmem.common.telemetry import traces_reads
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.codes import DOCUMENT, LOG
 from crdtmem.crdt.text.timestamps import Moment
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.errors import ConditionFailed, Forbidden, MalformedFrame, NotCaughtUp, UnknownName
-from crdtmem.html_tables import Results
 from crdtmem.replica.read_results import Conflict, Reading, late_updates
-from crdtmem.telemetry import traces_reads
 
 # Imported by the methods that need them, so that programs which only read and write start faster.
 if TYPE_CHECKING:

@@ -32,12 +32,12 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from crdtmem.api.session import MemoryProtocol
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.crdt.codec import freeze, pack
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.yjs_updates import materialise, plain_value
 from crdtmem.crdt.entries import unpack_dot
 from crdtmem.crdt.version_vector import Context
-from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.transaction import Committed, CountRun, Operation, PutRun, Transaction
 

@@ -6,7 +6,7 @@ from dataclasses import asdict, field
 from pathlib import Path
 from typing import Any
 
-from crdtmem.lean_dataclass import hashable_dataclass, lean_dataclass
+from crdtmem.common.lean_dataclass import hashable_dataclass, lean_dataclass
 
 
 @hashable_dataclass(slots=True)

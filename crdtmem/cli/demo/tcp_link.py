@@ -28,8 +28,8 @@ from collections import deque
 from dataclasses import field
 from typing import Final, Literal
 
+from crdtmem.common.lean_dataclass import hashable_dataclass, lean_dataclass
 from crdtmem.errors import Closed, ConfigError
-from crdtmem.lean_dataclass import hashable_dataclass, lean_dataclass
 from crdtmem.system import IS_WINDOWS
 
 Direction = Literal["forward", "backward", "both"]

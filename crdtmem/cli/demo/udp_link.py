@@ -17,8 +17,8 @@ from dataclasses import field
 from typing import Any, Final
 
 from crdtmem.cli.demo.tcp_link import LinkShape
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.errors import Closed, ConfigError
-from crdtmem.lean_dataclass import lean_dataclass
 
 _MS: Final = 1_000
 

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from crdtmem.api.opening import Opening
 from crdtmem.client.client import Client
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.errors import CrdtmemError, Forbidden, MalformedFrame
-from crdtmem.wall_clock import now_us
 
 if TYPE_CHECKING:
     from crdtmem.node.shards.comparison import Record

@@ -45,6 +45,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Mapping
 from typing import Any, ClassVar, Final
 
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.crdt.datatypes.base import Reader, WriteView
 from crdtmem.crdt.datatypes.running_totals import (
     RunningTotals,
@@ -55,7 +56,6 @@ from crdtmem.crdt.datatypes.running_totals import (
 )
 from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, Slot, as_siblings
 from crdtmem.errors import ConditionFailed, InsufficientRights, InvalidValue
-from crdtmem.lean_dataclass import lean_dataclass
 
 NOBODY: Final = (1 << 64) - 1
 """A replica id that is never drawn. In an imported counter it holds the stranded rights."""

@@ -35,12 +35,12 @@ from collections.abc import Callable, Iterable
 from dataclasses import field
 from typing import Any, ClassVar, Final
 
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.crdt.batch import REMOVED, Segment
 from crdtmem.crdt.columns import Rows
 from crdtmem.crdt.datatypes.base import FlatType, Reader, Rest, WriteView
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Entry, Slot, as_siblings
 from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded
-from crdtmem.lean_dataclass import lean_dataclass
 
 Amounts = tuple[Any, ...]
 

@@ -18,9 +18,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.entries import Entry
 from crdtmem.crdt.moves import first_position
-from crdtmem.lean_dataclass import hashable_dataclass
 
 Resolve = Callable[[tuple[Entry, ...]], Any]
 

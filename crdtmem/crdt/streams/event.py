@@ -18,6 +18,7 @@ from itertools import count, repeat
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from zlib import crc32
 
+from crdtmem.common.lean_dataclass import hashable_dataclass, lean_dataclass
 from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.codec import pack, unpack, unpack_thawed
 from crdtmem.crdt.entries import OPERATION_ID, SEQUENCE_MASK, SUBJECTS, written_us
@@ -25,7 +26,6 @@ from crdtmem.crdt.streams.fields import EVENT, STREAM
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import InvalidValue, MalformedFrame
-from crdtmem.lean_dataclass import hashable_dataclass, lean_dataclass
 
 BUCKETS: Final = 32
 """The number of buckets of every stream, and so the most consumers that can share one."""

@@ -26,12 +26,12 @@ from heapq import nsmallest
 from itertools import islice
 from typing import Any, Final, TypeAlias
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.entries import Entry, Field, Slot, as_siblings, pack_dot, parse_dot, unpack_dot
 from crdtmem.crdt.streams.event import BUCKETS
 from crdtmem.crdt.streams.fields import GROUP, LEASES, PROGRESS, joined_position, read_position
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded
-from crdtmem.lean_dataclass import hashable_dataclass
 
 MOST_CONSUMERS: Final = 4 * BUCKETS
 """The most consumers of one group. Those beyond ``BUCKETS`` stand by."""

@@ -25,8 +25,8 @@ from typing import Final
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
+from crdtmem.common.event_loops import on_system_thread
 from crdtmem.errors import CrdtmemError, StoreLocked
-from crdtmem.event_loops import on_system_thread
 from crdtmem.hosting.postgres.link import DATA_BYTES, Kind, Link, Message, sender_of
 from crdtmem.hosting.postgres.roster import LEASE_S, Process, Roster
 from crdtmem.store.error_translation import translated

@@ -34,6 +34,7 @@ from crdtmem.api.backend import NO_ERASURES, ChangeFeed
 from crdtmem.api.lost_writes import goes_on
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.version_vector import Context, VersionVector, complete_text
 from crdtmem.errors import Forbidden, HistoryGap, MalformedFrame, NotCovered
@@ -69,7 +70,6 @@ from crdtmem.integrations.bridge.target_check import TargetCheck
 from crdtmem.integrations.bridge.target_writer import TargetWriter
 from crdtmem.replica.changes import Part as FeedPart
 from crdtmem.replica.read_results import Reading
-from crdtmem.wall_clock import now_us
 
 _CAUGHT_UP_S: Final = 0.05
 """After this long without a change, the target counts as caught up."""

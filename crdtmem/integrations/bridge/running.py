@@ -19,7 +19,8 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Final, Protocol
 
-from crdtmem.backoff import Backoff
+from crdtmem.common.backoff import Backoff
+from crdtmem.common.wall_clock import now_us
 from crdtmem.errors import (
     ConfigError,
     CrdtmemError,
@@ -33,7 +34,6 @@ from crdtmem.errors import (
     Unreachable,
 )
 from crdtmem.integrations.bridge.comparing import Outcome, VerificationReport
-from crdtmem.wall_clock import now_us
 
 PASSING: Final = (
     DurabilityTimeout,

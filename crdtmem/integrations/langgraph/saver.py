@@ -53,7 +53,7 @@ from crdtmem.api.checkpoints.threads import (
 from crdtmem.api.lost_writes import lost_of
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning, with_answering_shards
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.errors import ConditionFailed, InvalidValue, NotCovered
 from crdtmem.integrations.langgraph import pruning
 from crdtmem.integrations.langgraph.marks import users_of
@@ -69,7 +69,7 @@ from crdtmem.integrations.langgraph.runs import RUNTIME, LoadedThread, Run, run_
 from crdtmem.integrations.langgraph.store import CrdtStore
 from crdtmem.integrations.langgraph.transcripts import restored_transcript, split_transcripts
 from crdtmem.integrations.langgraph.writing import NewCheckpoint, Recent, Writing
-from crdtmem.integrations.reach import AdapterMemory, AnyMemory, sync_method
+from crdtmem.synchronous.reach import AdapterMemory, AnyMemory, sync_method
 
 AllowedType = type | tuple[str, str]
 """A class, or the names of its module and itself."""

@@ -22,7 +22,7 @@ from crdtmem.integrations.langgraph.batch import OperationBatch, validate_subjec
 from crdtmem.integrations.langgraph.runs import Run, run_of
 from crdtmem.integrations.langgraph.shown import shown_here
 from crdtmem.integrations.langgraph.text_index import TextIndex
-from crdtmem.integrations.reach import AdapterMemory, AnyMemory, sync_method
+from crdtmem.synchronous.reach import AdapterMemory, AnyMemory, sync_method
 
 _log = logging.getLogger("crdtmem.langgraph")
 _numbers: Final = count()

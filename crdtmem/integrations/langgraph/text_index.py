@@ -12,8 +12,8 @@ from typing import Any, Final
 from langgraph.store.base import PutOp, SearchOp, ensure_embeddings, get_text_at_path, tokenize_path
 
 from crdtmem.errors import InvalidValue
-from crdtmem.integrations.reach import can_block
 from crdtmem.replica.select.selection import vector_bytes
+from crdtmem.synchronous.reach import can_block
 
 Vectors = Mapping[str, bytes]
 """The vectors of texts, as packed 32-bit floats."""

@@ -44,7 +44,7 @@ from crdtmem.api.checkpoints.threads import (
     seeded,
 )
 from crdtmem.api.checkpoints.transcript_parts import PARTS, Transcripts
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.crdt.codec import freeze, pack
 from crdtmem.crdt.subjects import is_refused_as_erased, persons_of
 from crdtmem.crdt.version_vector import Observed

@@ -27,12 +27,12 @@ from crdtmem.api.facts.graph_keys import (
     relation_key,
 )
 from crdtmem.api.facts.linked import highest_trust
-from crdtmem.api.learning.forgetting import TEXT_ONLY, forget, is_from_conversation
 from crdtmem.api.session import OpenTransaction, Session
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.verdicts import SAME
 from crdtmem.errors import InvalidValue, LimitExceeded, UnknownName
+from crdtmem.learning.forgetting import TEXT_ONLY, forget, is_from_conversation
 
 _KINDS: Final = (ENTITY, OBSERVATION, RELATION)
 _UNKNOWN: Final = "unknown"

@@ -33,7 +33,7 @@ from pydantic import ValidationError
 from crdtmem.api.export import to_json
 from crdtmem.api.lost_writes import goes_on
 from crdtmem.api.session import MemoryProtocol
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.user_groups import group_of
 from crdtmem.errors import CrdtmemError

@@ -7,9 +7,9 @@ from typing import Any, Final
 
 from mcp import types
 
+from crdtmem.agent.team_tools import SEARCH, SHARE, TEAM_TOOLS
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.errors import InvalidValue
-from crdtmem.integrations.team_tools import SEARCH, SHARE, TEAM_TOOLS
 
 _FAILED: Final = "That failed: "
 _BUDGET_TOKENS: Final = 4_000
@@ -28,7 +28,7 @@ class ServedTeam:
     ) -> str:
         """Carry out a tool, and return its answer; raises ``CrdtmemError``."""
         # Imported with the first call, so that the server answers sooner.
-        from crdtmem.integrations.agent_memory import AgentMemory
+        from crdtmem.agent.agent_memory import AgentMemory
 
         async with AgentMemory(memory, team=self._name, budget_tokens=_BUDGET_TOKENS) as agents:
             answer = await agents.of(self._user, author=author).acall_tool(tool, arguments)

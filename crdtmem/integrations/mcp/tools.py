@@ -26,12 +26,12 @@ from crdtmem.api.moments import parse_as_of, parse_moment
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.api.streams.stream import Stream
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue, UnknownName
 from crdtmem.integrations.mcp.graph import KnowledgeGraph, observation_start
 from crdtmem.integrations.mcp.tasks import AgentTasks
-from crdtmem.wall_clock import now_us
 
 _MOST_LISTED: Final = 100
 """The most facts that a tool lists at once."""

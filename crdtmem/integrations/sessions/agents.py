@@ -39,10 +39,10 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
+from crdtmem.common.wall_clock import now_us
 from crdtmem.integrations.sessions.files import LINE_BYTES, TEMPORARY
 from crdtmem.integrations.sessions.journal import SyncPoint
 from crdtmem.integrations.sessions.rollouts import COMPRESSED, first_compressed_line
-from crdtmem.wall_clock import now_us
 
 MILLISECOND_NS: Final = 1_000_000
 """crdtmem gives the files that it writes a time in whole milliseconds; agents do not."""

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.space import Space
+from crdtmem.common.wall_clock import elapsed_us, now_us
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import (
@@ -35,7 +36,6 @@ from crdtmem.integrations.sessions.rollouts import COMPRESSED
 from crdtmem.integrations.sessions.side_file import SideFile
 from crdtmem.integrations.sessions.transcript import CompressedTranscript, TranscriptFile
 from crdtmem.replica.changes import Change
-from crdtmem.wall_clock import elapsed_us, now_us
 
 _LOOK_AT_OPEN_S: Final = 5.0
 _OPEN_MS: Final = 15 * 60 * 1000

@@ -18,6 +18,7 @@ import weakref
 from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import as_siblings
@@ -30,7 +31,6 @@ from crdtmem.node.access.grant import Grant
 from crdtmem.node.access.key_records import commit_as_node
 from crdtmem.node.access.tokens import named_id
 from crdtmem.replica.transaction import Operation, Transaction
-from crdtmem.wall_clock import now_us
 
 if TYPE_CHECKING:
     from crdtmem.node.handlers.request import Handler, VerbRequest

@@ -15,6 +15,7 @@ import logging
 from collections.abc import Generator
 from typing import Any, Final
 
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import Entry, as_siblings
@@ -24,7 +25,6 @@ from crdtmem.errors import CrdtmemError
 from crdtmem.memory import Memory
 from crdtmem.node.access.key_records import commit_as_node
 from crdtmem.replica.transaction import Operation, Options
-from crdtmem.wall_clock import now_us
 
 _DEFAULT_DAYS: Final = 90
 _DAY_US: Final = 24 * 3_600 * 1_000_000

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.version_vector import Context
 from crdtmem.runtime.shared_changes import FeedPiece, SharedPart
-from crdtmem.wall_clock import elapsed_us
 
 _QUIET_US: Final = 5_000_000
 

@@ -20,7 +20,8 @@ from copy import copy
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
+from crdtmem.common.wall_clock import elapsed_us, now_us
 from crdtmem.coordination.tasks import TaskHome
 from crdtmem.errors import ConfigError, InvalidValue, Unauthenticated
 from crdtmem.memory import Memory
@@ -30,7 +31,6 @@ from crdtmem.node.access.rates import Rate, written_bytes
 from crdtmem.node.access.reads import DailyReads
 from crdtmem.node.access.rules import READS, check_named_place, check_named_space, check_of
 from crdtmem.node.access.tokens import digest_of, find_key, id_of, matches
-from crdtmem.wall_clock import elapsed_us, now_us
 
 if TYPE_CHECKING:
     from crdtmem.node.handlers.request import Handler, Quick, VerbRequest

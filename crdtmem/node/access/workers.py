@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from crdtmem.common.wall_clock import now_us
 from crdtmem.coordination.decisions import entries_of
 from crdtmem.coordination.task_homes import writes_in_step
 from crdtmem.coordination.tasks import TaskHome
@@ -35,7 +36,6 @@ from crdtmem.replica.tasks import (
     latest_task,
 )
 from crdtmem.replica.transaction import Transaction
-from crdtmem.wall_clock import now_us
 
 _TASKS_SUFFIX: Final = (SPACE_LABEL,)
 

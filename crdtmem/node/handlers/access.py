@@ -11,12 +11,12 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from crdtmem.api.wire.values import require
+from crdtmem.common.wall_clock import now_us
 from crdtmem.node.access.audit import MOST_LISTED, Audit
 from crdtmem.node.access.gate import Gate, invalid_key_error
 from crdtmem.node.access.grant import Grant
 from crdtmem.node.access.tokens import named_id
 from crdtmem.node.handlers.request import Handler, VerbRequest, handlers_of
-from crdtmem.wall_clock import now_us
 
 _OWNER: Final = ""
 """Recorded as the author of changes by the node's owner, who has no grant."""

@@ -16,6 +16,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import REMOVED, Segment, SpaceName, decode_batch
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE, NESTED
 from crdtmem.crdt.datatypes.stream import CUTS, EVENT, GROUP
@@ -37,7 +38,6 @@ from crdtmem.replica.tasks import (
 )
 from crdtmem.store import LogRecord
 from crdtmem.store.base import KIND_BATCH
-from crdtmem.wall_clock import now_us
 
 _HOUR_US: Final = 3_600_000_000
 _MOST_BYTES: Final = 256 * 1024

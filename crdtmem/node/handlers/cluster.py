@@ -18,6 +18,7 @@ from itertools import count
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.api.wire.values import require
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ConditionFailed, InvalidValue, NotCovered
 from crdtmem.membership.members import Epoch, replica_text
@@ -28,7 +29,6 @@ from crdtmem.node.peers.invitations import NewNode
 from crdtmem.node.peers.keyring import describe_keys, new_key
 from crdtmem.node.settings import parse_address
 from crdtmem.version import __version__
-from crdtmem.wall_clock import now_us
 from gossip.driver import steady_us
 from gossip.effects import Effect
 from gossip.errors import GossipError

@@ -12,13 +12,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from crdtmem.api.history_text import period_text
+from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.coordination.departure import Departed
 from crdtmem.errors import ConditionFailed, CrdtmemError
 from crdtmem.membership.members import replica_text
 from crdtmem.node.gap_record import announcement_of
 from crdtmem.node.handlers.cluster import hand_over, reachable_members, wait_until
 from crdtmem.node.held_history import HeldHistory
-from crdtmem.wall_clock import elapsed_us
 
 if TYPE_CHECKING:
     from crdtmem.node.parts import NodeParts

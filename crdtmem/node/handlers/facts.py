@@ -20,6 +20,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from crdtmem.api.wire.values import encode_context, require
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.slices import sliced
@@ -39,7 +40,6 @@ from crdtmem.recall.language_check import ENGLISH_MODELS, LanguageCheck
 from crdtmem.replica.facts.index import FactQuery
 from crdtmem.replica.paging import in_parts
 from crdtmem.replica.read_results import SpaceReader
-from crdtmem.wall_clock import now_us
 
 # ``wire.queries``, too, is imported with the first request: a node starts sooner without it.
 if TYPE_CHECKING:
@@ -144,8 +144,8 @@ class _FactVerbs:
     async def turn(
         self, request: ConnectedRequest, space: SpaceName, sent: Any, commit: Any
     ) -> tuple[Any, ...]:
-        from crdtmem.api.facts.choice.dialogue import as_question
         from crdtmem.api.facts.messages import USER
+        from crdtmem.api.facts.prompts.dialogue import as_question
         from crdtmem.api.wire.steps import decode_step
         from crdtmem.node.handlers.steps import answer_step
 

@@ -50,6 +50,8 @@ from crdtmem.api.wire.values import (
     require,
 )
 from crdtmem.api.wire.verbs import DATATYPE, KEYS_PER_GET, TIMEOUT
+from crdtmem.common.telemetry import NodeSpan, tracer
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import FACT
@@ -106,8 +108,6 @@ from crdtmem.replica.transaction import (
 )
 from crdtmem.replica.wait_queue import needs_in_slices
 from crdtmem.runtime.shared_changes import SharedPart
-from crdtmem.telemetry import NodeSpan, tracer
-from crdtmem.wall_clock import now_us
 
 _KEYS_PER_EVENT: Final = 5_000
 _MOST_SPACES_NAMED: Final = 64

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from crdtmem.api.wire.values import require
+from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.crdt.placement import MOST_SHARDS
 from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.errors import Overloaded
@@ -17,7 +18,6 @@ from crdtmem.node.shards.comparison import BUCKETS, EVERYTHING
 from crdtmem.node.shards.hand_over import StoreCopy
 from crdtmem.node.shards.keeper import ShardKeeper
 from crdtmem.node.shards.shared_records import SharedRecords
-from crdtmem.wall_clock import elapsed_us
 
 _KEPT_US: Final = 600_000_000
 """How long a copy is kept for an heir that may come back. The erasure that ends a split ends it."""

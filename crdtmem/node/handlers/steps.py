@@ -1,4 +1,4 @@
-"""Carries out a step of an agent's turn for a client: see ``api.learning.steps``.
+"""Carries out a step of an agent's turn for a client: see ``learning.steps``.
 
 The verb ``turn`` is checked as a read of its space, and reads no other. Its commit goes to the
 caller's own handler of ``commit``, so the API key's role, spaces, author, trust and rate of bytes
@@ -11,13 +11,13 @@ from functools import partial
 from typing import Any
 
 from crdtmem.api.facts.turn_step import Step
-from crdtmem.api.learning.steps import run_step
 from crdtmem.api.space import Space
 from crdtmem.api.wire.framing import decode_body
 from crdtmem.api.wire.steps import encode_outcome
 from crdtmem.api.wire.values import checked, decode_committed, encode_committed, encode_context
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.version_vector import Context
+from crdtmem.learning.steps import run_step
 from crdtmem.memory import Memory
 from crdtmem.node.handlers.handler_call import VerbCall
 from crdtmem.node.handlers.request import ConnectedRequest

@@ -15,13 +15,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.api.conflicts import one_per_fork, open_conflicts
 from crdtmem.api.shards.one_store import one_shard_fields
+from crdtmem.common.event_loops import retrieve_error
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.redaction import previous_hash_of
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import InvalidValue, MalformedFrame, StoreCorrupt
-from crdtmem.event_loops import retrieve_error
 from crdtmem.node.access.grant import Grant, may_see
 from crdtmem.node.footprint import Footprint
 from crdtmem.node.handlers.request import Handler, VerbRequest, handlers_of
@@ -36,7 +37,6 @@ from crdtmem.runtime.stranded_rights import list_stranded, reclaim
 from crdtmem.runtime.subjects.requests import note_backup
 from crdtmem.store import Progress, Store, VerifyReport
 from crdtmem.store.restore import verify_copy
-from crdtmem.wall_clock import now_us
 
 if TYPE_CHECKING:
     from crdtmem.crdt.table import State

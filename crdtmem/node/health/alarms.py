@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Any, Final
 
-from crdtmem.lean_dataclass import hashable_dataclass, lean_dataclass
+from crdtmem.common.lean_dataclass import hashable_dataclass, lean_dataclass
 
 CRITICAL: Final = "critical"
 """The node does not do its work, or data is in danger: an operator must act at once."""

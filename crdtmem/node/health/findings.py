@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
 
+from crdtmem.common.wall_clock import elapsed_us, now_us
 from crdtmem.crdt.features import FEATURES
 from crdtmem.crdt.text.counted import span_text
 from crdtmem.node.handlers.cluster import members_of
@@ -28,7 +29,6 @@ from crdtmem.node.health.shards import catch_up_findings, shard_findings
 from crdtmem.node.health.subjects import erasure_findings
 from crdtmem.node.peers.keyring import node_key_path
 from crdtmem.node.peers.liveness import CONNECTION, PROBES
-from crdtmem.wall_clock import elapsed_us, now_us
 from gossip.messages import State
 
 if TYPE_CHECKING:

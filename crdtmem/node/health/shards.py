@@ -6,13 +6,13 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
+from crdtmem.common.wall_clock import elapsed_us, now_us
 from crdtmem.crdt.shard_map import SHARDS
 from crdtmem.crdt.text.counted import counted
 from crdtmem.membership.members import Epoch
 from crdtmem.node.health.alarms import CRITICAL, WARNING, Finding
 from crdtmem.node.shards.catch_up import ShardCatchUp
 from crdtmem.node.shards.keeper import RESTORED, ShardKeeper
-from crdtmem.wall_clock import elapsed_us, now_us
 
 _SLOW_SPLIT_US: Final = 120_000_000
 _SILENT_US: Final = 30_000_000

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from crdtmem.common.wall_clock import elapsed_us, now_us
 from crdtmem.crdt.text.counted import receiving_text
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import StoreError
@@ -25,7 +26,6 @@ from crdtmem.node.health.machine import CertificateLifetime, DiskUsage, measure_
 from crdtmem.node.health.regions import RegionWatch, with_causes
 from crdtmem.node.settings import Settings
 from crdtmem.runtime.allocator import resident_bytes
-from crdtmem.wall_clock import elapsed_us, now_us
 
 _CHECK_S: Final = 1.0
 _CHECKS_PER_DISK_CHECK: Final = 15

@@ -23,6 +23,7 @@ from crdtmem.api.wire.steps import decode_outcome, encode_step, fits_request
 from crdtmem.api.wire.values import encode_context
 from crdtmem.api.wire.verb_reads import UNLESS_UNKNOWN, VerbReads
 from crdtmem.api.wire.verbs import KEYS_PER_GET, VERBS
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes import DATATYPES
@@ -36,7 +37,6 @@ from crdtmem.replica.read_results import Conflict
 from crdtmem.replica.select.selection import Query
 from crdtmem.replica.subjects.mentions import Mention
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
-from crdtmem.wall_clock import now_us
 
 
 class RequestBackend(VerbReads):

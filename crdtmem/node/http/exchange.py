@@ -49,7 +49,8 @@ from crdtmem.api.backend import ChangeFeed, InternalBackend
 from crdtmem.api.export import value_of_json
 from crdtmem.api.moments import parse_as_of
 from crdtmem.api.wire.values import decode_context, encode_context, encode_write_options
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
+from crdtmem.common.wall_clock import elapsed_us, now_us
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import is_long
 from crdtmem.crdt.datatypes import DATATYPES
@@ -86,7 +87,6 @@ from crdtmem.node.http.shown_contexts import complete_limit, shown_context, with
 from crdtmem.node.pace import paced
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
-from crdtmem.wall_clock import elapsed_us, now_us
 
 if TYPE_CHECKING:
     from collections import Counter

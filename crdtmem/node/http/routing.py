@@ -24,7 +24,7 @@ from urllib.parse import unquote_to_bytes
 from aiohttp import web
 from pydantic import BaseModel, TypeAdapter
 
-from crdtmem.lean_dataclass import hashable_dataclass
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.node.http.problems import Refusal
 
 RouteHandler = Callable[[Any], Awaitable[web.StreamResponse]]

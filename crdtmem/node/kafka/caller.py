@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from crdtmem import errors
 from crdtmem.api.wire.values import encode_write_options
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import Field, Slot, as_siblings
 from crdtmem.crdt.streams.fields import ATTRIBUTE, CUTS, greatest_value

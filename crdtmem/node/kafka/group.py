@@ -16,7 +16,7 @@ from typing import Any, Final, TypeAlias
 
 from sortedcontainers import SortedList
 
-from crdtmem.lean_dataclass import lean_dataclass
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.node.kafka.assignments import by_stripes, lines_by_topic
 from crdtmem.node.kafka.wire.codes import Code
 

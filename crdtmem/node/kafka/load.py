@@ -16,10 +16,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.node.access.rates import written_bytes
 from crdtmem.node.kafka.caller import Caller, patience_ms
 from crdtmem.replica.transaction import Operation, Transaction
-from crdtmem.wall_clock import elapsed_us
 
 
 class Load:

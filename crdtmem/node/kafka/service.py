@@ -12,7 +12,8 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakValueDictionary
 
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
+from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.crdt.batch import Batch
 from crdtmem.crdt.streams.fields import EVENT, STREAM
 from crdtmem.node.access.places import Places
@@ -21,7 +22,6 @@ from crdtmem.node.kafka.directory import REMINDERS_MS, Directory
 from crdtmem.node.kafka.names import Place
 from crdtmem.node.kafka.placement import Announcement, Brokers, Claims
 from crdtmem.node.kafka.writer_log import Logs
-from crdtmem.wall_clock import elapsed_us
 
 if TYPE_CHECKING:
     from crdtmem.node.parts import NodeParts

@@ -21,7 +21,7 @@ from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.crdt.datatypes.stream import begin_of
 from crdtmem.crdt.streams.event import ORIGINALS
 from crdtmem.crdt.streams.fields import STREAM

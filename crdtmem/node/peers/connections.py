@@ -29,7 +29,8 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Any, Final, cast
 
-from crdtmem.backoff import Backoff
+from crdtmem.common.backoff import Backoff
+from crdtmem.common.wall_clock import elapsed_us, now_us
 from crdtmem.errors import ConfigError, CrdtmemError, Overloaded, Unreachable
 from crdtmem.node.peers.sealed_connection import RECORD_BYTES, SealedConnection
 from crdtmem.node.settings import Settings, parse_address
@@ -37,7 +38,6 @@ from crdtmem.replica.effects import Disconnect, Send
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.sync.handshake import DUPLICATE
 from crdtmem.sync.session import SessionInfo
-from crdtmem.wall_clock import elapsed_us, now_us
 from gossip.errors import GossipError
 from gossip.transport.tcp import connect, stop_accepting
 from gossip.wire.keyring import Keyring

@@ -24,6 +24,7 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
+from crdtmem.common.wall_clock import now_us
 from crdtmem.errors import ConditionFailed, ConfigError, StoreError
 from crdtmem.node.peers.incarnation import OwnIncarnation
 from crdtmem.node.peers.key_connections import KeyConnections
@@ -39,7 +40,6 @@ from crdtmem.replica.effects import Alarm
 from crdtmem.sync.anti_entropy import published_hash
 from crdtmem.sync.session import PROTOCOL_VERSIONS, certain_offset_us
 from crdtmem.version import __version__
-from crdtmem.wall_clock import now_us
 from gossip.config import Config
 from gossip.driver import Driver, steady_us
 from gossip.effects import (

@@ -18,9 +18,9 @@ import secrets
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from crdtmem.common.wall_clock import now_us
 from crdtmem.node.peers.invitations import Invitations
 from crdtmem.node.peers.key_exchange import LENGTH, TIMEOUT_S, exchange
-from crdtmem.wall_clock import now_us
 from gossip.driver import steady_us
 from gossip.errors import Rejected
 from gossip.key_delivery import Delivery, Request

@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
-from crdtmem.lean_dataclass import lean_dataclass
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.sync.session import SyncConfig
 from gossip.messages import State
 

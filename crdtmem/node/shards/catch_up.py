@@ -19,8 +19,9 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from crdtmem.backoff import Backoff
 from crdtmem.client.client import Client
+from crdtmem.common.backoff import Backoff
+from crdtmem.common.wall_clock import elapsed_us, now_us
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.crdt.subjects import ERASURE, erasure_of
@@ -56,7 +57,6 @@ from crdtmem.node.shards.keeper import RESTORED, ShardKeeper
 from crdtmem.node.shards.shared_records import SharedRecords
 from crdtmem.replica.shard import Handover, Shard
 from crdtmem.runtime.subjects.copied_erasures import copy_erasures
-from crdtmem.wall_clock import elapsed_us, now_us
 
 UNDER_WAY_US: Final = {KEY: 10_000_000, POLICY: 10_000_000, ERASED: 20_000_000}
 """A younger record is left to its client, which sends it to all shards, unless it is older than

@@ -16,6 +16,7 @@ from typing import Any, Final
 from crdtmem.api.opening import Opening
 from crdtmem.client.client import Client, connect
 from crdtmem.client.connection import AnswerParts
+from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.crdt.codec import pack
 from crdtmem.errors import Closed, ConfigError, MalformedFrame, NotCovered, Overloaded, Unreachable
 from crdtmem.node.access.tokens import read_key_file
@@ -27,7 +28,6 @@ from crdtmem.store import file_of, open_store
 from crdtmem.store.files import sync_file
 from crdtmem.store.new_store import new_store
 from crdtmem.store.restore import verify_copy
-from crdtmem.wall_clock import elapsed_us
 
 _PAUSE_S: Final = 0.5
 _IDLE_MS: Final = 30_000

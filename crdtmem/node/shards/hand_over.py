@@ -22,6 +22,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
+from crdtmem.common.wall_clock import elapsed_us, now_us
 from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.errors import ConditionFailed, NotCovered
 from crdtmem.memory import Memory
@@ -31,7 +32,6 @@ from crdtmem.runtime.checkpoints import shelve_all
 from crdtmem.runtime.subjects.requests import require_events
 from crdtmem.store import file_of
 from crdtmem.system.files import open_file, read_at
-from crdtmem.wall_clock import elapsed_us, now_us
 
 _ROUNDS: Final = 3
 _STABLE_US: Final = 10_000_000

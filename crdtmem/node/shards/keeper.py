@@ -15,6 +15,7 @@ import asyncio
 import logging
 from typing import Any, Final
 
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_space
@@ -34,7 +35,6 @@ from crdtmem.replica.transaction import Operation, Transaction
 from crdtmem.runtime.stranded_rights import reclaim
 from crdtmem.runtime.subjects.receipts import erasures_of
 from crdtmem.runtime.subjects.requests import drop_other_tenants
-from crdtmem.wall_clock import now_us
 
 RESTORED: Final = "(restored)"
 """In place of the heir of a split that a restore has lost: no node gets a copy of this shard."""

@@ -22,8 +22,8 @@ from typing import Any, Final, Protocol, cast
 
 import numpy as np
 
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.errors import CrdtmemError, InvalidValue, LimitExceeded
-from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.recall.vectors import Rows, Vectors, quantised
 
 PLAIN_WORD: Final = "word"

@@ -32,12 +32,12 @@ from typing import Any, Final
 
 import aiohttp
 
-from crdtmem.backoff import Backoff
+from crdtmem.common.backoff import Backoff
+from crdtmem.common.event_loops import run_on_new_loop
 from crdtmem.errors import ConfigError, CrdtmemError, InvalidValue, Unreachable
-from crdtmem.event_loops import run_on_new_loop
 from crdtmem.recall.embedders.base import PLAIN_WORD, FunctionEmbedder, versioned
 from crdtmem.recall.model_errors import Response
-from crdtmem.recall.models.model_service import ModelService
+from crdtmem.recall.model_service import ModelService
 
 _BATCH: Final = 128
 _REQUEST_BYTES: Final = 256 * 1024

@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.recall.documents import ONE
 from crdtmem.recall.embedders.base import Attempt, Embedder, attempted
 from crdtmem.recall.query_terms import focused, is_english, question_words

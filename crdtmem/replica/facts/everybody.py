@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from heapq import heappush, heappushpop
 from typing import Final
 
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.entries import Slot

@@ -34,7 +34,8 @@ from heapq import merge
 from itertools import chain, islice
 from typing import Any, Final
 
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.batch import Segment, SpaceName
 from crdtmem.crdt.codec import freeze, make_fields_plain, pack, thaw
 from crdtmem.crdt.datatypes.codes import FACT
@@ -48,7 +49,6 @@ from crdtmem.crdt.text.timestamps import microseconds
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.verdicts import may_conflict
 from crdtmem.errors import InvalidValue, LimitExceeded
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.replica.facts.everybody import NewestOfUsers, UserScan, Viewed, views_in
 from crdtmem.replica.facts.rows import (
     AS_WRITTEN,

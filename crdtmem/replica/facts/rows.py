@@ -21,7 +21,7 @@ from itertools import islice
 from typing import Any, Final
 from weakref import proxy
 
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.fact import CLAIM, KIND, KIND_FIELD, MESSAGE_FIELD, SCOPES
 from crdtmem.crdt.entries import EVIDENCE, Slot, as_siblings

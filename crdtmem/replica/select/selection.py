@@ -24,6 +24,7 @@ from dataclasses import field, replace
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Any, Final
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import make_fields_plain
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
@@ -40,7 +41,6 @@ from crdtmem.crdt.table_walks import ParsedChunk, passes
 from crdtmem.crdt.text.spelling import composed, other_forms
 from crdtmem.crdt.user_spaces import is_user_space, main_space_of
 from crdtmem.errors import InvalidValue
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.replica.fact_walks import listed_slot, shares_facts, tables_of, tables_of_users
 from crdtmem.replica.filters import named_users
 from crdtmem.replica.followed_filters import FollowedFilter, is_lasting

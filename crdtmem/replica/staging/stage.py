@@ -15,6 +15,7 @@ from dataclasses import field
 from itertools import repeat
 from typing import Any, Final
 
+from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.crdt.batch import ReplicaTable, Segment, SpaceName, array_header, encode_dots_column
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.columns import as_column
@@ -40,7 +41,6 @@ from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.table import Overlay, Table
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.errors import LimitExceeded
-from crdtmem.lean_dataclass import lean_dataclass
 from crdtmem.replica.facts.users import UserSpaces
 from crdtmem.replica.group_commit import LocalBatch
 from crdtmem.replica.staging.bulk import (

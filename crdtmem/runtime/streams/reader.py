@@ -17,6 +17,7 @@ from functools import partial
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
+from crdtmem.common.event_loops import retrieve_error
 from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.streams.event import (
     BUCKETS,
@@ -30,7 +31,6 @@ from crdtmem.crdt.streams.event import (
 from crdtmem.crdt.streams.topic import stripe_of
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import HistoryGap, NotCovered, UnknownName
-from crdtmem.event_loops import retrieve_error
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.streams.read_ahead import ReadAhead
 from crdtmem.runtime.streams.short_cursors import past_former_members

@@ -22,6 +22,7 @@ from psycopg.adapt import Buffer
 from psycopg.types.numeric import Int8BinaryDumper
 from psycopg.types.string import StrBinaryDumper, TextBinaryLoader
 
+from crdtmem.common.ownership import forget_forever, in_children
 from crdtmem.errors import (
     ConfigError,
     StoreCorrupt,
@@ -30,7 +31,6 @@ from crdtmem.errors import (
     StoreFull,
     StoreReadOnly,
 )
-from crdtmem.ownership import forget_forever, in_children
 from crdtmem.store.error_translation import ServerError
 
 _KINDS: Final[Mapping[str, tuple[type[StoreError], str]]] = {

@@ -25,8 +25,8 @@ from typing import Any, Final
 
 from psycopg.types.numeric import Int8
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.errors import StoreFailed, StoreLocked, StoreVersion
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.store.base import LogRecord
 from crdtmem.store.error_translation import ServerError
 from crdtmem.store.held_features import POSTGRES_FORMAT, postgres_format, read_held

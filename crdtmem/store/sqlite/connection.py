@@ -11,8 +11,8 @@ import sqlite3
 from pathlib import Path
 from typing import Any, Final
 
+from crdtmem.common.ownership import forget_forever, in_children
 from crdtmem.errors import ConfigError
-from crdtmem.ownership import forget_forever, in_children
 from crdtmem.system.files import open_file
 
 _OLDEST: Final = (3, 37, 0)

@@ -22,8 +22,8 @@ import os
 from dataclasses import replace
 from pathlib import Path
 
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.errors import StoreCorrupt
-from crdtmem.lean_dataclass import hashable_dataclass
 from crdtmem.store.base import BootReport
 from crdtmem.store.files import copy_durably, create_private, rewrite_durably
 from crdtmem.store.identity_check import (

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from crdtmem.common.wall_clock import now_us
 from crdtmem.memory import Memory
 from crdtmem.replica.facts import index as fact_index
 from crdtmem.replica.facts.index import FactQuery
-from crdtmem.wall_clock import now_us
 from tests.support.memories import with_memory
 
 

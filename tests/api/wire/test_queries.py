@@ -13,9 +13,9 @@ from crdtmem.api.facts.search_query import RecallQuery
 from crdtmem.api.wire import queries
 from crdtmem.api.wire.queries import decode_recall_query, encode_recall_query
 from crdtmem.api.wire.verbs import VERBS
+from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.version_vector import Context
-from crdtmem.lean_dataclass import hashable_dataclass
 from tests.compatibility.released_node import ReleasedNode
 from tests.support.capabilities import needs
 from tests.support.inside import run, settings_of, started

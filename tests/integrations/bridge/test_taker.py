@@ -11,12 +11,12 @@ from prometheus_client import generate_latest
 
 from crdtmem import ConfigError, Memory, Policy, Unreachable
 from crdtmem.client.client import connect
+from crdtmem.common.wall_clock import now_us
 from crdtmem.integrations.bridge.metrics import registry_of
 from crdtmem.integrations.bridge.sink import AS, Sink
 from crdtmem.integrations.bridge.source import SourceItem
 from crdtmem.integrations.bridge.take_record import TakeRecord
 from crdtmem.integrations.bridge.taker import Taker
-from crdtmem.wall_clock import now_us
 from tests.integrations.bridge.systems import Log, Rows
 from tests.support.keyed import make_key
 from tests.support.memories import fresh_url, with_memory

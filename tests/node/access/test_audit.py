@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from crdtmem.client.client import Client, connect
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.policy import AUDIT_SPACE, Policy
 from crdtmem.errors import CrdtmemError, InvalidValue
@@ -16,7 +17,6 @@ from crdtmem.node.access.grant import Grant, Role
 from crdtmem.node.access.key_records import commit_as_node
 from crdtmem.node.access.reads import DailyReads
 from crdtmem.replica.transaction import Operation, Options
-from crdtmem.wall_clock import now_us
 from tests.support.keyed import bearer, make_key
 from tests.support.serving import Served, run
 from tests.support.waiting import eventually, eventually_answered

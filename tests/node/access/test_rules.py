@@ -19,6 +19,7 @@ import pytest
 
 from crdtmem.api.wire.verbs import VERBS
 from crdtmem.client.client import Client, connect
+from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.errors import CrdtmemError
 from crdtmem.node import containers
 from crdtmem.node.access.gate import LOOK_S
@@ -26,7 +27,6 @@ from crdtmem.node.access.tokens import write_key_file
 from crdtmem.node.handlers.request import VerbRequest
 from crdtmem.node.http.pages import slow_reads
 from crdtmem.node.http.routing import Route
-from crdtmem.wall_clock import elapsed_us
 from tests.node.access.rights_table import Sample, provide, sample_of
 from tests.node.http.verb_cases import all_cases
 from tests.support.keyed import bearer, make_key

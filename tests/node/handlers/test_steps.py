@@ -11,16 +11,16 @@ from unittest.mock import patch
 import pytest
 
 from crdtmem import connect
+from crdtmem.agent.agent_memory import AgentMemory
 from crdtmem.api.facts import Facts
 from crdtmem.api.facts.messages import Message
 from crdtmem.api.facts.turn_step import PromptRequest, Step
-from crdtmem.api.learning import steps
-from crdtmem.api.learning.edits import replaces_turns
 from crdtmem.api.wire.steps import MOST_CHARACTERS, MOST_ITEMS, encode_step
 from crdtmem.api.wire.values import encode_transaction
 from crdtmem.client.connection import NodeConnection
 from crdtmem.errors import Forbidden, MalformedFrame, NotCovered
-from crdtmem.integrations.agent_memory import AgentMemory
+from crdtmem.learning import steps
+from crdtmem.learning.edits import replaces_turns
 from crdtmem.replica.facts.views import FactViews
 from tests.support.inside import cluster, settings_of, started
 from tests.support.relays import Gate

@@ -27,6 +27,7 @@ from crdtmem.api.select import Item, Selected
 from crdtmem.api.session import MemoryBase
 from crdtmem.api.tasks.reads import RegisterTaskReads
 from crdtmem.api.versions import KeyHistory
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
 from crdtmem.crdt.entries import Dot
@@ -40,7 +41,6 @@ from crdtmem.replica.read_results import Conflict, Reading, late_updates
 from crdtmem.replica.select.selection import Query
 from crdtmem.replica.subjects.mentions import Mention
 from crdtmem.replica.transaction import Committed, Operation, Options, Transaction, WriteOptions
-from crdtmem.wall_clock import now_us
 from tests.node.http.http_forms import (
     dot_of,
     entry_of,

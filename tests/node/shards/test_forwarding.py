@@ -17,7 +17,6 @@ import aiohttp
 import pytest
 
 from crdtmem import Context, Forbidden, Observed, Overloaded
-from crdtmem.api.teams.findings import Findings
 from crdtmem.crdt.placement import Placement, shard_of_replica
 from crdtmem.crdt.shard_map import ShardMap, Site
 from crdtmem.crdt.user_groups import group_of
@@ -25,6 +24,7 @@ from crdtmem.errors import Unauthenticated, Unreachable
 from crdtmem.node.access.tokens import draw_token, write_key_file
 from crdtmem.node.shards import forwarding
 from crdtmem.node.shards.forwarding import Caller, Forwarding
+from crdtmem.teams.findings import Findings
 from tests.compatibility.released_node import unpacked
 from tests.node.http.http_memory import path_of
 from tests.support.capabilities import needs

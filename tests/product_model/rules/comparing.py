@@ -7,10 +7,10 @@ import asyncio
 from crdtmem import AgentMemory, NewFact, attach
 from crdtmem.api.facts.messages import Message
 from crdtmem.api.facts.model_calls import CallBudget
-from crdtmem.api.learning.authors import PreferredAuthor
-from crdtmem.api.learning.counts import Learned
-from crdtmem.api.learning.turn_facts import AUTHOR, TurnFacts
-from crdtmem.api.learning.turns import store_turn
+from crdtmem.learning.authors import PreferredAuthor
+from crdtmem.learning.counts import Learned
+from crdtmem.learning.turn_facts import AUTHOR, TurnFacts
+from crdtmem.learning.turns import store_turn
 from crdtmem.node.http.pages.parts import path_to
 from tests.product_model.calls import MEMORY
 from tests.product_model.model import REMOVED

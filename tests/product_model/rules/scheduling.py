@@ -9,7 +9,7 @@ from __future__ import annotations
 import threading
 from typing import Any
 
-from crdtmem.wall_clock import now_us
+from crdtmem.common.wall_clock import now_us
 from tests.product_model.cluster import PATIENCE_MS
 from tests.product_model.rules.work import HOUR_MS, add, check_tasks, claim, tasks_in
 from tests.product_model.step import Step, rule

@@ -11,8 +11,8 @@ import pytest
 
 from crdtmem import Unauthenticated, connect, connect_sync
 from crdtmem.cli.shards.survey import records_lacking, survey
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.shard_map import ShardMap
-from crdtmem.wall_clock import now_us
 from tests.product_model.calls import MEMORY
 from tests.product_model.cluster import PATIENCE_MS
 from tests.product_model.doors.command import run_command

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from crdtmem import AgentMemory, Team
-from crdtmem.wall_clock import now_us
+from crdtmem.common.wall_clock import now_us
 from tests.product_model.calls import MEMORY
 from tests.product_model.step import Step, rule
 

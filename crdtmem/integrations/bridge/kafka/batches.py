@@ -15,8 +15,8 @@ from aiokafka import errors
 from aiokafka.partitioner import DefaultPartitioner
 from aiokafka.record.default_records import DefaultRecordBatchBuilder
 
+from crdtmem.common.wall_clock import now_us
 from crdtmem.integrations.bridge.kafka.client import TopicSettings
-from crdtmem.wall_clock import now_us
 
 _BATCH_HEADER_BYTES: Final = 61
 """The bytes of a batch besides its messages."""

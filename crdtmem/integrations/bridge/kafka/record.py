@@ -23,6 +23,7 @@ from typing import Any, Final
 
 from aiokafka import AIOKafkaProducer
 
+from crdtmem.common.wall_clock import now_us
 from crdtmem.errors import ConfigError, LeaseLost, Unreachable
 from crdtmem.integrations.bridge.kafka.batches import BatchDeclined, Message, send
 from crdtmem.integrations.bridge.kafka.client import (
@@ -35,7 +36,6 @@ from crdtmem.integrations.bridge.kafka.client import (
 )
 from crdtmem.integrations.bridge.kafka.reader import TopicReader, reading
 from crdtmem.integrations.bridge.running import LEASE_S, RENEWED_S
-from crdtmem.wall_clock import now_us
 
 VERSION: Final = 1
 """The version of the record; an earlier program refuses that of a later one."""

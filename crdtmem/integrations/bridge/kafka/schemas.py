@@ -36,7 +36,7 @@ from jsonschema_rs import ReferencingError, RegexOptions, validator_for
 from jsonschema_rs import Registry as Resources
 
 from crdtmem.api.export import from_json, to_json
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.crdt.codec import freeze
 from crdtmem.errors import ConfigError, InvalidValue, LimitExceeded, Unreachable
 

@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from aiokafka import errors
 
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.streams.event import Event
 from crdtmem.errors import ConfigError
 from crdtmem.integrations.bridge.comparing import ItemDigest
@@ -50,7 +51,6 @@ from crdtmem.integrations.bridge.target import (
     TargetPosition,
     TypedKey,
 )
-from crdtmem.wall_clock import now_us
 
 _EVENT_HEADERS: Final = ("kind", "author", "region", "answers", "dot")
 

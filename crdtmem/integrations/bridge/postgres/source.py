@@ -21,7 +21,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from decimal import Decimal
 from typing import Any, Final
 
-from crdtmem.backoff import Backoff
+from crdtmem.common.backoff import Backoff
+from crdtmem.common.wall_clock import now_us
 from crdtmem.errors import ConfigError, CrdtmemError, Unreachable
 from crdtmem.integrations.bridge.comparing import Difference, Kind, VerificationReport
 from crdtmem.integrations.bridge.postgres import ledger
@@ -33,7 +34,6 @@ from crdtmem.integrations.bridge.postgres.take import Take, TakeTransaction
 from crdtmem.integrations.bridge.postgres.triggers import drop_triggers
 from crdtmem.integrations.bridge.running import LEASE_S
 from crdtmem.integrations.bridge.source import SourceItem, SourcePage
-from crdtmem.wall_clock import now_us
 
 _logger = logging.getLogger(__name__)
 

@@ -23,6 +23,7 @@ from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import ConfigError, LeaseLost, Unreachable
 from crdtmem.integrations.bridge.comparing import ItemDigest
@@ -41,7 +42,6 @@ from crdtmem.integrations.bridge.target import (
     TargetPosition,
     TypedKey,
 )
-from crdtmem.wall_clock import now_us
 
 if TYPE_CHECKING:
     from psycopg import AsyncCursor

@@ -29,7 +29,7 @@ from redis import exceptions
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 
-from crdtmem.bounded_dict import BoundedDict
+from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.errors import ConfigError, LeaseLost, Unreachable
 from crdtmem.integrations.bridge.running import LEASE_S, RENEWED_S
 

@@ -17,6 +17,7 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.export import from_json
+from crdtmem.common.wall_clock import now_us
 from crdtmem.errors import ConfigError, InvalidValue
 from crdtmem.integrations.bridge.comparing import Difference, VerificationReport
 from crdtmem.integrations.bridge.redis.client import (
@@ -31,7 +32,6 @@ from crdtmem.integrations.bridge.redis.streams import LAST_ID, READ_ENTRIES
 from crdtmem.integrations.bridge.redis.values import FIELDS
 from crdtmem.integrations.bridge.running import RENEWED_S
 from crdtmem.integrations.bridge.source import SourceItem, SourcePage
-from crdtmem.wall_clock import now_us
 
 _VERSION: Final = 2
 """The version of the record and of the positions; in version 1 a position is an id alone."""

@@ -19,6 +19,7 @@ from urllib.parse import quote, unquote_to_bytes
 
 from redis import exceptions
 
+from crdtmem.common.wall_clock import now_us
 from crdtmem.integrations.bridge.comparing import ItemDigest
 from crdtmem.integrations.bridge.redis.client import (
     AT_ONCE,
@@ -42,7 +43,6 @@ from crdtmem.integrations.bridge.target import (
     TargetPosition,
     TypedKey,
 )
-from crdtmem.wall_clock import now_us
 
 VERSION: Final = 1
 """The version of the keys; an earlier program refuses those of a later one."""

@@ -20,9 +20,9 @@ from typing import Any, Final, Literal, NamedTuple
 from pydantic import BaseModel, ConfigDict, Field
 
 from crdtmem.api.facts.messages import text_of_content
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.errors import InvalidValue
-from crdtmem.wall_clock import now_us
 
 SCOPE_NAMES: Final = {"user_id": "user", "agent_id": "agent", "app_id": "session", "run_id": "run"}
 """The scope of facts for each of mem0's entities."""

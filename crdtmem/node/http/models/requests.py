@@ -20,13 +20,13 @@ from typing import Annotated, Any, ClassVar, Final, Literal, TypeAlias
 from pydantic import BaseModel, ConfigDict, Field, create_model
 
 from crdtmem.api.moments import parse_duration
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.entries import pack_dot
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.version_vector import Context, dots_of_token
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.transaction import Operation, Options
-from crdtmem.wall_clock import now_us
 
 Plain = Callable[[Any], Any]
 """Converts a value of a body into the stored value, such as ``{"$bytes": …}`` into bytes."""

@@ -7,6 +7,7 @@ from typing import Any, Final
 from aiohttp import web
 from pydantic import Field
 
+from crdtmem.common.wall_clock import now_us
 from crdtmem.errors import ConfigError, UnknownName
 from crdtmem.node.access.audit import MOST_LISTED
 from crdtmem.node.http.models.requests import QueryModel
@@ -19,7 +20,6 @@ from crdtmem.node.http.pages.visit import (
     page,
     redirect,
 )
-from crdtmem.wall_clock import now_us
 
 _PATH: Final = "/access/revoke"
 

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.streams.rejected import REJECTED_SUFFIX
+from crdtmem.common.wall_clock import now_us
 from crdtmem.coordination.task_workers import RECENT_US
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.text.counted import counted
@@ -24,7 +25,6 @@ from crdtmem.node.http.pages.parts import cut, duration_text, path_to
 from crdtmem.node.http.pages.slow_reads import Unfinished
 from crdtmem.node.http.pages.visit import Visit
 from crdtmem.node.task_counts import most_urgent
-from crdtmem.wall_clock import now_us
 
 _LONG_WAIT_US: Final = 15 * 60_000_000
 _REJECTED_US: Final = 24 * 3_600_000_000

@@ -14,6 +14,7 @@ from aiohttp import web
 
 from crdtmem.api.history_text import history_rows, period_text, since_text
 from crdtmem.api.recall_notes import ranking_notes
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.text.counted import growth_text
 from crdtmem.errors import NotCaughtUp, Unreachable
 from crdtmem.node.http.pages.attention import checked
@@ -30,7 +31,6 @@ from crdtmem.node.http.pages.conflicts import listed_conflicts
 from crdtmem.node.http.pages.slow_reads import Unfinished
 from crdtmem.node.http.pages.spaces import SpacesPageQuery, listed_spaces, spaces_page
 from crdtmem.node.http.pages.visit import Visit, page
-from crdtmem.wall_clock import now_us
 
 _CONFLICTS: Final = 10
 _FIRST_SPACES: Final = 24

@@ -13,13 +13,13 @@ from pydantic import Field
 
 from crdtmem.api.checkpoints.threads import CHANNELS, THREADS
 from crdtmem.api.facts import Fact, Facts, Found
-from crdtmem.api.learning.turns import ANSWERS
 from crdtmem.api.streams.audit import events_at
 from crdtmem.api.streams.prompts import RebuiltPrompt, rebuilt_prompt
 from crdtmem.crdt.fact_ids import citation, cited_facts
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.turns import SPEAKERS, USER_TURN
 from crdtmem.errors import HistoryGap, InvalidValue, LimitExceeded
+from crdtmem.learning.turns import ANSWERS
 from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.parts import path_to
 from crdtmem.node.http.pages.slow_reads import Unfinished

@@ -20,13 +20,13 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import quote, urlencode
 
 from crdtmem.api.export import to_json
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.fact_ids import CITATION_PREFIX
 from crdtmem.crdt.text.counted import counted, size_text
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.node.http.routing import DOT_SEGMENTS
-from crdtmem.wall_clock import now_us
 
 if TYPE_CHECKING:
     from jinja2 import Environment

@@ -17,9 +17,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
+from crdtmem.common.event_loops import retrieve_error
+from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.errors import CrdtmemError, Overloaded
-from crdtmem.event_loops import retrieve_error
-from crdtmem.wall_clock import elapsed_us
 
 T = TypeVar("T")
 

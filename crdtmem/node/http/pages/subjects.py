@@ -13,13 +13,13 @@ from aiohttp import web
 from pydantic import Field
 
 from crdtmem.api.subject_entries import entries_about
+from crdtmem.common.wall_clock import now_us
 from crdtmem.errors import ConditionFailed, InvalidValue
 from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.parts import path_to
 from crdtmem.node.http.pages.slow_reads import Unfinished
 from crdtmem.node.http.pages.visit import ROWS, Visit, form, page, redirect
 from crdtmem.replica.subjects.mentions import Mention
-from crdtmem.wall_clock import now_us
 
 _ERASURES: Final = 5
 _PATH: Final = "/persons/erase"

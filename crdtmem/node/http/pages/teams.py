@@ -1,4 +1,4 @@
-"""Reads a team's findings and answers for the summary of its space: see ``api.teams``."""
+"""Reads a team's findings and answers for the summary of its space: see ``teams``."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ from typing import Any, Final, NamedTuple
 from pydantic import Field
 
 from crdtmem.api.facts import Claim, Fact, Facts, Found
-from crdtmem.api.learning.turns import ANSWERS
 from crdtmem.api.streams.audit import listed_in
-from crdtmem.api.teams.findings import SETTLED
-from crdtmem.api.teams.lines import claims_of, persons_of
-from crdtmem.api.teams.team import TEAMS
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.folds import awaited_context
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidToken
+from crdtmem.learning.turns import ANSWERS
 from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.visit import ROWS, Visit
 from crdtmem.node.http.routes.facts import cursor_after, position_after
+from crdtmem.teams.findings import SETTLED
+from crdtmem.teams.lines import claims_of, persons_of
+from crdtmem.teams.team import TEAMS
 
 _CONTESTED: Final = 5
 _CLAIMS: Final = 6

@@ -21,6 +21,7 @@ from aiohttp import web
 
 from crdtmem.api.blob import Blob, StoredBlob, check_size, read_stored, write_pieces
 from crdtmem.api.session import Session
+from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.errors import InvalidValue, Overloaded, UnknownName
 from crdtmem.node.http.backend import RequestBackend
@@ -32,7 +33,6 @@ from crdtmem.node.http.problems import Refusal
 from crdtmem.node.http.routes.values import PAST_REFUSALS, READ_HEADERS, WRITE_REFUSALS
 from crdtmem.node.http.routing import OCTETS, Route
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
-from crdtmem.wall_clock import elapsed_us
 
 BLOB_HELD_BYTES: Final = 4 * 1024 * 1024
 """The most bytes of an upload that are held at a time: one transaction, and what arrives."""

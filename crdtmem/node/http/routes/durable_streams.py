@@ -82,6 +82,7 @@ import pydantic_core
 from aiohttp import web
 from pydantic import AfterValidator, BaseModel, Field, ValidationError
 
+from crdtmem.common.wall_clock import elapsed_us, now_us
 from crdtmem.crdt.codec import Frozen, thaw
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import parse_dot
@@ -107,7 +108,6 @@ from crdtmem.node.http.routing import OCTETS, Route, text_of
 from crdtmem.node.http.server_sent_events import EventWriter, stream_events
 from crdtmem.replica.transaction import Committed, Operation, WriteOptions, with_added_subjects
 from crdtmem.runtime.streams.short_cursors import SHORT_ENTRIES
-from crdtmem.wall_clock import elapsed_us, now_us
 
 _CLOSING: Final = "stream-closed"
 """The kind of the event that wakes the readers of a stream when it is closed. It has no content."""

@@ -12,6 +12,7 @@ from pydantic import Field
 
 from crdtmem.api.moments import parse_moment
 from crdtmem.api.versions import KeyHistory
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.version_vector import Context
@@ -22,7 +23,6 @@ from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.models.responses import History, MomentAnswer
 from crdtmem.node.http.routes.values import PAST_REFUSALS, READ_HEADERS, READING
 from crdtmem.node.http.routing import Route
-from crdtmem.wall_clock import now_us
 
 _VERSIONS: Final = (
     "Every write and removal, in the same order on all nodes. `missing` names deltas, of any key, "

@@ -29,10 +29,9 @@ from crdtmem.api.facts.messages import ASSISTANT, USER, Message, dated, sent_us,
 from crdtmem.api.facts.other_layout import note_on_other_layout
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.facts.spread import SpreadFacts
-from crdtmem.api.learning.dated_writes import unless_erased
-from crdtmem.api.learning.turns import LEARNING, check_length, parts_of, store_turns
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import concerning
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.text.timestamps import as_text
@@ -40,6 +39,8 @@ from crdtmem.crdt.turns import NO_TURNS
 from crdtmem.crdt.user_groups import group_labels, group_of, groups_of
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, Forbidden, InvalidValue, LimitExceeded
+from crdtmem.learning.dated_writes import unless_erased
+from crdtmem.learning.turns import LEARNING, check_length, parts_of, store_turns
 from crdtmem.node.access.grant import Role
 from crdtmem.node.http.backend import RequestBackend
 from crdtmem.node.http.exchange import HEADERS, HttpExchange
@@ -66,7 +67,6 @@ from crdtmem.node.http.problems import Refusal, problem_of
 from crdtmem.node.http.routing import Route, space_of, text_of
 from crdtmem.replica.facts.index import FOUND_AT_MOST, HeldScope, check_scopes
 from crdtmem.replica.transaction import Transaction
-from crdtmem.wall_clock import now_us
 
 _SPACE: Final = ("mem0",)
 _SPREAD: Final = "/mem0-spread"

@@ -10,6 +10,7 @@ from pydantic import Field
 
 from crdtmem.api.moments import parse_moment
 from crdtmem.api.shards.tenants import concerning
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.node.http.long_requests import SeveralCommits
@@ -18,7 +19,6 @@ from crdtmem.node.http.models.responses import AnswerModel
 from crdtmem.node.http.routes.values import PAST_REFUSALS, READ_HEADERS, WRITE_REFUSALS
 from crdtmem.node.http.routing import Route
 from crdtmem.replica.transaction import Transaction
-from crdtmem.wall_clock import now_us
 
 _UNDOING: Final = (
     "New writes restore what each place held before; `X-Author` and `X-Trust` are theirs. It is "

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from crdtmem.api.teams.answers import record_answer
-from crdtmem.api.teams.findings import Findings
-from crdtmem.api.teams.team import Team
 from crdtmem.client.client import connect
+from crdtmem.teams.answers import record_answer
+from crdtmem.teams.findings import Findings
+from crdtmem.teams.team import Team
 from tests.node.http.pages.page_reader import Page, finished, look, press
 from tests.support.keyed import bearer, make_key
 from tests.support.serving import Served, run

@@ -12,10 +12,10 @@ from typing import Any, Final
 import pytest
 
 from crdtmem.client.client import connect
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.membership.members import Epoch
 from crdtmem.runtime.streams.retention import Retention
-from crdtmem.wall_clock import now_us
 from tests.support.capabilities import needs
 from tests.support.keyed import bearer, make_key
 from tests.support.processes import NodeProcess

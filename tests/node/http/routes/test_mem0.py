@@ -11,12 +11,12 @@ import pytest
 
 from crdtmem.api.facts import Facts
 from crdtmem.client.client import connect
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.errors import InvalidValue
 from crdtmem.node.http.models.mem0 import scoped
 from crdtmem.node.http.routes import mem0
-from crdtmem.wall_clock import now_us
 from tests.support.keyed import bearer, make_key
 from tests.support.scripted_model import ScriptedModel
 from tests.support.serving import Served, run

@@ -1,0 +1,288 @@
+"""Runs the learner and the arbiter of an ``AgentMemory`` on the loop of its memory, and stops them.
+
+A Streamlit script makes a new agent in each run, and closes none. So the work *retires* when its
+``AgentMemory`` is dropped: it learns the turns that were stored through it, and ends. An extractor
+may refer to its agent, which is then never dropped. So work also retires once ``_MOST_ALIKE``
+others for the same memory, space and team were used after it. Its next call starts it again.
+
+Retired work hands its turns over to the next such work that is used. Each learner reads every new
+fact, so the learners of fast reruns would otherwise pile up and slow each other down.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import contextvars
+import logging
+import threading
+from collections import deque
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import cache, partial
+from typing import Any, Final
+from weakref import WeakKeyDictionary, WeakValueDictionary
+
+from crdtmem.agent.team_state import TeamState
+from crdtmem.common.event_loops import running_loop
+from crdtmem.common.ownership import in_children
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.errors import (
+    Closed,
+    ConditionFailed,
+    CrdtmemError,
+)
+from crdtmem.learning.backlog import open_tasks
+from crdtmem.learning.counts import Learned
+from crdtmem.learning.extractor import Extractor
+from crdtmem.learning.failed_turns import failed_turns, has_failed
+from crdtmem.learning.learner import Learner
+from crdtmem.learning.turns import LEARNING
+from crdtmem.synchronous.reach import AdapterMemory, sync_method
+from crdtmem.teams.arbiter import arbitrate
+
+_log = logging.getLogger("crdtmem.agent")
+
+_AWAITED_TASKS: Final = 1_000
+_STOP_S: Final = 5.0
+_EXIT_S: Final = 10
+"""How long a program that ends without ``close`` waits for the extractor."""
+
+_MOST_ALIKE: Final = 4
+_RETIRING_MS: Final = 60_000
+
+
+class BackgroundWork:
+    """The tasks of an ``AgentMemory``, without a reference to it."""
+
+    def __init__(
+        self,
+        memory: AdapterMemory,
+        space: SpaceName,
+        groups: Sequence[SpaceName],
+        extractor: Extractor | None,
+        calls_per_hour: int,
+        team: TeamState | None,
+    ) -> None:
+        self._memory = memory
+        self._space = space
+        self._groups = groups
+        self._extractor = extractor
+        self._calls_per_hour = calls_per_hour
+        self._team = team
+        self._kind = (space, bool(groups), extractor is None, team and team.team.space)
+        self._is_closed = False
+        self.counts = Learned()
+        self.tasks: deque[tuple[SpaceName, str]] = deque(maxlen=_AWAITED_TASKS)
+        """The tasks of the turns that were stored here or handed over, until they are awaited."""
+        self.old_tasks: deque[tuple[SpaceName, str]] = deque(maxlen=_AWAITED_TASKS)
+        """The tasks that ``relearn`` has queued here; a program that ends leaves them waiting."""
+        self.after_fork()
+        in_children(self)
+
+    def after_fork(self) -> None:
+        """Forget the tasks of the parent, which do not run in a forked child."""
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._opened: object = None
+        self._learner: Learner | None = None
+        self._learning: asyncio.Task[None] | None = None
+        self._retiring: asyncio.Task[None] | None = None
+        self._ending: set[asyncio.Task[None]] = set()
+        self._stop = asyncio.Event()
+        self._has_stopped = threading.Event()
+        self.tasks.clear()
+        self.old_tasks.clear()
+        self._has_dropped_tasks = False
+        _LEARNING.discard(self)
+
+    def start(self, memory: Any) -> None:
+        """Start the learner and the arbiter on the loop of the memory, unless they run."""
+        if self._is_closed or (self._extractor is None and self._team is None):
+            return
+        if self._retiring is not None:
+            self._retiring.cancel()
+            self._retiring = None
+        if memory is not self._opened:
+            # After a failover to a standby client, the former learner has no node.
+            self._loop, self._opened, self._learner = asyncio.get_running_loop(), memory, None
+        if self._extractor is not None:
+            self._start_learner(memory, self._extractor)
+        if self._team is not None:
+            given = self._team.team, self._extractor, self._calls_per_hour
+            self._team.start_arbiter(memory, lambda: arbitrate(self._memory.writer(memory), *given))
+        self._alike = _ALIKE.setdefault((id(memory), self._kind), WeakKeyDictionary())
+        self._alike.pop(self, None)
+        self._alike[self] = None
+        running = [one for one in self._alike if not one._is_closed]
+        for age, former in enumerate(reversed(running)):
+            if age >= _MOST_ALIKE or former._retiring is not None:
+                del self._alike[former]
+                former._hand_over(self)
+
+    def _hand_over(self, successor: BackgroundWork) -> None:
+        """End after the turns that are being learned; the successor waits for the other turns."""
+        if self._retiring is not None:
+            self._retiring.cancel()
+        if self._team is not None:
+            self._team.stop_arbiter()
+        # A full queue drops its first tasks, which must not be the successor's own.
+        tasks = dict.fromkeys([*self.tasks, *successor.tasks])
+        self.tasks.clear()
+        successor.tasks.clear()
+        successor.tasks.extend(tasks)
+        self._stop.set()
+
+    def _start_learner(self, memory: Any, extractor: Extractor) -> None:
+        if self._learning is not None and not self._learning.done():
+            is_ending = self._learning.cancelling() or self._stop.is_set()
+            if self._learner is not None and not is_ending:
+                return
+            self._learning.remove_done_callback(self._note_end)
+            if self._learner is not None and self._stop.is_set():
+                # Five agents in rotation would otherwise cancel each call of a slow model.
+                self._ending.add(self._learning)
+                self._learning.add_done_callback(self._ending.discard)
+            elif not self._learning.cancelling():
+                self._learning.cancel()
+        if self._learner is None:  # A learner that had retired keeps its counts and its budget.
+            session, calls = self._memory.writer(memory), self._calls_per_hour
+            self._learner = Learner(
+                session, self._space, extractor, calls_per_hour=calls, grace_ms=_RETIRING_MS
+            )
+            self.counts = self._learner.counts
+        self._stop = asyncio.Event()
+        self._has_stopped.clear()
+        # With the agent's context, a framework would stream the extractor's answer to the user.
+        self._learning = asyncio.create_task(
+            self._learner.run(stop=self._stop, groups=self._groups),
+            context=contextvars.Context(),
+        )
+        self._learning.add_done_callback(self._note_end)
+        _LEARNING.add(self)
+        _finish_at_exit()
+
+    def retire(self) -> None:
+        """Let the work end after its own turns. The garbage collector calls this anywhere."""
+        if self._loop is not None and not self._is_closed:
+            with suppress(RuntimeError):  # The loop is closed, and the tasks have gone with it.
+                self._loop.call_soon_threadsafe(self._begin_retiring)
+
+    def _begin_retiring(self) -> None:
+        self._retiring = self._retiring or asyncio.create_task(self._end_after_own_turns())
+
+    async def _end_after_own_turns(self) -> None:
+        if self._team is not None:
+            self._team.stop_arbiter()
+        if self._learning is not None and not self._learning.done():
+            try:
+                await self.wait(_RETIRING_MS, self._opened)
+            except CrdtmemError as error:
+                _log.info("some turns are left to the next learner: %s", error)
+            self._learning.cancel()
+
+    async def wait(self, timeout_ms: int, memory: Any, spaces: Sequence[SpaceName] = ()) -> bool:
+        """Wait for the turns of ``tasks`` and of ``spaces``; return whether all are learned.
+
+        The first wait that sees all tasks end reports their failures, and later waits do not.
+        """
+        clock, own = asyncio.get_running_loop(), (self.tasks, self.old_tasks)
+        ends_s = clock.time() + timeout_ms / 1_000
+        names, failed = [*self.tasks, *(self.old_tasks if spaces else ())], []
+        self._has_dropped_tasks |= any(len(one) == one.maxlen for one in own)
+        for space in spaces:
+            tasks = memory.space(*space, LEARNING).tasks
+            names += [(space, task.id) async for task in open_tasks(tasks)]
+        for space, name in dict.fromkeys(names):
+            tasks = memory.space(*space, LEARNING).tasks
+            left_ms = max(1, int((ends_s - clock.time()) * 1_000))
+            # A task is missing if its user was erased, or a week after it was done.
+            with suppress(ConditionFailed):
+                task = await tasks.wait(name, timeout_ms=left_ms)
+                if task.state in ("waiting", "claimed"):
+                    return False
+                if await has_failed(memory, space, task):
+                    failed.append((space, task))
+                    continue
+            self._drop(space, name)
+        # A later task of this wait may have learned a failed turn.
+        is_lacking = any([await has_failed(memory, *one) for one in failed])
+        if self._has_dropped_tasks and await failed_turns(memory, spaces, 1):
+            is_lacking = True  # That turn may be one whose task a full queue has dropped.
+        self._has_dropped_tasks = False
+        for space, task in failed:
+            self._drop(space, task.id)
+        if is_lacking:
+            _log.warning("a turn could not be learned: see failed_turns(), and call relearn()")
+        return not is_lacking
+
+    def _drop(self, space: SpaceName, name: str) -> None:
+        for tasks in (self.tasks, self.old_tasks):
+            if (space, name) in tasks:
+                tasks.remove((space, name))
+
+    def _note_end(self, learning: asyncio.Task[None]) -> None:
+        _LEARNING.discard(self)
+        error = None if learning.cancelled() else learning.exception()
+        if error is not None and not isinstance(error, Closed):
+            _log.error("learning has stopped, and starts again with the next turn: %s", error)
+        self._has_stopped.set()
+
+    def _finish_learning(self) -> None:
+        """Give the learner some seconds for the turns that were stored here, and stop it."""
+        if self._learning is not None and self._learning.get_loop().is_running():
+            try:
+                self._wait_at_exit()
+            except (CrdtmemError, TimeoutError) as error:
+                _log.warning("some turns are left to the next learner: %r", error)
+        self.stop()
+
+    async def _await_at_exit(self) -> None:
+        waiting = partial(self.wait, _EXIT_S * 1_000)
+        await self._memory.ask(waiting, timeout_s=_EXIT_S + 1)
+
+    _wait_at_exit = sync_method(_await_at_exit)
+
+    def stop(self) -> None:
+        """End the learner and the arbiter for good, from any thread."""
+        self._is_closed = True
+        if self._team is not None:
+            self._team.stop_arbiter()
+        if self._learning is not None and not self._learning.done():
+            loop = self._learning.get_loop()
+            with suppress(RuntimeError):  # The loop is closed, and the learner has gone with it.
+                for learning in (*self._ending, self._learning):
+                    loop.call_soon_threadsafe(learning.cancel)
+            if loop.is_running() and running_loop() is not loop:
+                self._has_stopped.wait(_STOP_S)
+
+    async def astop(self) -> None:
+        """Stop the learner. On its own loop this needs no thread, which virtual time forbids."""
+        learning = self._learning
+        if learning is not None and learning.get_loop() is not asyncio.get_running_loop():
+            await asyncio.to_thread(self.stop)
+            return
+        self.stop()
+        if learning is not None:
+            await asyncio.wait([learning, *self._ending], timeout=_STOP_S)
+
+
+_LEARNING: Final[set[BackgroundWork]] = set()
+"""The work whose learner runs."""
+
+_ALIKE: Final = WeakValueDictionary[object, WeakKeyDictionary[BackgroundWork, None]]()
+"""The work of each open memory and kind, in the order of its last use."""
+
+
+@cache
+def _finish_at_exit() -> None:
+    """Let learners finish when the program ends, while its stores and executors still work.
+
+    Those end before the calls of ``atexit``, in calls of which the last one registered comes first.
+    """
+
+    def finish() -> None:
+        for work in [*_LEARNING]:
+            work._finish_learning()
+
+    with suppress(RuntimeError):  # The program is ending already.
+        getattr(threading, "_register_atexit", atexit.register)(finish)

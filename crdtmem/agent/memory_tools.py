@@ -1,0 +1,160 @@
+"""Describes the tools ``remember``, ``recall`` and ``forget`` to a model, and carries them out.
+
+Each tool has one argument, a text, which is all that a program passes to ``call_tool``. So a mark
+is a prefix of that text, and ``recall`` shows it in the same form. The functions get the facts of
+one user, and reach no other facts.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.hits import unfolded
+from crdtmem.api.facts.kinds import ALWAYS, WISH
+from crdtmem.api.facts.linked import LINKED
+from crdtmem.api.facts.orphans import orphans_among, was_deleted_as, without_orphans
+from crdtmem.api.facts.prompt import line_of, shortened
+from crdtmem.api.facts.prompts.dialogue import as_question
+from crdtmem.api.facts.reranking import Reranker
+from crdtmem.api.facts.search_query import WITHOUT_FLOOR
+from crdtmem.api.facts.tokens import about_tokens
+from crdtmem.crdt.turns import SPEAKERS
+from crdtmem.learning.forgetting import TEXT_ONLY, Forgotten, forget, question_on_unlearned
+from crdtmem.learning.remembering import remember, with_text
+
+TOOLS: Final = {
+    "remember": (
+        "text",
+        (
+            "Store one lasting fact about the user, as a sentence that stands alone. Begin with "
+            "[always] if every answer needs it (identity, health and safety, how to answer), or "
+            "with [wish] for a preference. To change the mark of a stored fact, pass [always], "
+            "[wish] or [unmark], followed by the id that recall shows."
+        ),
+    ),
+    "recall": ("question", "Search what is remembered of the user. Returns memories with ids."),
+    "forget": (
+        "memory_id",
+        (
+            "Delete a memory that the user wants forgotten; recall has the id. The request to "
+            "forget is not stored, so use remember for any new fact in it."
+        ),
+    ),
+}
+"""The tools by name, each with its only argument, a text, and its description for the model."""
+
+FILTERED: Final = "That was not stored: the program keeps such text out of the memory."
+UNREACHED: Final = "The memory cannot be reached, so this may not have been done."
+
+_KINDS: Final = {ALWAYS: ALWAYS, WISH: WISH, "unmark": ""}
+_MARK: Final = re.compile(rf"\s*\[({'|'.join(_KINDS)})\]:?", re.IGNORECASE | re.ASCII)
+_ID: Final = re.compile(r"[\w-]{16,}", re.ASCII)
+_UNKNOWN_ID: Final = "There is no memory with this id; recall shows the ids."
+_MORE: Final = "More was found than fits here; ask a narrower question."
+_HITS: Final = 10
+_LEAST_ANSWER_TOKENS: Final = 200
+_LEAST_TEXT_TOKENS: Final = 60
+
+
+class ToolSpec(NamedTuple):
+    """The description of a tool for a model, and the JSON Schema of its arguments."""
+
+    description: str
+    parameters: dict[str, Any]
+
+
+def schema_of(*arguments: str) -> dict[str, Any]:
+    """Return the JSON Schema of some texts, all required, as strict function calling demands."""
+    texts = {name: {"type": "string"} for name in arguments}
+    fields = {"properties": texts, "required": [*arguments]}
+    return {"type": "object", **fields, "additionalProperties": False}
+
+
+def parameters_of(tool: str) -> dict[str, Any]:
+    """Return the JSON Schema of a tool's arguments."""
+    return schema_of(TOOLS[tool][0])
+
+
+def user_tool_specs() -> dict[str, ToolSpec]:
+    """Return the three tools by name."""
+    return {name: ToolSpec(about, parameters_of(name)) for name, (_, about) in TOOLS.items()}
+
+
+async def call_remember(facts: Facts, argument: str, conversation: str = "") -> str:
+    """Carry out the tool ``remember``, and return its answer."""
+    if (mark := _MARK.match(argument)) is None:
+        return f"Remembered as {await remember(facts, argument, None, conversation)}."
+    kind, text = _KINDS[mark[1].lower()], argument[mark.end() :].strip()
+    if _ID.fullmatch(text):
+        if (fact := await facts.get(text)) is None:
+            return _UNKNOWN_ID
+        if fact.source in SPEAKERS:
+            return "That memory is a message, which has no mark; pass its fact as a sentence."
+        name = (await facts.update(fact.id, kind=kind)).id
+    elif kind or await with_text(facts, text):
+        name = await remember(facts, text, kind, conversation)
+    else:
+        return "There is no memory with this id or text; recall shows the ids."
+    return f"Remembered as {name}."
+
+
+async def call_forget(
+    facts: Facts,
+    memory_id: str,
+    take_request: Callable[[Forgotten], Awaitable[Sequence[Fact]]] | None = None,
+    *,
+    learns: bool = False,
+) -> str:
+    """Carry out the tool ``forget``, and return its answer.
+
+    ``take_request`` deletes the user's request to forget, and returns the deleted memories.
+    ``learns`` says that a learner reads the turns.
+    """
+    name = memory_id.strip().removesuffix(TEXT_ONLY)
+    if not name or (fact := await facts.get(name)) is None:
+        is_gone = name and await was_deleted_as(LINKED, facts, name)
+        return "That was already deleted with another memory." if is_gone else _UNKNOWN_ID
+    text_only = name != memory_id.strip()
+    if learns and not text_only and (question := question_on_unlearned(fact)):
+        return question
+    done = await forget(facts, fact, text_only=text_only)
+    if take_request is not None and done.gone:
+        taken = {one.id: one for one in await take_request(done)}
+        mentions = [one for one in done.mentions if one.id not in taken]
+        done = done._replace(gone=[*done.gone, *taken.values()], mentions=mentions)
+    return done.describe()
+
+
+async def find(facts: Facts, question: str, rerank: Reranker | None) -> list[Fact]:
+    """Return the facts and turns that answer a question, the best first."""
+    found = await facts.recall(
+        as_question(question), count=_HITS, min_score=WITHOUT_FLOOR, rerank=rerank
+    )
+    hits = [hit.fact for hit in unfolded(found.hits)]
+    return without_orphans(hits, await orphans_among(facts, hits, {fact.id for fact in hits}))
+
+
+def recall_answer(found: Sequence[Fact], budget_tokens: int) -> str:
+    """Return the answer of the tool ``recall`` within a budget, which counts as at least 200.
+
+    If the facts do not fit whole, each text gets at most half of the remaining room, so that a long
+    turn does not hide the hits behind it.
+    """
+    budget_tokens = max(budget_tokens, _LEAST_ANSWER_TOKENS)
+    if about_tokens(whole := "\n".join(map(_line, found))) <= budget_tokens:
+        return whole or "Nothing is remembered about that."
+    lines, room = [], budget_tokens - about_tokens(_MORE)
+    for fact in found:
+        line = _line(shortened(fact, max(room // 2, _LEAST_TEXT_TOKENS)))
+        if (size := about_tokens(f"{line}\n")) <= room:
+            lines.append(line)
+            room -= size
+    return "\n".join([*lines, _MORE])
+
+
+def _line(fact: Fact) -> str:
+    mark = f"[{fact.kind}] " if fact.kind else ""
+    return f"{fact.id}: {mark}{line_of(fact)}"

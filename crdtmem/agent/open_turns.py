@@ -1,0 +1,218 @@
+"""Remembers the context at which each running turn of an agent began, and its prompt.
+
+A turn may call its model several times, and a tool may erase the user in between. The model still
+has the earlier messages then, so all that the turn stores is made from its first context: see
+``Session.made_from``. Names and messages are kept only as digests. A kept prompt may have facts
+that were deleted since, so the caller checks it before each use.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Final, NamedTuple
+
+from crdtmem.api.facts import Assembled
+from crdtmem.api.facts.messages import USER, Message
+from crdtmem.common.bounded_dict import BoundedDict
+from crdtmem.crdt.turns import text_digest
+from crdtmem.crdt.version_vector import Context
+from crdtmem.learning.matters import Matter
+
+_MOST_TURNS: Final = 10_000
+_MOST_PROMPTS: Final = 256
+_MOST_MATTERS: Final = 64
+_DIGEST_BYTES: Final = 8
+
+
+class OpenTurn(NamedTuple):
+    """A user's message, and the calls of the model that answer it."""
+
+    began: Context
+    question: bytes
+    """The digest of the message's text."""
+    number: int
+    mark: str = ""
+    """The ``mark_of`` the message."""
+
+    def is_begun_by(self, text: str) -> bool:
+        """Return whether a text is that of this turn's message."""
+        return _digest([text.strip()]) == self.question
+
+    def span_in(self, said: Sequence[Message]) -> range:
+        """Return the indexes of this turn's message and answers, up to the user's next message."""
+        asked = [at for at, one in enumerate(said) if one.role == USER]
+        own = max([at for at in asked if self.is_begun_by(said[at].text)], default=-1)
+        return range(max(own, 0), next((at for at in asked if at > own), len(said)))
+
+
+class Forgetting(NamedTuple):
+    """The matters that the tool ``forget`` has taken in a conversation's running turns."""
+
+    matters: tuple[Matter, ...] = ()
+    number: int = -1
+    """The turns with lower numbers had begun by then."""
+    asked_in: int | None = None
+    """The number of the turn whose message is known to be the request."""
+
+
+class OpenTurns:
+    """The latest 10,000 turns of a process, and the prompts of the 256 last active turns."""
+
+    def __init__(self) -> None:
+        self._by_question = BoundedDict[bytes, OpenTurn](_MOST_TURNS)
+        self._by_conversation = BoundedDict[bytes, OpenTurn](_MOST_TURNS)
+        self._prompts = BoundedDict[int, Assembled](_MOST_PROMPTS)
+        self._edited = BoundedDict[bytes, bool](_MOST_TURNS)
+        self._forgetting = BoundedDict[bytes, Forgetting](_MOST_PROMPTS)
+        self._deleted = BoundedDict[bytes, bool](_MOST_TURNS)
+        self._answered = BoundedDict[int, bool](_MOST_TURNS)
+        self._numbers = itertools.count()
+
+    def begin(self, scopes: Mapping[str, str], said: Sequence[Message], at: Context) -> OpenTurn:
+        """Note that the last message of the user begins a turn."""
+        asked = _of_user(said)
+        question = _digest([one.text.strip() for one in asked[-1:]])
+        turn = OpenTurn(at, question, next(self._numbers), mark_of(asked))
+        if said and said[-1].role != USER and (earlier := self.forgetting(scopes)).matters:
+            # The turn has begun in another process, and a tool has run here.
+            self.note_forgetting(scopes, ())
+            if earlier.asked_in is not None:
+                self.note_request(scopes, turn.number)
+        self._by_question.put(_digest((scopes, asked[-1:])), turn)
+        self._by_conversation.put(_digest(scopes), turn)
+        return turn
+
+    def continued(self, scopes: Mapping[str, str], said: Sequence[Message]) -> OpenTurn | None:
+        """Return the turn that some messages continue, such as with the result of a tool."""
+        if not said or said[-1].role == USER:
+            return None
+        return self._by_question.get(_digest((scopes, _of_user(said)[-1:])))
+
+    def latest(self, scopes: Mapping[str, str]) -> OpenTurn | None:
+        """Return the turn of a conversation that began last."""
+        return self._by_conversation.get(_digest(scopes))
+
+    def latest_number(self, scopes: Mapping[str, str]) -> int:
+        """Return the number of the ``latest`` turn, or -1."""
+        return -1 if (turn := self.latest(scopes)) is None else turn.number
+
+    def note_answer(self, number: int) -> None:
+        """Note that a turn has its answer."""
+        self._answered.put(number, True)
+
+    def is_answered(self, number: int) -> bool:
+        """Return whether a turn has its answer."""
+        return number in self._answered
+
+    def note_forgetting(self, scopes: Mapping[str, str], matters: Sequence[Matter]) -> None:
+        """Add matters to those that a conversation's running turns have forgotten."""
+        earlier = self.forgetting(scopes)
+        matters = (*earlier.matters, *matters)[-_MOST_MATTERS:]
+        noted = Forgetting(matters, next(self._numbers), earlier.asked_in)
+        self._forgetting.put(_digest(scopes), noted)
+
+    def note_request(self, scopes: Mapping[str, str], number: int) -> None:
+        """Note that a turn's message has asked to forget, so that its answer is a confirmation."""
+        noted = self._forgetting.get(_digest(scopes), Forgetting())
+        self._forgetting.put(_digest(scopes), noted._replace(asked_in=number))
+
+    def forgetting(self, scopes: Mapping[str, str], number: int | None = None) -> Forgetting:
+        """Return what was forgotten since a turn began; by default since the latest turn did."""
+        if not self._forgetting:
+            return Forgetting()
+        found = self._forgetting.get(_digest(scopes), Forgetting())
+        number = self.latest_number(scopes) if number is None else number
+        return found if number < found.number else Forgetting()
+
+    def note_deleted(self, scopes: Mapping[str, str], mark: str, is_deleted: bool, /) -> None:
+        """Note whether the message with a mark, as it was last passed, is one that was deleted."""
+        if is_deleted:
+            self._deleted.put(_digest((scopes, mark)), True)
+        elif self._deleted:
+            self._deleted.pop(_digest((scopes, mark)), None)
+
+    def is_deleted(self, scopes: Mapping[str, str], mark: str) -> bool:
+        """Return what ``note_deleted`` has noted."""
+        return bool(self._deleted) and _digest((scopes, mark)) in self._deleted
+
+    def note_edit(self, scopes: Mapping[str, str], message: Message) -> None:
+        """Note that a message was edited, perhaps back to a text that an earlier edit deleted."""
+        self._edited.put(_digest((scopes, message.id)), True)
+
+    def take_edit(self, scopes: Mapping[str, str], message: Message) -> bool:
+        """Return whether an edit of a message waits to be stored, and drop the note."""
+        return self._edited.pop(_digest((scopes, message.id)), False)
+
+    def keep_prompt(self, turn: OpenTurn, prompt: Assembled) -> None:
+        """Keep a prompt for the further calls of a turn."""
+        self._prompts.put(turn.number, prompt)
+
+    def prompt_of(self, turn: OpenTurn) -> Assembled | None:
+        """Return the prompt of a turn's previous call, if it is still kept."""
+        return self._prompts.get(turn.number)
+
+
+UsersTurn = tuple[str, Context | None]
+"""A user, and the turn's first context. A resumed run or an unreachable memory leaves that open."""
+
+NO_TURN: Final[UsersTurn] = "", None
+
+TURN_FINDERS: Final[list[Callable[[], UsersTurn]]] = []
+"""Functions that return the calling tool's turn, from adapters that cannot wrap a tool's call."""
+
+_enclosing: ContextVar[UsersTurn] = ContextVar("crdtmem_turn", default=NO_TURN)
+
+
+@contextmanager
+def part_of_turn(user: str, began: Context | None) -> Iterator[None]:
+    """Let a block, such as a tool that asks a sub-agent, count as part of a user's turn."""
+    turn = _enclosing.get()
+    if began is not None:
+        turn = user, earliest(user, began)
+    elif not turn[0]:
+        turn = user, None
+    token = _enclosing.set(turn)
+    try:
+        yield
+    finally:
+        _enclosing.reset(token)
+
+
+def enclosing_turn() -> UsersTurn:
+    """Return the arguments of ``part_of_turn`` that carry the caller's turn to another thread."""
+    return _enclosing.get()
+
+
+def calling_turn() -> UsersTurn:
+    """Return the user's turn whose tool has started the caller, in any framework."""
+    turns = (find() for find in (enclosing_turn, *TURN_FINDERS))
+    return next((turn for turn in turns if turn[0]), NO_TURN)
+
+
+def earliest(user: str, context: Context) -> Context:
+    """Return a context, lowered to the beginning of the user's turn that encloses the caller."""
+    outer_user, began = _enclosing.get()
+    if began is None:
+        return context
+    # The contexts of two different memories have no write in common.
+    common = began.vector.meet(context.vector)
+    is_same_memory = bool(common) or not began.vector
+    return Context(common) if is_same_memory and outer_user == user else context
+
+
+def mark_of(said: Sequence[Message]) -> str:
+    """Return the digest of the id of the user's last message; empty if that has no id."""
+    name = next((one.id for one in reversed(said) if one.role == USER), "")
+    return name and text_digest(name)
+
+
+def _of_user(said: Sequence[Message]) -> list[Message]:
+    return [one for one in said if one.role == USER]
+
+
+def _digest(value: object) -> bytes:
+    return hashlib.blake2b(repr(value).encode(), digest_size=_DIGEST_BYTES).digest()

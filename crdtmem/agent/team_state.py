@@ -1,0 +1,105 @@
+"""``TeamState``: holds what the conversations of one ``AgentMemory`` share for their team.
+
+That is the budget, the arbiter's task, and the findings that each agent has seen last. These are
+kept to name them in a settlement or in the record of an answer, and are never shown again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import logging
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any, Final
+
+from crdtmem.api.facts import Assembled, Fact
+from crdtmem.api.facts.reranking import Reranker
+from crdtmem.common.bounded_dict import BoundedDict
+from crdtmem.errors import InvalidValue
+from crdtmem.teams.team import Team
+
+_log = logging.getLogger("crdtmem.team")
+
+_MOST_CONVERSATIONS: Final = 1_000
+_MOST_SEARCHED: Final = 400
+
+_Key = tuple[str, str, str]
+"""A user, a conversation and an agent."""
+
+
+class TeamState:
+    """A team within one program, with the findings of its last 1,000 active conversations."""
+
+    def __init__(
+        self, team: Team, budget_tokens: int, timeout_ms: int, rerank: Reranker | None
+    ) -> None:
+        if not isinstance(budget_tokens, int) or budget_tokens < 1:
+            raise InvalidValue(
+                f"a budget of {budget_tokens!r:.20} tokens is no whole number above 0",
+                hint="pass a number",
+            )
+        self.team = team
+        self.rerank = rerank
+        self.budget_tokens = budget_tokens
+        self.shared_tokens = int(budget_tokens * team.share)
+        # The prompt has to be built within the call's time-out too.
+        self.handover_ms = min(team.handover_ms, timeout_ms // 2)
+        self._prompts = BoundedDict[_Key, Assembled](_MOST_CONVERSATIONS)
+        self._searched = BoundedDict[_Key, list[Fact]](_MOST_CONVERSATIONS)
+        self._has_warned = False
+        self._arbiter: asyncio.Task[None] | None = None
+        self._arbiter_memory: object = None
+
+    def note_prompt(self, key: _Key, found: Assembled) -> None:
+        """Keep the findings of an agent's latest prompt."""
+        self._prompts.put(key, found)
+
+    def note_search(self, key: _Key, found: Assembled) -> None:
+        """Keep the findings that an agent has searched for, until its next answer."""
+        facts = [*found.facts, *found.quoted, *self._searched.get(key, ())]
+        self._searched.put(key, facts[:_MOST_SEARCHED])
+        if key not in self._prompts:
+            self._prompts.put(key, found)
+
+    def seen_by(self, key: _Key) -> list[Fact]:
+        """Return the findings of an agent's searches and of its latest prompt."""
+        prompt = self._prompts.get(key)
+        return [*self._searched.get(key, ()), *([*prompt.facts, *prompt.quoted] if prompt else ())]
+
+    def take_basis(self, key: _Key, given: Assembled | None) -> Assembled | None:
+        """Return the given or latest prompt, with the searches since the agent's last answer."""
+        prompt, searched = given or self._prompts.get(key), self._searched.pop(key, [])
+        if prompt is None:
+            return None
+        facts = {(fact.id, fact.observed): fact for fact in (*prompt.facts, *searched)}
+        return replace(prompt, facts=[*facts.values()])
+
+    def warn_of_private_result(self, tool: str) -> None:
+        """Log the first result that ``learn_from`` asks for and that a user's privacy keeps out."""
+        if not self._has_warned:
+            self._has_warned = True
+            _log.warning(
+                "results of %s in a user's turn are shared only with from_users=True", tool
+            )
+
+    def start_arbiter(self, memory: object, run: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Start the arbiter on the loop of a memory, and anew after a failover to another."""
+        if memory is not self._arbiter_memory:
+            self.stop_arbiter()
+            self._arbiter_memory = memory
+            # With the agent's context, a framework would stream the judge's answer to the user.
+            self._arbiter = asyncio.create_task(run(), context=contextvars.Context())
+
+    def stop_arbiter(self) -> None:
+        """Cancel the arbiter, from any thread."""
+        self._arbiter_memory = None
+        if self._arbiter is not None and not self._arbiter.done():
+            with suppress(RuntimeError):  # The loop is closed, and the task has gone with it.
+                self._arbiter.get_loop().call_soon_threadsafe(self._arbiter.cancel)
+
+
+def no_team() -> InvalidValue:
+    """Return the error of a call that needs a team."""
+    return InvalidValue("this memory has no team", hint='pass team="NAME" to AgentMemory')

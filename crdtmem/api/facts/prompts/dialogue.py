@@ -1,0 +1,160 @@
+"""Derives from a conversation the questions to search for, and the memories that it has already.
+
+"Yes, book it" has no topic, so the request before it is searched for too. The less a message says
+by itself, the more that request weighs.
+
+Invariant: the questions are the same before and after the user's last message is stored.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Collection, Sequence
+from typing import Final, NamedTuple
+
+from crdtmem.api.facts.fact import Fact, began_us
+from crdtmem.api.facts.messages import ASSISTANT, USER, Message
+from crdtmem.api.facts.prompts.phrases import has_cue, topic_words
+from crdtmem.crdt.fact_ids import CITATION_PREFIX
+from crdtmem.crdt.turns import SPEAKERS, USER_TURN
+
+EARLIER_MESSAGES: Final = 6
+"""The most messages of the user between a request and its follow-up."""
+
+MAJOR: Final = 0.5
+"""The weight from which a question also gets searches among facts and among wishes."""
+
+_MINOR: Final = 0.15
+_FEW_WORDS: Final = 3
+_QUESTION_LETTERS: Final = 2_000
+_PART_LETTERS: Final = 200
+"""A turn of this length that stands within a message is a part of that message."""
+_SENTENCE_END: Final = re.compile(r"(?<=[.!\u3002\n])\s*")
+_QUESTION_MARKS: Final = ("?", "\uff1f", "\u061f")
+
+
+class Question(NamedTuple):
+    """A text to search for, and how much its hits count."""
+
+    text: str
+    weight: float
+
+
+class Dialogue:
+    """The messages of a model's call, and the ``stored`` end of the conversation, newest first."""
+
+    def __init__(self, messages: Sequence[Message], stored: Sequence[Fact]) -> None:
+        said = [one._replace(text=_stored_form(one.text)) for one in messages]
+        said = [one for one in said if one.text and one.role in (USER, ASSISTANT)]
+        self._texts = Counter([one.text for one in said])
+        while said and said[-1].role != USER:
+            said.pop()
+        self.last = said.pop().text if said else ""
+        """The user's last message."""
+        turns = [one for one in stored if one.source in SPEAKERS]
+        end = self._end_of_last(turns)
+        self.newest = {one.id for one in turns[:end] if self.has_text_of(one)}
+        """The ids of the turns that were stored since the last message, and of that message."""
+        self.present = self.newest | self._matched(turns[end:], said)
+        """The ids of the stored turns that are among the messages."""
+        if not any(one.role == USER for one in said):
+            said = [Message(SPEAKERS[one.source], str(one)) for one in turns[end:]][::-1] + said
+        self.questions = _questions(as_question(self.last), said) if self.last else []
+        """The texts to search for, the weightiest first."""
+        self.resumes = any(
+            has_cue(text, "resumes") for text, weight in self.questions if weight >= 1
+        )
+        """Whether the user refers to the previous conversation."""
+
+    def has_text_of(self, fact: Fact) -> bool:
+        """Return whether a fact is a turn, of any conversation, whose text a message has."""
+        return fact.source in SPEAKERS and _is_among(str(fact), self._texts)
+
+    def _end_of_last(self, turns: Sequence[Fact]) -> int:
+        """Return the number of the newest turns up to the last message; 0 if it is not stored."""
+        end = 0
+        for at, turn in enumerate(turns):
+            if turn.source == USER_TURN and _is_among(str(turn), [self.last]):
+                end = at + 1
+            elif end or turn.source == USER_TURN:
+                break
+        return end
+
+    @staticmethod
+    def _matched(turns: Sequence[Fact], said: Sequence[Message]) -> set[str]:
+        """Return the ids of the turns of some messages: an older "Yes" is another turn."""
+        left, found = Counter([one.text for one in said]), set()
+        for turn in turns:
+            text = str(turn)
+            if left.get(text, 1) and _is_among(text, left):
+                found.add(turn.id)
+                left[text] = left.get(text, 1) - 1
+        return found
+
+
+def is_learned_from(fact: Fact, turn_ids: Collection[str]) -> bool:
+    """Return whether all evidence of a fact is among some turns."""
+    for cited in fact.evidence:
+        if cited.removeprefix(CITATION_PREFIX) not in turn_ids:
+            return False
+    return bool(fact.evidence)
+
+
+def latest_topic(turns: Sequence[Fact]) -> Fact | None:
+    """Return the user's latest turn that says more than "Hello" or "Where were we?"."""
+    for turn in sorted(turns, key=lambda one: (began_us(one), one.order), reverse=True):
+        text = str(turn)
+        if turn.source == USER_TURN and topic_words(text) > 2 * has_cue(text, "resumes"):
+            return turn
+    return None
+
+
+def _questions(last: str, before: Sequence[Message]) -> list[Question]:
+    request = _request([one.text for one in before if one.role == USER and one.text != last])
+    words, continues = topic_words(last), has_cue(last, "continues")
+    reply = before[-1].text if before and before[-1].role == ASSISTANT else ""
+    is_asked = reply.endswith(_QUESTION_MARKS)
+    answers = is_asked and not last.endswith(_QUESTION_MARKS)
+    if has_cue(last, "resumes"):
+        own, earlier = 1.0, _MINOR
+    elif not (words or last.endswith(_QUESTION_MARKS)):
+        own, earlier = 0.0 if continues else MAJOR, 1.0
+    elif words <= _FEW_WORDS:
+        own, earlier = (MAJOR, 1.0) if continues or answers or not words else (1.0, MAJOR)
+    else:
+        is_short = words <= 2 * _FEW_WORDS
+        own, earlier = 1.0, MAJOR if (continues or answers) and is_short else _MINOR
+    found = [Question(last, own), Question(request, earlier)] if request else [Question(last, 1.0)]
+    # "Yes" may accept an offer whose topic only the assistant has named.
+    offer = _SENTENCE_END.split(reply[-_PART_LETTERS:])[-1]
+    if is_asked and own < earlier and topic_words(offer) > 1:
+        found.append(Question(offer, 2 * _MINOR if request else 1.0))
+    return sorted([one for one in found if one.weight], key=lambda one: -one.weight)
+
+
+def _request(earlier: Sequence[str]) -> str:
+    """Return the latest message with a topic of its own, and the details that were added since."""
+    parts: list[str] = []
+    for text in map(as_question, reversed(earlier[-EARLIER_MESSAGES:])):
+        words = topic_words(text)
+        if words or has_cue(text, "resumes"):
+            parts.insert(0, text)
+            is_whole = words >= _FEW_WORDS or text.endswith(_QUESTION_MARKS)
+            if words > _FEW_WORDS or (is_whole and not has_cue(text, "continues")):
+                break
+    return as_question(" ".join(parts))
+
+
+def _is_among(text: str, texts: Collection[str]) -> bool:
+    return text in texts or (len(text) >= _PART_LETTERS and any(text in one for one in texts))
+
+
+def _stored_form(text: str) -> str:
+    return text.encode("utf-8", "replace").decode().strip()
+
+
+def as_question(text: str) -> str:
+    """Return a text as valid Unicode, and only the beginning and the end of a long one."""
+    text, half = _stored_form(text), _QUESTION_LETTERS // 2
+    return text if len(text) <= 2 * half else f"{text[:half]} {text[-half:]}"

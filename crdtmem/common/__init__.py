@@ -1,0 +1,1 @@
+"""Small helpers that several packages use. None of them knows a replica, a fact or a node."""

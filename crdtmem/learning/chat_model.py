@@ -1,0 +1,209 @@
+"""Asks a language model for a JSON object, through OpenAI's protocol or through a function.
+
+A call sends one request. More are sent only to learn what the server accepts: a refused parameter
+is replaced or left out, and a model whose answer is cut off, as after long reasoning, gets more
+tokens. What worked is remembered. After an unexplained refusal a plain question is sent, to tell a
+server that refuses one question from one that refuses all.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+from collections.abc import Awaitable, Callable, Mapping
+from http import HTTPStatus
+from typing import Any, Final
+
+from crdtmem.common.callbacks import run_callback
+from crdtmem.errors import ConfigError, CrdtmemError, InvalidValue
+from crdtmem.recall.model_errors import (
+    CHECK_SETTINGS,
+    Response,
+    check_finish,
+    outcome_of,
+    timed_out,
+)
+from crdtmem.recall.model_service import ModelService
+
+Complete = Callable[[str, str], Awaitable[str] | str]
+"""Returns a model's answer to a system message and a user's message."""
+
+_RESPONSE_BYTES: Final = 256 * 1024
+_REASONING_TOKENS: Final = 4_096
+_TOKEN_START: Final = re.compile(r"[<\[\]](?=[^\s\d])")
+"""How special tokens begin, such as ``<|im_end|>``, ``</s>`` and ``[INST]``; not ``x < 5``."""
+_THOUGHTS: Final = re.compile(
+    r"\A(.*(</(think|thinking|thought)>|\[/THINK])|\s*(<(think|thinking|thought)>|\[THINK]).*)",
+    re.DOTALL,
+)
+"""Reasoning before an answer. Its opening tag is missing if the prompt's template ends in that."""
+
+
+def quoted(text: object, most_characters: int) -> str:
+    """Return the beginning of a text as a JSON string in which no special token is left."""
+    valid = str(text)[:most_characters].encode("utf-8", "replace").decode()
+    return _TOKEN_START.sub(
+        lambda found: f"\\u{ord(found[0]):04x}", json.dumps(valid, ensure_ascii=False)
+    )
+
+
+class ChatModel:
+    """The model ``model`` at ``url``, in the ``role`` by which errors name it.
+
+    Its answers should follow the JSON ``schema``, within ``tokens``; an answer that is cut off gets
+    up to ``most_tokens``. Every server should accept ``plain_question``. ``timeout_ms`` limits a
+    whole call.
+    """
+
+    def __init__(
+        self,
+        url: str,
+        model: str,
+        *,
+        role: str,
+        key: str,
+        headers: Mapping[str, str] | None,
+        timeout_ms: int,
+        schema: Mapping[str, Any],
+        tokens: int,
+        most_tokens: int = _REASONING_TOKENS,
+        plain_question: str,
+    ) -> None:
+        self._service = ModelService(url, "chat/completions", f"the {role} {model}", key, headers)
+        self._most_tokens = most_tokens
+        self.label = self._service.label
+        self._model = model
+        self._timeout_s = timeout_ms / 1_000
+        self._plain_question = plain_question
+        shape = {"name": role, "strict": True, "schema": schema}
+        self._parameters: dict[str, Any] = {
+            "response_format": {"type": "json_schema", "json_schema": shape},
+            "max_tokens": tokens,
+            "temperature": 0,
+        }
+
+    async def __call__(self, instructions: str, question: str) -> str:
+        """Return the model's answer, without its reasoning.
+
+        Raises ``Unreachable`` if a later attempt may succeed, ``ConfigError`` if no question will
+        with these settings, and ``InvalidValue`` if this question is refused.
+        """
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                return await self._ask(instructions, question)
+        except TimeoutError:
+            raise timed_out(self.label, self._timeout_s) from None
+
+    async def _ask(self, instructions: str, question: str) -> str:
+        parameters = self._parameters
+        while True:
+            response = await self._post(instructions, question, parameters)
+            if response.status == HTTPStatus.OK:
+                answer, is_cut = self._answer(response)
+                if is_cut and (larger := self._with_more_tokens(parameters)):
+                    parameters = larger
+                    continue
+                # Only now: a refusal may name a parameter just because it echoes the question.
+                # A text on which the model never ends must not raise the limit for all others.
+                if not is_cut:
+                    self._parameters = parameters
+                return answer
+            if not response.is_unexplained:
+                raise response.error(self.label)
+            if (simpler := _without_refused(parameters, response.body)) is None:
+                plain = await self._post(instructions, self._plain_question, parameters)
+                is_up = plain.status == HTTPStatus.OK
+                raise response.refusal(self.label) if is_up else plain.error(self.label)
+            parameters = simpler
+
+    def _with_more_tokens(self, parameters: dict[str, Any]) -> dict[str, Any] | None:
+        name = "max_tokens" if "max_tokens" in parameters else "max_completion_tokens"
+        for tokens in (_REASONING_TOKENS, self._most_tokens):
+            if parameters.get(name, tokens) < tokens:
+                return {**parameters, name: tokens}
+        return None
+
+    async def _post(self, instructions: str, question: str, parameters: dict[str, Any]) -> Response:
+        messages = [
+            {"role": "system", "content": instructions},
+            {"role": "user", "content": question},
+        ]
+        asked = {"model": self._model, "messages": messages, **parameters}
+        async with self._service.session() as session:
+            return await self._service.post(session, asked, [question], _RESPONSE_BYTES)
+
+    def _answer(self, response: Response) -> tuple[str, bool]:
+        """Return what the model says after its reasoning, and whether it ran out of tokens."""
+        if len(response.body) > _RESPONSE_BYTES:
+            raise InvalidValue(
+                f"{self.label} answers with more than {_RESPONSE_BYTES:,} bytes",
+                hint="choose a server that keeps to the limit of tokens",
+            )
+        try:
+            choice = response.json()["choices"][0]
+            check_finish(choice.get("finish_reason"), label=self.label)
+            check_finish(choice["message"].get("refusal") and "refusal", label=self.label)
+            content = choice["message"].get("content")
+        except (TypeError, LookupError, AttributeError):
+            raise ConfigError(
+                f"{self.label} answers with no chat completion, {response.summary}",
+                hint=CHECK_SETTINGS,
+            ) from None
+        return _said(content), choice.get("finish_reason") == "length"
+
+
+class FunctionModel:
+    """A model behind a function, such as a framework's. It is called like a ``ChatModel``."""
+
+    def __init__(
+        self, complete: Complete, label: str, timeout_ms: int, plain_question: str
+    ) -> None:
+        self._complete, self._label = complete, label
+        self._timeout_s = timeout_ms / 1_000
+        self._plain_question = plain_question
+
+    async def __call__(self, instructions: str, question: str) -> str:
+        """Answer or raise as ``ChatModel`` does; an error of unknown kind is raised unchanged."""
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                outcome = await self._ask(instructions, question)
+                if isinstance(outcome, Response) and outcome.is_unexplained:
+                    plain = await self._ask(instructions, self._plain_question)
+                    outcome = outcome.refusal(self._label) if isinstance(plain, str) else plain
+        except TimeoutError:
+            raise timed_out(self._label, self._timeout_s) from None
+        if isinstance(outcome, str):
+            return outcome
+        raise outcome.error(self._label) if isinstance(outcome, Response) else outcome
+
+    async def _ask(self, instructions: str, question: str) -> str | Response | CrdtmemError:
+        try:
+            return _said(await run_callback(self._complete, instructions, question))
+        except CrdtmemError as error:
+            return error
+        except Exception as error:
+            if (outcome := outcome_of(error, self._label, question)) is None:
+                raise
+            return outcome
+
+
+def _said(content: object) -> str:
+    """Return the text of a message without reasoning; ``content`` may be a list of parts."""
+    if isinstance(content, list):
+        parts = [part for part in content if isinstance(part, dict) and part.get("type") == "text"]
+        content = "".join([str(part.get("text", "")) for part in parts])
+    return _THOUGHTS.sub("", content).strip() if isinstance(content, str) else ""
+
+
+def _without_refused(parameters: dict[str, Any], refusal: bytes) -> dict[str, Any] | None:
+    """Return the parameters without the first that a refusal names; ``None`` if it names none."""
+    words = re.sub(rb"json[ _]schema|response format", b"response_format", refusal.lower())
+    refused = next((name for name in parameters if name.encode() in words), None)
+    if refused is None:
+        return None
+    rest = {name: value for name, value in parameters.items() if name != refused}
+    if refused == "max_tokens":
+        # The models that want this name reason, and count that among their tokens.
+        rest["max_completion_tokens"] = _REASONING_TOKENS
+    return rest

@@ -1,0 +1,173 @@
+"""Compares concurrent lessons (``concurrent_facts``) by durable tasks, with any kind of source.
+
+The key and the home of a task follow from its facts, so all learners that find a comparison add one
+task. A comparison that fails waits in the queue, and holds up no other. A worker runs only while
+the queue has tasks, so a space without concurrent facts gets no claims.
+
+Each comparison is a task in a subspace such as ``memories/comparing``, and shows the model the
+nearest 60 of up to 500 concurrent facts. If the model fails, the task is tried 20 times over three
+days, and then stays ``failed`` until you retry it. ``wait_for_learning`` does not wait for
+comparisons.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from typing import Final, Protocol
+
+from crdtmem.api.facts import Fact
+from crdtmem.api.session import Session
+from crdtmem.api.tasks.tasks import Task
+from crdtmem.common.backoff import Backoff
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.entries import SEQUENCE_BITS
+from crdtmem.crdt.space_names import space_text
+from crdtmem.crdt.subjects import is_refused_as_erased
+from crdtmem.crdt.turns import text_digest
+from crdtmem.errors import Closed, CrdtmemError, Unreachable
+from crdtmem.learning.concurrent_facts import (
+    COMPARING,
+    ConcurrentFacts,
+    Lesson,
+    Lessons,
+    follow,
+)
+
+_log = logging.getLogger("crdtmem.learning")
+
+_CONCURRENCY: Final = 2
+_FACTS_PER_TASK: Final = 500
+_MOST_CLAIMS: Final = 20
+_RETRY_MS, _LONGEST_RETRY_MS = 1_000, 86_400_000
+"""With these pauses, the claims of a task last for three days."""
+
+_FIRST_PAUSE_S, _LONGEST_PAUSE_S = 1.0, 60.0
+_BUSY_CHECK_S, _IDLE_CHECK_S = 5.0, 60.0
+"""How often the queue is counted, which also finds a task that an operator has retried."""
+
+
+class Comparer(Lessons, Protocol):
+    """Asks a model how the facts of concurrent lessons relate."""
+
+    def questions(
+        self, lesson: Lesson, others: Sequence[Lesson]
+    ) -> Iterable[tuple[Lesson, Sequence[Fact]]]:
+        """Return the lessons to ask about, each with the facts to show."""
+
+    async def compare(self, source_id: str, fact_ids: Sequence[str], attempt: int) -> None:
+        """Store the missing verdicts between a source's facts and others; attempts count from 1."""
+
+
+@asynccontextmanager
+async def comparing(
+    session: Session, comparers: Mapping[SpaceName, Comparer]
+) -> AsyncIterator[None]:
+    """Compare the concurrent lessons of some spaces in the background, until the block ends."""
+    session, slots = session.session(author=""), asyncio.Semaphore(_CONCURRENCY)
+    finders, jobs = [], []
+    for space, comparer in comparers.items():
+        queue = _Queue(session, space, comparer, slots)
+        finders.append(ConcurrentFacts(session, space, comparer, queue.add))
+        jobs.append(asyncio.create_task(_repeat(queue.work, space)))
+    jobs.append(asyncio.create_task(_repeat(lambda: follow(session, finders), finders[0].space)))
+    try:
+        yield
+    finally:
+        await _cancel(jobs)
+
+
+async def _repeat(job: Callable[[], Awaitable[None]], space: SpaceName) -> None:
+    """Run a job again and again until the memory is closed, with a pause after a failure."""
+    pauses, name = Backoff(_FIRST_PAUSE_S, _LONGEST_PAUSE_S), space_text(space)
+    while True:
+        try:
+            await job()
+        except Closed:
+            return
+        except CrdtmemError as error:
+            _log.warning("comparing facts in %s goes on in %.0f s: %s", name, pauses.pause_s, error)
+            await pauses.wait()
+        except Exception:
+            _log.exception("comparing facts in %s has ended by a defect", name)
+            raise
+
+
+class _Queue:
+    """Adds the tasks for the concurrent lessons of a space, and works on them."""
+
+    def __init__(
+        self, session: Session, space: SpaceName, comparer: Comparer, slots: asyncio.Semaphore
+    ) -> None:
+        self._session = session
+        self._space = space
+        self._comparer = comparer
+        self._slots = slots
+        self._tasks = session.space(*space, COMPARING).tasks
+        self._added = asyncio.Event()
+
+    async def add(self, lesson: Lesson, others: Sequence[Lesson], deleted_id: str) -> None:
+        """Add the tasks that compare a lesson with some concurrent ones."""
+        for asked, shown in self._comparer.questions(lesson, others):
+            facts = sorted(shown, key=lambda fact: fact.order)
+            for start in range(0, len(facts), _FACTS_PER_TASK):
+                await self._add_task(asked, facts[start : start + _FACTS_PER_TASK], deleted_id)
+
+    async def _add_task(self, lesson: Lesson, facts: Sequence[Fact], deleted_id: str) -> None:
+        source, compared = lesson.source, (*lesson.facts, *facts)
+        writer = self._session.session(about=source.about)
+        if source.context is not None:
+            writer = writer.made_from(source.context)
+        await writer.space(*self._space, COMPARING).tasks.add(
+            {"source": source.id, "facts": [fact.id for fact in facts]},
+            key=text_digest(" ".join([fact.dot for fact in compared]) + deleted_id),
+            # These facts were here first, so their replica is usually the nearest.
+            home=facts[-1].order[1] >> SEQUENCE_BITS,
+            max_claims=_MOST_CLAIMS,
+            retry_ms=_RETRY_MS,
+            longest_retry_ms=_LONGEST_RETRY_MS,
+        )
+        self._added.set()
+
+    async def work(self) -> None:
+        """Work until the queue is empty, and then wait for a task."""
+        if await self._has_tasks():
+            worker = asyncio.create_task(
+                self._tasks.work(self._work_on, concurrency=_CONCURRENCY, stop=asyncio.Event())
+            )
+            try:
+                while not worker.done() and await self._has_tasks():
+                    await asyncio.wait([worker], timeout=_BUSY_CHECK_S)
+                if worker.done():
+                    worker.result()
+            finally:
+                await _cancel([worker])
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_IDLE_CHECK_S):
+                await self._added.wait()
+
+    async def _has_tasks(self) -> bool:
+        self._added.clear()
+        counts = await self._tasks.counts()
+        return bool(counts.waiting or counts.claimed)
+
+    async def _work_on(self, task: Task) -> None:
+        try:
+            async with self._slots:
+                await self._comparer.compare(task.value["source"], task.value["facts"], task.claims)
+        except CrdtmemError as error:
+            if not is_refused_as_erased(error):
+                raise
+        except Exception as error:
+            # The task stores its error, and those of other libraries may quote a turn or a key.
+            raise Unreachable(
+                f"the comparison raised {type(error).__name__}", hint="see the learner's log"
+            ) from error
+
+
+async def _cancel(jobs: Sequence[asyncio.Task[None]]) -> None:
+    for job in jobs:
+        job.cancel()
+    await asyncio.gather(*jobs, return_exceptions=True)

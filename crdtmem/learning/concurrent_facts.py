@@ -1,0 +1,264 @@
+"""Finds the facts that were learned without knowledge of each other, and asks no model for that.
+
+A *lesson* is the facts that a model has found in one source, such as a turn, together with the
+context that was read for the question. Two lessons of one owner are concurrent if neither context
+covers the other's facts: their regions were apart, or their learners raced.
+
+The finder follows the change feed, and checks each lesson against those that arrived before it.
+Invariant: all concurrent lessons within a saved cursor have been reported. Two cursors must not be
+merged, since neither covers the pairs across them; each alone is a valid place to resume.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final, Protocol
+
+from crdtmem.api.backend import ChangeFeed
+from crdtmem.api.facts import Fact
+from crdtmem.api.facts.orphans import versions_of
+from crdtmem.api.session import Session
+from crdtmem.api.shards.tenants import joined_at
+from crdtmem.common.bounded_dict import BoundedDict
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, parse_dot
+from crdtmem.crdt.folds import awaited_context
+from crdtmem.crdt.text.spelling import composed
+from crdtmem.crdt.turns import NO_TURNS, text_digest
+from crdtmem.crdt.verdicts import other_of
+from crdtmem.crdt.version_vector import Context, VersionVector
+from crdtmem.errors import HistoryGap, InvalidToken, NotCovered
+from crdtmem.replica.changes import Change, Lagging
+
+COMPARING: Final = "comparing"
+"""The subspace with the cursor, and with the tasks of comparisons."""
+
+_CURSOR: Final = "cursor"
+_READS_PER_SAVE: Final = 200
+"""A finder that starts again reads about so many facts a second time."""
+
+_OWNERS_KEPT: Final = 10_000
+_MOST_RELATED: Final = 100
+"""So many facts are read at most, along the verdicts of a deleted fact."""
+
+_DELETED_KEPT: Final = 5_000
+"""The most deleted facts of a space whose verdicts are remembered."""
+
+
+@dataclass(frozen=True, slots=True)
+class Lesson:
+    """The facts that were learned from one source, and still have their learned text."""
+
+    source: Fact
+    facts: Sequence[Fact]
+    read: Context | None
+    """The writes that the model could be shown; ``None`` if that is no longer known."""
+    related: Sequence[tuple[str, str]] = ()
+    """The ids of a new and of a known fact, for each pair that the model has related."""
+    call: str = ""
+    """A name for the lessons of one call and commit, which the model has seen together."""
+
+    def has_seen(self, fact: Fact) -> bool:
+        """Return whether a fact is known to have been there when this lesson was learned."""
+        return self.read is not None and any(map(self.read.vector.covers, fact.observed.dots))
+
+
+class Lessons(Protocol):
+    """Tells where the facts of a space were learned, and which of them belong together."""
+
+    def owner(self, fact: Fact) -> Mapping[str, str]:
+        """Return the scopes within which a fact is compared; none for the whole space."""
+
+    async def lesson_of(self, fact: Fact) -> Lesson | None:
+        """Return the lesson of a fact's source, or ``None`` if the fact was not learned.
+
+        The given fact and those of the lesson may lack their verdicts.
+        """
+
+
+Report = Callable[[Lesson, Sequence[Lesson], str], Awaitable[None]]
+"""Durably notes that a lesson is concurrent with some that arrived before it.
+
+The text is empty, or the id of a deleted fact because of which they need another comparison.
+"""
+
+
+class ConcurrentFacts:
+    """Reports the concurrent lessons of a space, each pair at least once: see ``follow``."""
+
+    def __init__(
+        self, session: Session, space: SpaceName, lessons: Lessons, report: Report
+    ) -> None:
+        self.space = space
+        self.unsaved_reads = 0
+        """The work since the cursor was saved; a report counts as enough for a save."""
+        self._backend = session._backend
+        self._facts = session.space(*space).facts
+        self._lessons = lessons
+        self._report = report
+        self._start = VersionVector()
+        self._checked: dict[str, VersionVector] = {}
+        self._call: object = None
+        self._before_call = VersionVector()
+        self._related_to_deleted = BoundedDict[str, tuple[str, ...]](_DELETED_KEPT)
+
+    async def check_present(self) -> None:
+        """Check all facts, as if they had arrived in the order of their writing."""
+        visited: set[str] = set()
+        self._call = None
+        async for newest in self._facts.every(where=NO_TURNS, everybody=True):
+            self.unsaved_reads += 1
+            if newest.evidence and (owner := repr(self._lessons.owner(newest))) not in visited:
+                visited.add(owner)
+                checked, done = VersionVector(), set[str]()
+                for fact in reversed(await self._of_same_owner(newest)):
+                    if fact.id not in done:
+                        done |= await self._check(fact, checked)
+
+    async def start_at(self, cursor: Context) -> None:
+        """Take the facts within a cursor as checked. The cursor may cover other shards too."""
+        joined = await joined_at(self._backend, self.space)
+        self._start, self._checked = cursor.vector.meet(joined.vector), {}
+        self._related_to_deleted.clear()
+
+    async def check_changes(self, changes: Sequence[Change], cursor: Context) -> None:
+        """Check the facts that got a claim or were deleted by changes that end at ``cursor``."""
+        written: dict[str, set[int | None]] = {}
+        for change in changes:
+            written.setdefault(change.key, set()).add(parse_dot(change.dot))
+            self._related_to_deleted.pop(change.key, None)
+        done: set[str] = set()
+        for key, dots in written.items():
+            self.unsaved_reads += 1
+            if key in done:
+                continue
+            if (fact := await self._facts._without_verdicts(key, cursor)) is None:
+                await self._check_former_relatives(key)
+            # Verdicts and labels write no claim, so a comparison causes no further one.
+            elif fact.evidence and not dots.isdisjoint(fact.observed.dots):
+                owner = repr(self._lessons.owner(fact))
+                done |= await self._check(fact, self._checked.setdefault(owner, self._start.copy()))
+        if len(self._checked) > _OWNERS_KEPT:
+            await self.start_at(cursor)
+
+    async def _check_former_relatives(self, deleted_id: str, *further_ids: str) -> None:
+        """Report the lessons that only a deleted fact has related to each other.
+
+        If Lima replaced Oslo, and Oslo replaced Rome, then Rome holds again once Oslo is undone.
+        The model has never seen Rome beside Lima.
+        """
+        reached, standing = [deleted_id, *further_ids], list[Lesson]()
+        for name in reached:
+            if (fact := await self._facts.get(name)) is None:
+                related = await self._former_relatives(name)
+            else:
+                related = tuple(fact.replaced_by)
+                if not related and (lesson := await self._lessons.lesson_of(fact)):
+                    if others := [one for one in standing if one.source.id != lesson.source.id]:
+                        await self._report(lesson, others, deleted_id)
+                    standing.append(lesson)
+            reached += sorted({*related} - {*reached})[: _MOST_RELATED - len(reached)]
+        self.unsaved_reads += len(reached) - 1
+
+    async def _former_relatives(self, deleted_id: str) -> tuple[str, ...]:
+        """Return the ids that the verdicts of a deleted fact have named.
+
+        They are remembered until the fact changes. Otherwise each deletion in a long line of
+        replaced facts would read the histories of all earlier ones again.
+        """
+        if (related := self._related_to_deleted.get(deleted_id)) is None:
+            versions = await versions_of(self._facts, deleted_id)
+            related = tuple({other_of(one.field) for one in versions} - {""})
+            if versions:
+                self._related_to_deleted.put(deleted_id, related)
+        return related
+
+    async def _check(self, fact: Fact, checked: VersionVector) -> set[str]:
+        """Check a fact's lesson against the owner's facts in ``checked``, and add it to them.
+
+        Returns the ids of the lesson's facts, which need no check of their own.
+        """
+        if (lesson := await self._lessons.lesson_of(fact)) is None:
+            return set()
+        for own_id, known_id in lesson.related:
+            # A fact that was deleted during the model's call has got no verdict.
+            if await self._facts._without_verdicts(known_id) is None:
+                await self._check_former_relatives(known_id, own_id)
+        # The lessons of one commit arrive in a row, and are not checked against each other.
+        if not lesson.call or self._call != (lesson.call, lesson.read):
+            self._call, self._before_call = (lesson.call, lesson.read), checked.copy()
+        earlier = self._before_call
+        may_lack_facts = lesson.read is not None and not lesson.read.vector.dominates(earlier)
+        if may_lack_facts and (others := await self._concurrent(lesson, earlier)):
+            await self._report(lesson, others, "")
+            self.unsaved_reads += _READS_PER_SAVE
+        for dot in [dot for one in lesson.facts for dot in one.observed.dots]:
+            checked.join({dot >> SEQUENCE_BITS: dot & SEQUENCE_MASK})
+        return {one.id for one in lesson.facts}
+
+    async def _concurrent(self, lesson: Lesson, checked: VersionVector) -> list[Lesson]:
+        """Return the lessons within ``checked`` that are concurrent with one."""
+        found: list[Lesson] = []
+        visited = {fact.id for fact in lesson.facts}
+        for fact in await self._of_same_owner(lesson.source):
+            is_earlier = any(map(checked.covers, fact.observed.dots))
+            if not is_earlier or fact.id in visited or fact.replaced_by or lesson.has_seen(fact):
+                continue
+            other = await self._lessons.lesson_of(fact)
+            if other is not None and other.source.id != lesson.source.id:
+                visited.update([one.id for one in other.facts])
+                is_beside = lesson.call and (lesson.call, lesson.read) == (other.call, other.read)
+                if not (is_beside or all(map(other.has_seen, lesson.facts))):
+                    found.append(other)
+        return found
+
+    async def _of_same_owner(self, fact: Fact) -> list[Fact]:
+        """Return the facts of a fact's owner that cite a source, newest first."""
+        owner = self._lessons.owner(fact)
+        facts = self._facts.of(**owner) if owner else self._facts
+        listed = facts.every(where=NO_TURNS, everybody=True)
+        return [one async for one in listed if one.evidence and self._lessons.owner(one) == owner]
+
+
+async def follow(session: Session, finders: Sequence[ConcurrentFacts]) -> None:
+    """Run some finders until cancelled. Without a usable cursor, they check all facts first.
+
+    They share one feed, since the groups of a space would take all feeds of a connection.
+    """
+    first, *more = spaces = [finder.space for finder in finders]
+    key = f"{_CURSOR} {text_digest(repr(spaces))}" if more else _CURSOR
+    register = session.space(*first, COMPARING).register(key)
+    open_feed = partial(session._backend.changes, None if more else first, redacted=True)
+    for saved in (await register.read()).siblings[:1]:
+        with suppress(HistoryGap, NotCovered, InvalidToken):
+            async with await open_feed(after=awaited_context(Context.of(saved.value))) as feed:
+                await _check_feed(feed, finders, register.set)
+        finders[0].unsaved_reads += _READS_PER_SAVE
+    async with await open_feed() as feed:
+        for finder in finders:
+            await finder.check_present()
+        await _check_feed(feed, finders, register.set)
+
+
+async def _check_feed(
+    feed: ChangeFeed, finders: Sequence[ConcurrentFacts], save: Callable[[str], Any]
+) -> None:
+    by_space = {tuple(map(composed, finder.space)): finder for finder in finders}
+    for finder in finders:
+        await finder.start_at(feed.cursor)
+    while True:
+        if sum(finder.unsaved_reads for finder in finders) >= _READS_PER_SAVE:
+            await save(str(feed.cursor))
+            for finder in finders:
+                finder.unsaved_reads = 0
+        part = await feed.next()
+        changed: dict[SpaceName, list[Change]] = {}
+        for change in () if isinstance(part, Lagging) else part.changes:
+            if change.datatype == "fact":
+                changed.setdefault(tuple(map(composed, change.space)), []).append(change)
+        for space, changes in changed.items():
+            if space in by_space:
+                await by_space[space].check_changes(changes, feed.cursor)

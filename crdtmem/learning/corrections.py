@@ -1,0 +1,72 @@
+"""Tells whether the facts of a turn are still as they were learned.
+
+A mark has the digests of its facts' texts. A mark of 0.5.0 has none, but shares its commit with its
+facts, so a fact with another author or a later time was corrected. An import gives all entries new
+times. A fact that has the mark's author is then *doubtful*: it may or may not have been corrected.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.orphans import versions_of
+from crdtmem.crdt.fact_ids import cited_facts
+from crdtmem.crdt.turns import LEARNED, LEARNED_FIELD, learned_key, listed_in
+from crdtmem.learning.marks import Mark
+from crdtmem.learning.turns import is_in_history
+
+
+class OwnFacts(NamedTuple):
+    """The facts that were learned from a turn, in the order of its mark."""
+
+    facts: Sequence[Fact]
+    doubtful: Sequence[Fact]
+
+
+async def intact_facts(facts: Facts, turn: Fact) -> OwnFacts | None:
+    """Return a turn's facts; ``None`` if the turn or one of them is gone, ended or corrected."""
+    ids = listed_in(turn.metadata.get(LEARNED), "facts")
+    own = [fact for name in ids if (fact := await facts.get(name))]
+    if len(own) < len(ids) or any(map(has_end, (turn, *own))):
+        return None
+    corrected = {fact.id: await is_corrected(facts, fact, turn) for fact in own}
+    beside = facts.of(**turn.scopes)
+    # An undo takes the mark back too, so only the history knows of those facts.
+    if any(corrected.values()) or await is_in_history(beside, learned_key(turn.id, len(ids))):
+        return None
+    return OwnFacts(own, [fact for fact in own if corrected[fact.id] is None])
+
+
+def has_end(fact: Fact) -> bool:
+    """Return whether a fact is replaced, or was given an end of its validity."""
+    return bool(fact.replaced_by) or fact.invalid_at_us is not None
+
+
+async def turn_of(facts: Facts, fact: Fact) -> Fact | None:
+    """Return the turn whose mark lists a fact."""
+    for name in cited_facts(fact.evidence)[:1]:
+        turn = await facts._without_verdicts(name)
+        if turn is not None and fact.id in listed_in(turn.metadata.get(LEARNED), "facts"):
+            return turn
+    return None
+
+
+async def is_corrected(facts: Facts, fact: Fact, turn: Fact) -> bool | None:
+    """Return whether a fact has changed since it was learned from a turn; ``None`` in doubt."""
+    mark = Mark.of(turn.metadata.get(LEARNED))
+    if fact.contested:
+        return True
+    if fact.id in mark.digests:
+        return not mark.lists(fact.id, fact)
+    writes = [one for one in await versions_of(facts, turn.id) if one.field == LEARNED_FIELD]
+    if not writes:
+        return None
+    if fact.author not in {one.author for one in writes}:
+        return True
+    if turn.recorded_at_us > (fact.created_at_us or 0):
+        return None  # An import has written the turn again.
+    if fact.recorded_at_us == writes[0].physical_us:
+        return False
+    return True if fact.recorded_at_us > writes[-1].physical_us else None

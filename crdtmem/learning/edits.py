@@ -1,0 +1,228 @@
+"""Handles a user's message that is sent again under its id, within a named conversation.
+
+That may be an edit, a regeneration, a redelivery, or a new message of a client whose counter has
+started again. Only an *evident* edit or regeneration deletes: that of the conversation's last
+message, or of a message whose neighbour is the same in the passed history. An edit must also be
+recent. In doubt an ending (``crdt.verdicts``) takes the old text out of prompts.
+
+Invariants: a turn that the passed history has is never touched. A turn that it merely lacks may
+have been trimmed, so it stays too.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.fact import began_us
+from crdtmem.api.facts.linked import WITHDRAWN, highest_trust, learned_facts, learned_ids, linked_to
+from crdtmem.api.facts.messages import USER, Message
+from crdtmem.api.facts.orphans import was_deleted_as
+from crdtmem.api.facts.replies import place_of
+from crdtmem.api.facts.verdicts import ending, withdrawal
+from crdtmem.crdt.datatypes.fact import SCOPES
+from crdtmem.crdt.turns import MESSAGE, RESENT, SPEAKERS, TURNS, USER_TURN, text_digest
+from crdtmem.errors import ConditionFailed, UnknownName
+from crdtmem.learning.turns import is_in_history, parts_of, turn_id
+
+_log = logging.getLogger("crdtmem.agent")
+
+_EDIT_US: Final = 6 * 3_600_000_000
+"""After this time, another text under a message's id is more likely a new message than an edit."""
+
+
+class _Exchange(NamedTuple):
+    """The turns of one stored message, which a filter may have left out, and of its answers."""
+
+    asked: list[Fact]
+    answers: list[Fact]
+
+
+def identified(said: Sequence[Message]) -> list[Message]:
+    """Return the user's messages with an id that no other message of the user has."""
+    asked = [one for one in said if one.role == USER and one.id]
+    uses = Counter([one.id for one in asked])
+    return [one for one in asked if uses[one.id] == 1]
+
+
+async def replaces_turns(facts: Facts, questions: Sequence[Message]) -> bool:
+    """Return whether some messages have stored answers, or other stored texts."""
+    marked = await _marked_turns(facts, questions)
+    return any({one.id for one in turns} - _ids(facts, [asked]) for asked, turns in marked)
+
+
+async def may_return(facts: Facts, answer: Message, question: Message | None) -> bool:
+    """Return whether an answer was only withdrawn, and its question, if known, is still stored."""
+    if question is not None and (asked := _ids(facts, [question])):
+        if await facts.get(min(asked)) is None:
+            return False
+    return await was_deleted_as(WITHDRAWN, facts, min(_ids(facts, [answer])))
+
+
+class Edits:
+    """Compares a passed history with a conversation's ``facts``.
+
+    ``deleted`` collects the deleted memories, and ``edited`` the messages that have a new text.
+    """
+
+    def __init__(self, facts: Facts, said: Sequence[Message]) -> None:
+        self.deleted: list[Fact] = []
+        self.edited: list[Message] = []
+        self._facts = facts
+        self._said = said
+        self._passed_ids = _ids(facts, said)
+        self._passed_texts = {part.text for one in self._asked() for _, part in parts_of(one, 0)}
+
+    def _asked(self) -> list[Message]:
+        return [one for one in self._said if one.role == USER]
+
+    async def resend(self, questions: Sequence[Message]) -> None:
+        """Make room for the messages that a model is about to answer."""
+        for question, turns in await _marked_turns(self._facts, questions):
+            own, last = _ids(self._facts, [question]), _last_exchange(turns)
+            await self._revive([one for one in turns if one.id in own])
+            if not all(one.id in own for one in last.asked):
+                await self._replace(question, last)
+            elif last.answers and await self._is_in_place(question, last):
+                await self._withdraw(last.answers)
+
+    async def apply_transcript(self) -> None:
+        """Apply the edits in a transcript. An outdated transcript changes nothing."""
+        for question, turns in await _marked_turns(self._facts, identified(self._said)):
+            last, first = _last_exchange(turns), next(parts_of(question, 0), None)
+            if first and any(one.id not in self._passed_ids for one in last.asked):
+                if not await is_in_history(self._facts, first[0]):
+                    await self._replace(question, last)
+
+    async def rewind(self, questions: Sequence[Message]) -> None:
+        """Delete the messages with some ids, which a framework has taken back."""
+        for _, turns in await _marked_turns(self._facts, questions):
+            last = _last_exchange(turns)
+            await self._withdraw(last.asked + last.answers)
+
+    async def _replace(self, question: Message, old: _Exchange) -> None:
+        if all(one.text in self._passed_texts for one in old.asked):
+            return
+        self.edited.append(question)
+        sent_us = question.at_us or self._facts._backend.now_us()
+        is_recent = abs(sent_us - began_us(old.asked[0])) <= _EDIT_US
+        if is_recent and await self._is_in_place(question, old):
+            await self._withdraw(old.asked + old.answers)
+        else:
+            await self._set_aside(old, with_facts=is_recent)
+
+    async def _is_in_place(self, question: Message, old: _Exchange) -> bool:
+        """Return whether a message stands in the passed history where an exchange stood."""
+        facts, first = self._facts, (old.asked + old.answers)[0]
+        own = {**TURNS, **{name: None for name in SCOPES if name not in facts.scopes}}
+        mark, created_us = text_digest(question.id), place_of(first)[0]
+        since = {"created_at_us": {"gte": created_us}, f"metadata.{MESSAGE}": {"ne": mark}}
+        listed = await facts.get_all(where={**own, **since})
+        later = [one for one in listed if place_of(one) > place_of(first)]
+        asked = self._asked()
+        at = [one.id for one in asked].index(question.id)
+        marks = [one.metadata.get(MESSAGE) for one in later]
+        if any(one.id and text_digest(one.id) in marks for one in asked[:at]):
+            return False  # An earlier message has been sent or answered again since.
+        if not any(marks) and not any(one.source == USER_TURN for one in later):
+            return True
+        for answer in self._said[: self._said.index(asked[at])][-1:]:
+            for _, part in [*parts_of(answer, 0)][:1] if answer.role != USER else ():
+                if not await facts.get_all(where={**own, "text": {"eq": part.text}}, limit=1):
+                    return False  # The passed history is that of another talk.
+        for neighbour, is_later in ((asked[:at][-1:], False), (asked[at + 1 :][:1], True)):
+            if (ids := _ids(facts, neighbour)) and (turn := await facts.get(min(ids))):
+                if (place_of(turn) > place_of(first)) == is_later:
+                    return True
+        return False
+
+    async def _withdraw(self, turns: Sequence[Fact]) -> None:
+        facts = self._facts
+        named = [one for one in turns if one.id not in self._passed_ids]
+        linked = await linked_to(facts, named, facts._trust)
+        linked = [one for one in linked if one.id not in self._passed_ids]
+        self.deleted += (gone := await facts._deleter().withdraw(named, linked))
+        level = logging.WARNING if any(one.kind for one in gone) else logging.INFO
+        _log.log(level, "a message that was sent again has deleted %s", [one.id for one in gone])
+
+    async def _set_aside(self, old: _Exchange, *, with_facts: bool) -> None:
+        """End an exchange, and perhaps its facts that have neither a mark nor a verdict."""
+        facts, ended = self._facts, old.asked + old.answers
+        if with_facts:
+            ended += [one for one in await self._learned(old.asked) if not one.kind]
+        unused_id = turn_id(facts, RESENT)
+        steps = [
+            ending(facts._space, one, unused_id, RESENT)
+            for one in ended
+            if not (one.verdicts or one.id in self._passed_ids or highest_trust(one) > facts._trust)
+        ]
+        if not steps:
+            return
+        try:
+            await facts._apply_all(steps)
+            outcome = f"prompts now leave out {[one.key for one in steps]}"
+        except (ConditionFailed, UnknownName) as error:
+            outcome = f"the earlier text stays in prompts, since {error.message}"
+        _log.warning(
+            "a message has the id of an earlier one, but is not evidently an edit. Nothing was "
+            "deleted, and %s. Give each new message an id of its own",
+            outcome,
+        )
+
+    async def _revive(self, turns: Sequence[Fact]) -> None:
+        """Remove the endings of turns that the user has sent again, and those of their facts."""
+        ended = [one for one in turns if one.verdicts]
+        for fact in (*await self._learned(ended), *ended):
+            for verdict in [one for one in fact.verdicts if one.judge == RESENT]:
+                with suppress(UnknownName):  # The fact has just been deleted.
+                    step = withdrawal(self._facts._space, fact.id, verdict.fact_id)
+                    await self._facts._apply(step)
+
+    async def _learned(self, turns: Sequence[Fact]) -> list[Fact]:
+        """Return the facts of some turns, with their verdicts across all conversations."""
+        facts = self._facts._with(scopes={})
+        return [one for t in turns for one in await learned_facts(facts, t.id, learned_ids(t))]
+
+
+def _ids(facts: Facts, said: Iterable[Message]) -> set[str]:
+    """Return the ids that the turns of some messages have, if these have ids themselves."""
+    return {turn_id(facts, key) for one in said if one.id for key, _ in parts_of(one, 0)}
+
+
+async def _marked_turns(
+    facts: Facts, questions: Sequence[Message]
+) -> list[tuple[Message, list[Fact]]]:
+    """Return the questions whose ids have stored texts or answers, each with these turns."""
+    if not questions or "session" not in facts.scopes:
+        return []
+    by_mark = {text_digest(one.id): one for one in questions}
+    found: dict[str, list[Fact]] = {mark: [] for mark in by_mark}
+    where = {f"metadata.{MESSAGE}": next(iter(by_mark))} if len(by_mark) == 1 else None
+    async for turn in facts.every(where=where):
+        mark = str(turn.metadata.get(MESSAGE))
+        if turn.source in SPEAKERS and turn.scopes == facts.scopes and mark in by_mark:
+            found[mark].append(turn)
+    return [(by_mark[mark], turns) for mark, turns in found.items() if turns]
+
+
+def _last_exchange(turns: Iterable[Fact]) -> _Exchange:
+    """Return the newest of the messages that have had one id, unless it was set aside."""
+    last = _Exchange([], [])
+    for turn in sorted(turns, key=place_of):
+        if any(one.judge == RESENT for one in turn.verdicts):
+            continue
+        if turn.source != USER_TURN:
+            last.answers.append(turn)
+        elif last.asked and not last.answers and _is_next_part(turn, last.asked[-1]):
+            last.asked.append(turn)
+        else:
+            last = _Exchange([turn], [])
+    return last
+
+
+def _is_next_part(turn: Fact, previous: Fact) -> bool:
+    return turn.recorded_at_us == previous.recorded_at_us

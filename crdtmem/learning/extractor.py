@@ -1,0 +1,81 @@
+"""Defines what a learner asks of an extractor."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from typing import Final, Protocol, cast
+
+from crdtmem.api.facts import Fact
+from crdtmem.common.older_pickles import reads_older_pickles
+
+TURNS_BEFORE: Final = 4
+"""The number of turns that an extractor gets before the user's turn."""
+
+MOST_TURNS: Final = 32
+LATER_CHARACTERS: Final = 8_000
+"""The limits of one call: the user's turns, and the characters of the messages after the first."""
+
+NEAREST_FIRST: Final = 10
+"""The known facts begin with so many nearest ones, which even a short question should have."""
+
+
+@reads_older_pickles
+@dataclass(frozen=True, slots=True)
+class NewFact:
+    """A fact that an ``Extractor`` has found in a turn, with its relations to known facts."""
+
+    text: str
+    """A short sentence that can be understood without the conversation."""
+    replaces: Sequence[str] = ()
+    """The ids of the known facts that it outdates."""
+    contradicts: Sequence[str] = ()
+    """The ids of those that cannot be true as well, although nothing has changed."""
+    repeats: Sequence[str] = ()
+    """The ids of those that say the same."""
+    kind: str = ""
+    """``"always"`` for identity, health, safety and how to answer; ``"wish"`` for a preference."""
+
+
+class Extractor(Protocol):
+    """Finds the facts in a user's turn, as ``ModelExtractor`` does.
+
+    It may also have ``ModelExtractor.extract_many``, which a learner calls when it is behind.
+
+    The extractor also compares facts that were learned concurrently, or whose linking fact was
+    deleted. Its ``replaces`` then stands only if one node stored both turns; otherwise the facts
+    conflict. If two learners learned the same turn, the answer with more facts stays without a
+    call, or the facts stay contested if the history lacks the answers.
+    """
+
+    name: str
+    """The name that is stored with its verdicts."""
+    version: str
+    """The version that is stored with its verdicts."""
+
+    async def extract(
+        self, turn: Fact, before: Sequence[Fact], known: Sequence[Fact]
+    ) -> Sequence[NewFact]:
+        """Return the facts that the user states in ``turn``.
+
+        ``before`` are the turns that precede it, the oldest first. ``known`` are the nearest facts
+        and those of the kind ``always``, the most important first. A second call for a turn has
+        further facts, which are close to those of the first answer. A later call has the facts
+        that were learned concurrently, and only the relations of its answer are stored.
+        Raise ``InvalidValue`` if this turn cannot be read; after any other error it is asked again.
+        """
+
+
+Answers = Sequence[Sequence[NewFact]]
+"""The facts of each of the user's turns in a question, or of the first few."""
+
+ExtractMany = Callable[[Sequence[Fact], Sequence[Fact], Sequence[Fact]], Awaitable[Answers]]
+
+
+def extract_many_of(extractor: Extractor) -> ExtractMany | None:
+    """Return an extractor's ``extract_many``, unless that bypasses an overriding ``extract``."""
+    for owner in (extractor, *type(extractor).__mro__):
+        for name in ("extract_many", "extract"):
+            if name in getattr(owner, "__dict__", ()):
+                return None if name == "extract" else cast("ExtractMany", getattr(extractor, name))
+    return None

@@ -1,0 +1,127 @@
+"""Keeps a request to forget, and the agent's confirmation, out of the memory.
+
+Both nearly always name the matter. The request's other clauses are stored, as in "Forget my old
+address. I am allergic to nuts." A model may also call ``forget`` unasked, so a message that neither
+asks for that nor repeats the matter is stored whole.
+
+A program may pass its whole transcript later, from any process. So a set for each conversation has
+the digests of the withheld messages; it is erased with the user.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from crdtmem.api.facts import Fact
+from crdtmem.api.facts.linked import learned_facts, learned_ids, telling
+from crdtmem.api.facts.messages import USER, Message
+from crdtmem.api.session import Session
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.datatypes.fact import SCOPES
+from crdtmem.crdt.fact_ids import fact_id
+from crdtmem.crdt.subjects import is_refused_as_erased
+from crdtmem.crdt.turns import MESSAGE, USER_TURN, text_digest
+from crdtmem.errors import ConditionFailed
+from crdtmem.learning.matters import (
+    Matter,
+    asks_only_to_forget,
+    asks_to_forget,
+    is_about,
+    sentences_of,
+    without_request,
+)
+from crdtmem.learning.turns import LEARNING
+
+
+def is_request(text: str, matters: Sequence[Matter], *, has_begun_turn: bool) -> bool:
+    """Return whether a user's message has asked to forget some matters.
+
+    Unless it has begun the turn that forgot them, it must name a matter, and ask for nothing else.
+    """
+    if not matters or without_request(text, matters) == text:
+        return False
+    return has_begun_turn or any(
+        asks_only_to_forget(one, matters) and is_about(one, matters) for one in sentences_of(text)
+    )
+
+
+def _is_fact_of_request(text: str, matters: Sequence[Matter]) -> bool:
+    """Return whether a learned fact only restates a matter, or the wish to have it forgotten."""
+    is_wish = asks_to_forget(text) and is_about(text, matters)
+    return is_wish or any(one.is_all_of(text) for one in matters)
+
+
+def _digest(text: str, mark: str) -> str:
+    """Return the name of a withheld text. Unless it asks to forget, a user may state it anew."""
+    return text_digest(f"{'' if asks_to_forget(text) else mark} {text.strip()}")
+
+
+def _digest_of(message: Message) -> str:
+    return _digest(message.text, text_digest(message.id) if message.role == USER else "")
+
+
+class ForgetRequests:
+    """The requests to forget of one conversation."""
+
+    def __init__(self, session: Session, space: SpaceName, scopes: Mapping[str, str]) -> None:
+        self._facts = session.space(*space).facts.of(**scopes)
+        persons = dict.fromkeys([*session.options.about, scopes["user"]])
+        beside = session.session(about=[*persons]).space(*space, LEARNING)
+        self._withheld = beside.set(f"withheld {fact_id(scopes)}")
+
+    async def last_question(self) -> Fact | None:
+        """Return the user's newest stored turn."""
+        absent = {name: None for name in SCOPES if name not in self._facts.scopes}
+        page = await self._facts.get_all(where={"source": USER_TURN, **absent}, limit=1)
+        return next(iter(page), None)
+
+    async def delete(self, request: Fact, matters: Sequence[Matter]) -> list[Fact]:
+        """Delete a stored request with its replies, and with its facts on the matters."""
+        facts, text = self._facts, str(request)
+        await self._note([_digest(text, str(request.metadata.get(MESSAGE, text_digest(""))))])
+        # A learner may have read the request since it was listed.
+        if (turn := await facts.get(request.id)) is None:
+            return []
+        learned = await learned_facts(facts, turn.id, learned_ids(turn))
+        going = [one for one in learned if _is_fact_of_request(str(one), matters)]
+        return await facts._deleter().delete([], [*going, *await telling(facts, [turn])])
+
+    async def screened(
+        self,
+        said: Sequence[Message],
+        matters: Sequence[Matter],
+        own: range,
+        *,
+        follows_request: bool,
+    ) -> list[Message]:
+        """Return some messages as they may be stored; a withheld message has no text.
+
+        ``own`` has the indexes of the messages of the turn that has forgotten the ``matters``.
+        ``follows_request`` says that this turn's request is known, and is not among them.
+        """
+        known, new, kept = {*await self._withheld.get()}, list[str](), list[Message]()
+        for at, message in enumerate(said):
+            digest, text = _digest_of(message), message.text
+            if message.role == USER:
+                follows_request = digest in known
+                text = "" if follows_request else text
+                if is_request(text, matters, has_begun_turn=at in own):
+                    follows_request, text = True, without_request(text, matters)
+                    new.append(digest)
+            elif follows_request or digest in known:
+                text = ""
+            elif at in own and is_about(text, matters):
+                text = ""
+                new.append(digest)
+            # With its id, the rest of a request would count as an edit.
+            kept.append(message if text == message.text else message._replace(text=text, id=""))
+        await self._note(new)
+        return kept
+
+    async def _note(self, digests: Sequence[str]) -> None:
+        try:
+            if digests:
+                await self._withheld.update(digests)
+        except ConditionFailed as error:
+            if not is_refused_as_erased(error):
+                raise

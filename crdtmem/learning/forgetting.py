@@ -1,0 +1,143 @@
+"""Forgets a matter at a user's wish, and reports what went and what still tells of it.
+
+``facts.linked`` has the rule. Memories that only share words with the matter are reported and not
+deleted, since that is a guess. A message may tell several matters, so its id alone names a fact
+only if the message says nothing else.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.linked import (
+    cited_ids,
+    held,
+    highest_trust,
+    is_learned,
+    learned_facts,
+    learned_ids,
+    of_same_owner,
+    repetitions_of,
+    telling,
+)
+from crdtmem.api.facts.prompt import line_of, shortened
+from crdtmem.crdt.turns import LEARNED, SPEAKERS, USER_TURN
+from crdtmem.learning.matters import says_more, sentences_of, words_of
+
+TEXT_ONLY: Final = "_text"
+"""Follows the id of a message, to name that message without the facts that were learned from it."""
+
+_LISTED: Final = 10
+_MOST_CHOICES: Final = 60
+_GONE_TOKENS: Final = 20
+_LINE_TOKENS: Final = 120
+_SEARCHED_WORDS: Final = 8
+
+
+class Forgotten(NamedTuple):
+    """The outcome of ``forget``."""
+
+    named: Fact
+    gone: Sequence[Fact] = ()
+    """All memories that were deleted."""
+    trusted: Sequence[Fact] = ()
+    """The memories that belong to the matter, and have a claim of higher trust."""
+    mentions: Sequence[Fact] = ()
+    """Other memories with its words, and its repetitions that a program has stored."""
+    choices: Sequence[Fact] = ()
+    """The facts of a named message, if the caller has to choose. Nothing is deleted then."""
+
+    @property
+    def along(self) -> list[Fact]:
+        """The deleted memories other than the named one."""
+        return [one for one in self.gone if one.id != self.named.id]
+
+    def next_steps(self) -> str:
+        """Return a text for a model, with the ids to forget next; empty if nothing is left."""
+        if self.choices:
+            ask = "Nothing was deleted, since that message tells several things. Which should go?"
+            alone = f"{_name_of(self.named)}: only the message and its replies; these facts stay"
+            return "\n".join([*_listed(ask, self.choices, _MOST_CHOICES), alone])
+        trusted = "A more trusted author has stated this, so it stays:"
+        mentions = "These memories still mention it; forget those that should go too:"
+        return "\n".join(_listed(trusted, self.trusted) + _listed(mentions, self.mentions))
+
+    def describe(self) -> str:
+        """Return the answer of the tool ``forget``."""
+        left = self.next_steps()
+        if self.choices:
+            return left
+        lines = [f"Not all of it is gone. {left}" if left else "Forgotten."]
+        if along := self.along:
+            lines.append("Deleted with it:")
+            lines += [f"- {line_of(shortened(one, _GONE_TOKENS))}" for one in along[:_LISTED]]
+        if len(along) > _LISTED:
+            lines.append(f"- {len(along) - _LISTED} more of its repetitions and messages")
+        return "\n".join(lines)
+
+
+def _name_of(fact: Fact) -> str:
+    """Return the id with which ``forget`` takes no fact that the caller has not seen."""
+    return fact.id + TEXT_ONLY if learned_ids(fact) else fact.id
+
+
+def _listed(heading: str, facts: Sequence[Fact], most: int = _LISTED) -> list[str]:
+    shown = [f"{_name_of(one)}: {line_of(shortened(one, _LINE_TOKENS))}" for one in facts[:most]]
+    more = ["There are more; recall finds them."] if len(facts) > most else []
+    return [heading, *shown, *more] if shown else []
+
+
+def question_on_unlearned(turn: Fact) -> str:
+    """Return the answer for a message whose several sentences wait for a learner; else nothing."""
+    if turn.source != USER_TURN or LEARNED in turn.metadata or len(sentences_of(str(turn))) < 2:
+        return ""
+    return (
+        "Nothing was deleted, since that message may tell several things, and none is a fact yet. "
+        "Use remember for those that should stay, and then forget:\n"
+        f"{turn.id}{TEXT_ONLY}: {line_of(shortened(turn, _LINE_TOKENS))}"
+    )
+
+
+async def is_from_conversation(facts: Facts, fact: Fact) -> bool:
+    """Return whether a memory is a turn or cites one, or whether a learner has stated it too."""
+    if any(one.source in SPEAKERS for one in (fact, *await held(facts, cited_ids(fact)))):
+        return True
+    equal = (await repetitions_of(facts, fact))[0] if fact.user or fact.verdicts else [fact]
+    return any(map(is_learned, equal))
+
+
+async def forget(facts: Facts, named: Fact, *, text_only: bool = False) -> Forgotten:
+    """Delete a fact or message with the repetitions, turns and replies that tell its matter."""
+    if highest_trust(named) > facts._trust:
+        await facts._deleter().delete([named], [])
+        return Forgotten(named, trusted=await held(facts, [named.id]))
+    told = [named]
+    if named.source in SPEAKERS:
+        told = [] if text_only else await learned_facts(facts, named.id, learned_ids(named))
+        if len(told) > 1 or (told and says_more(str(named), str(told[0]))):
+            return Forgotten(named, choices=told)
+    equal, stored = await repetitions_of(facts, told[0]) if told else ([], [])
+    turns = await telling(facts, [named, *equal])
+    # A large deletion takes several transactions. In this order, a second call finds the rest.
+    going = [one for one in (*turns, *equal[::-1]) if one.id != named.id]
+    # The record of a linked turn spares its facts.
+    last, going = ([], [*going, named]) if text_only else ([named], going)
+    gone = await facts._deleter().delete(last, going)
+    trusted = await held(facts, [named.id, *[one.id for one in going]])
+    mentions = {one.id: one for one in stored}
+    mentions |= {one.id: one for fact in told for one in await _mentions(facts, fact, turns)}
+    for fact in trusted:
+        mentions.pop(fact.id, None)
+    return Forgotten(named, gone[::-1], trusted, [*mentions.values()])
+
+
+async def _mentions(facts: Facts, fact: Fact, turns: Sequence[Fact]) -> list[Fact]:
+    """Return the memories with all words that a fact shares with its turn, or else has itself."""
+    said = {word for turn in turns if turn.id in cited_ids(fact) for word in words_of(str(turn))}
+    if not (words := words_of(str(fact)) & said or words_of(str(fact))):
+        return []
+    searched = [{"text": {"icontains": word}} for word in sorted(words)[:_SEARCHED_WORDS]]
+    found = await of_same_owner(facts, fact, {"AND": searched})
+    return [one for one in found if words <= words_of(str(one))]

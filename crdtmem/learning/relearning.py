@@ -1,0 +1,109 @@
+"""Lets turns be learned again: those that failed, or all of them for a better model.
+
+A turn is left alone if it was replaced, or if one of its facts was deleted, undone, corrected or
+replaced, since the model would state that fact again, perhaps in other words. ``old_turns`` reads
+the other turns, after all new turns.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.fact import began_us
+from crdtmem.api.session import Session
+from crdtmem.api.tasks.tasks import Task, Tasks
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.subjects import is_refused_as_erased
+from crdtmem.crdt.turns import LEARNED, USER_TURN
+from crdtmem.errors import ConditionFailed, CrdtmemError
+from crdtmem.learning.backlog import (
+    AGAIN,
+    ALL_TURNS,
+    FAILED_TURNS,
+    RELEARN,
+    QueuedTurn,
+    open_tasks,
+    tasks_in,
+)
+from crdtmem.learning.corrections import intact_facts
+from crdtmem.learning.failed_turns import RECORD_PREFIX, failed_in
+from crdtmem.learning.old_turns import FurtherFacts as FurtherFacts
+from crdtmem.learning.turns import _MOST_CLAIMS, LEARNING
+
+
+async def relearn(
+    session: Session,
+    spaces: Sequence[SpaceName],
+    *,
+    user: str | None,
+    all_turns: bool,
+    note_task: Callable[[tuple[SpaceName, str]], object] = lambda _: None,
+) -> int:
+    """Queue the failed turns or all turns, of a user or of everybody; return their number."""
+    count, asked = 0, ALL_TURNS if all_turns else FAILED_TURNS
+    for space in spaces:
+        tasks = session.space(*space, LEARNING).tasks
+        async for task in tasks_in(tasks, "failed"):
+            if user in (None, QueuedTurn.of(task.value).scopes.get("user")):
+                await tasks.retry(task)
+                note_task((space, task.id))
+                count += 1
+        queued = {QueuedTurn.of(task.value).id async for task in open_tasks(tasks)}
+        if all_turns:
+            turns = await _turns_of(session.space(*space).facts, user)
+        else:
+            turns = [failed.turn async for failed in failed_in(session, space)]
+        priority = await _low_priority(tasks) if turns else 0
+        # An import writes turns in the order of their ids, so the time of writing comes second.
+        for turn in sorted(turns, key=lambda turn: (began_us(turn), turn.order)):
+            is_wanted = turn.id not in queued and user in (None, turn.user)
+            if is_wanted and (added := await _queue(session, space, turn, asked, priority)):
+                note_task((space, added.id))
+                count += 1
+    return count
+
+
+async def _low_priority(tasks: Tasks[Any]) -> int:
+    """Return the priority by which a claim gets new turns first; members before 0.4.0 have none."""
+    try:
+        await tasks._reads.oldest_home(tasks._space)
+    except ConditionFailed:
+        return 0
+    return -1
+
+
+async def _turns_of(facts: Facts, user: str | None) -> list[Fact]:
+    facts = facts if user is None else facts.of(user=user)
+    return [turn async for turn in facts.every(where={"source": USER_TURN}, everybody=user is None)]
+
+
+async def _queue(
+    session: Session, space: SpaceName, listed: Fact, asked: str, priority: int
+) -> Task | None:
+    """Replace the record of a turn's failure by a new task, unless the turn is left alone."""
+    # A verdict shows only in a scope with both facts, which may be of two conversations.
+    owner = QueuedTurn(listed.id, listed.scopes).owner
+    facts, task = session.space(*space).facts.of(**owner), None
+    if (turn := await facts.get(listed.id)) is None:
+        return None
+    is_intact = await intact_facts(facts, turn) is not None
+    value = {
+        "turn": turn.id,
+        "scopes": turn.scopes,
+        AGAIN: LEARNED in turn.metadata,
+        RELEARN: asked,
+    }
+    writer = session if turn.context is None else session.made_from(turn.context)
+    try:
+        async with writer.transaction() as together:
+            queue = together.space(*space, LEARNING, about=turn.about)
+            queue.register(RECORD_PREFIX + turn.id).delete()
+            if is_intact:
+                task = await queue.tasks.add(value, max_claims=_MOST_CLAIMS, priority=priority)
+    except CrdtmemError as error:
+        if not is_refused_as_erased(error):
+            raise
+        return None
+    return task

@@ -1,0 +1,80 @@
+"""Stores a fact that a program or a model wants remembered.
+
+One sentence is one fact. It belongs to its conversation, and is deleted with that. Once a second
+conversation remembers it, it belongs to the user, so that deleting either conversation leaves it.
+A learned fact with that sentence is no substitute, since it goes with its turn.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.kinds import KINDS, stored_kind, without_kind
+from crdtmem.api.facts.linked import highest_trust, is_learned
+from crdtmem.crdt.fact_ids import is_id_of_statement, normalised
+from crdtmem.crdt.turns import NO_TURNS
+from crdtmem.crdt.verdicts import SAME
+from crdtmem.errors import ConditionFailed, LimitExceeded, UnknownName
+from crdtmem.learning.turn_writes import linked_repetitions
+
+_log = logging.getLogger("crdtmem.agent")
+
+
+async def with_text(facts: Facts, text: str) -> list[Fact]:
+    """Return the facts that hold and have a text, in any case. ``add`` misses learned facts."""
+    if not (isinstance(text, str) and text.strip()):
+        return []  # ``add`` refuses it.
+    found = facts.every(where={"text": {"icontains": text.strip().rstrip(".!?")}, **NO_TURNS})
+    wanted = normalised(text)
+    return [one async for one in found if normalised(str(one)) == wanted and not one.replaced_by]
+
+
+async def remember(facts: Facts, text: str, kind: str | None, conversation: str = "") -> str:
+    """Store a fact of a user, and give its ``kind`` to all facts with this text; return its id."""
+    equal = await with_text(facts, text)
+    for fact in equal if kind is not None else ():
+        await facts.update(fact.id, kind=kind)
+    plain = [one for one in equal if _is_plain(one, facts)]
+    others = [one for one in equal if one not in plain]
+    stored = [one for one in others if not is_learned(one)]
+    if (kind == "" and equal) or (kind and stored and not plain):
+        return (plain or stored or equal)[0].id
+    is_shared = not conversation or any(one.session != conversation for one in plain)
+    copies = [one for one in plain if is_shared and one.session]
+    if kind is None:
+        kinds = {stored_kind(one.metadata) for one in plain if copies}
+        kind = next((one for one in KINDS if one in kinds), None)
+    own = facts if is_shared else facts.of(session=conversation)
+    name = (await own.add(text, kind=kind)).id
+    if all(one.id != name for one in equal):
+        relations = {one.id: SAME for one in linked_repetitions(others)}
+        relations |= {one.fact_id: one.relation for copy in copies for one in copy.verdicts}
+        await _relate(facts, name, relations)
+    await facts._deleter().delete([one for one in copies if _is_bare(one, facts)], None)
+    return name
+
+
+def _is_plain(fact: Fact, facts: Facts) -> bool:
+    """Return whether ``remember`` could have stored a fact, in any conversation."""
+    scopes = {name: value for name, value in fact.scopes.items() if name != "session"}
+    return scopes == facts.scopes and is_id_of_statement(fact.id, {"text": fact.text}, fact.scopes)
+
+
+def _is_bare(copy: Fact, facts: Facts) -> bool:
+    """Return whether a conversation's copy holds nothing that the user's fact lacks."""
+    more = copy.tags, without_kind(copy.metadata), copy.evidence, copy.source, copy.claims
+    times = copy.valid_at_us, copy.invalid_at_us, copy.expires_at_us
+    # Undoing this author must not take another author's statement along.
+    is_own = facts._author in ("", copy.author) and highest_trust(copy) <= facts._trust
+    return is_own and not any((*more, *times, copy.confidence))
+
+
+async def _relate(facts: Facts, name: str, relations: dict[str, str]) -> None:
+    """Relate a new fact to others, so that a replacement of its repetitions ends it too."""
+    for other, relation in relations.items():
+        try:
+            if other != name:
+                await facts.relate(name, relation, other)
+        except (ConditionFailed, UnknownName, LimitExceeded) as error:
+            _log.info("a remembered fact is stored without a verdict: %s", error)

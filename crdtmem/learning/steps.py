@@ -1,0 +1,136 @@
+"""Checks that a message is new, commits it, and builds a prompt: one request to a node.
+
+``run_step`` has the rules. A node runs it for its clients; an embedded memory and the client of an
+older node run it themselves. The caller builds the transaction, so it has one operation id at every
+node, and passes the checks of any other commit. A step never deletes: the caller handles an edited
+or repeated message by further requests.
+
+A reranker or a team also needs further requests.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Final
+
+from crdtmem.api.facts import Assembled, Fact, Facts
+from crdtmem.api.facts.reranking import Reranker
+from crdtmem.api.facts.turn_step import PromptRequest, Statements, Step, StepOutcome
+from crdtmem.api.session import Session
+from crdtmem.api.shards.tenants import joined_at
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import CrdtmemError
+from crdtmem.learning.edits import replaces_turns
+from crdtmem.learning.turns import is_in_history
+from crdtmem.replica.transaction import Committed, Transaction
+
+BEGAN: Final = "turn_began"
+"""The detail of a step's error with the context at which its turn has begun all the same."""
+
+Commit = Callable[[Context | None], Awaitable[Committed]]
+"""Commits a step's transaction, as made from a context if one is given."""
+
+_log = logging.getLogger("crdtmem.agent")
+
+
+async def take_step(
+    session: Session, space: SpaceName, step: Step, transaction: Transaction | None = None
+) -> StepOutcome:
+    """Carry out a step at the session's node, or else in this process."""
+
+    async def commit(began: Context | None) -> Committed:
+        assert transaction is not None
+        if began is not None:
+            transaction.note_read(began)
+        return await session.commit(transaction)
+
+    # A bare commit needs no step.
+    if step != Step(step.scopes):
+        write = None if transaction is None else (transaction, session.options)
+        if outcome := await session._backend._send_step(space, step, write):
+            return outcome
+    return await run_step(
+        session.space(*space).facts, step, None if transaction is None else commit
+    )
+
+
+async def run_step(facts: Facts, step: Step, commit: Commit | None) -> StepOutcome:
+    """Carry out a step on the facts of a whole space."""
+    began = await joined_at(facts._backend, facts._space) if step.begins else None
+    try:
+        if not await _is_new(facts.of(**step.scopes), step):
+            return StepOutcome(False, began)
+        if step.prompt is None:
+            return StepOutcome(True, began, await commit(began) if commit else None)
+        if commit is None:
+            prompt = await prompt_unless_kept(facts, step.prompt)
+            return StepOutcome(True, began, None, prompt, prompt is None)
+        return await _commit_and_prompt(facts, step.prompt, commit, began)
+    except CrdtmemError as error:
+        if began is not None:
+            error.details[BEGAN] = str(began)
+        raise
+
+
+async def _is_new(facts: Facts, step: Step) -> bool:
+    for key in step.absent:
+        if await facts.get(key=key) is not None:
+            return False
+    for key in step.unseen:
+        if await is_in_history(facts, key):
+            return False
+    return not await replaces_turns(facts, step.resent)
+
+
+async def _commit_and_prompt(
+    facts: Facts, wanted: PromptRequest, commit: Commit, began: Context | None
+) -> StepOutcome:
+    """Build the prompt while the commit waits for the disk, or for other regions."""
+    building = asyncio.create_task(prompt_unless_kept(facts, wanted))
+    try:
+        committed = await commit(began)
+    except BaseException:
+        building.cancel()
+        await asyncio.gather(building, return_exceptions=True)
+        raise
+    try:
+        prompt = await building
+    except CrdtmemError as error:
+        # An error would deny the commit. The caller gets it when it asks for the prompt alone.
+        _log.debug("a message is stored, but its prompt has failed: %s", error)
+        return StepOutcome(True, began, committed)
+    return StepOutcome(True, began, committed, prompt, prompt is None)
+
+
+async def prompt_unless_kept(
+    facts: Facts, wanted: PromptRequest, rerank: Reranker | None = None
+) -> Assembled | None:
+    """Return a prompt from the facts of a whole space; ``None`` if the earlier one still holds."""
+    facts = facts.of(**wanted.scopes)
+    if wanted.kept is not None:
+        held = await asyncio.gather(*map(facts.get, {name for name, _, _ in wanted.kept}))
+        if wanted.kept <= statements_of(filter(None, held)):
+            return None
+    return await facts._prompt(
+        wanted.messages,
+        conversation=wanted.conversation,
+        budget_tokens=wanted.budget_tokens,
+        rerank=rerank,
+    )
+
+
+def statements_of(facts: Iterable[Fact]) -> Statements:
+    """Return each claim that the lines of some facts may quote."""
+    return frozenset(
+        (name, str(claim), claim.author)
+        for fact in facts
+        for name, claim in (
+            *[(fact.id, own) for own in (fact, *fact.claims)],
+            *fact.rivals.items(),
+            *fact.replaced_by.items(),
+        )
+        if name == fact.id or str(claim)
+    )

@@ -1,0 +1,224 @@
+"""Makes the writes for an extractor's answers: facts, verdicts, and a mark on each turn.
+
+A fact has the scopes, persons, labels, time and expiry of its turn, and at most its trust. So what
+removes or hides the conversation does the same to the facts. An extractor hides as little as
+possible: it replaces no fact that was stated after its turn, but contradicts that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.claim_input import CheckedStatement, Said
+from crdtmem.api.facts.fact import Verdict, began_us
+from crdtmem.api.facts.kinds import KINDS, stored_kind, without_kind
+from crdtmem.api.facts.repetitions import same_groups
+from crdtmem.api.facts.verdicts import twin_writes
+from crdtmem.crdt.fact_ids import citation, normalised
+from crdtmem.crdt.turns import LEARNED, MESSAGE, RESENT, learned_key, text_digest
+from crdtmem.crdt.verdicts import CONFLICTS, REPLACED_BY, REPLACES, SAME, VERDICTS
+from crdtmem.learning.extractor import Answers, Extractor, NewFact
+from crdtmem.replica.transaction import Operation, Options
+
+_MOST_FACTS: Final = 50
+_LINKS: Final = 2
+"""With two verdicts for each repetition, the others stay connected when one is deleted."""
+
+_MOST_LINKS: Final = 8
+"""A fact with so many repetitions gets no further one, and keeps room for its replacement."""
+
+ListedVerdict = tuple[str, str, str, str]
+"""The id of a new fact, its relation, and the id and dot of a known fact.
+
+A fact of the same commit has no dot yet, so the digest of its text stands there.
+"""
+
+
+class TurnWrites:
+    """The operations of one commit, for turns with equal scopes, trust and persons."""
+
+    def __init__(self, facts: Facts, judge: Extractor, known: Sequence[Fact]) -> None:
+        self.steps: list[Operation] = []
+        """The writes of the facts and marks."""
+        self.verdicts: list[list[Operation]] = []
+        """The writes of each verdict, on the condition that its known fact is unchanged."""
+        self.ids: dict[str, list[str]] = {}
+        """The ids of each turn's facts."""
+        self.added: list[Fact] = []
+        self._facts = facts
+        self._judge = judge
+        self._known = {fact.id: fact for fact in known}
+        self._present: dict[str, Fact | None] = {}
+
+    async def plan(self, turns: Sequence[Fact], answers: Answers) -> None:
+        """Add the writes for some turns, up to the first that was deleted or learned meanwhile.
+
+        The answers for later turns may repeat the deleted turn's words, so they are dropped too.
+        """
+        turns = turns[: len(answers)]
+        await self._read(turns)
+        for turn, found in zip(turns, answers, strict=False):
+            # ``relearning`` adds facts to a turn that has a mark already.
+            now, earlier = self._present[turn.id], turn.metadata.get(LEARNED, {})
+            if now is None or now.metadata.get(LEARNED, {}) != earlier:
+                return
+            mark: dict[str, Any] = {name: [*earlier.get(name, ())] for name in ("facts", "digests")}
+            mark["verdicts"] = []
+            known = [fact for fact in self._known.values() if not fact.replaced_by]
+            for new in [*map(self._with_ids, found[:_MOST_FACTS])]:
+                verdicts = verdicts_of("", new, turn, known) or self._sharing_ending(new, turn)
+                kind = await self._kind_of(new, known, verdicts)
+                fact = self._add(turn, learned_key(turn.id, len(mark["facts"])), new.text, kind)
+                mark["facts"].append(fact.id)
+                mark["digests"].append(text_digest(new.text))
+                mark["verdicts"] += [self._relate(fact, *one[1:]) for one in verdicts]
+            if mark["facts"]:
+                mark |= {"read": str(turns[0].context), "at_us": began_us(turn)}
+                mark |= {"first": turns[0].id} if len(turns) > 1 else {}
+            # The marks come first, and so form a segment of their own, which indexes pass over.
+            marking = self._write(turn.id, {"metadata": {LEARNED: mark}}, Options())
+            self.steps.insert(len(self.ids), marking)
+            self.ids[turn.id] = mark["facts"]
+
+    def _sharing_ending(self, new: NewFact, turn: Fact) -> list[ListedVerdict]:
+        """Return the verdict by which a late fact ends with an equal one that was said later."""
+        return [
+            ("", SAME, old.id, old.dot)
+            for old in self._known.values()
+            if any(one.gone and one.judge != RESENT for one in old.verdicts)
+            and (old.user, normalised(str(old))) == (turn.user, normalised(new.text))
+            and began_us(turn) <= began_us(old)
+        ][:_LINKS]
+
+    async def _read(self, facts: Sequence[Fact]) -> None:
+        """Read some facts again, since a person may have changed them during the model's call."""
+        names = sorted({fact.id for fact in facts} - self._present.keys())
+        read = await asyncio.gather(*map(self._facts._without_verdicts, names))
+        self._present.update(zip(names, read, strict=True))
+
+    def _with_ids(self, new: NewFact) -> NewFact:
+        """Return a fact whose relations also have the ids of the added facts, named by text."""
+
+        def ids(names: Sequence[str]) -> list[str]:
+            return [*names, *[fact.id for fact in self.added if fact.text in names]]
+
+        return NewFact(
+            new.text, ids(new.replaces), ids(new.contradicts), ids(new.repeats), new.kind
+        )
+
+    async def _kind_of(
+        self, new: NewFact, known: Sequence[Fact], verdicts: Sequence[ListedVerdict]
+    ) -> str | None:
+        """Return the kind to store with a new fact, ``None`` for no mark.
+
+        A repetition takes the kind of the known fact, so that an unmarking lasts. A replacement
+        takes the stronger of both kinds, so that a new dose stands where the old dose stood. A
+        replaced fact of lower trust passes its kind on only if the new fact would have none.
+        """
+        text, relations = normalised(new.text), {one[2]: one[1] for one in verdicts}
+        equal = [old for old in known if old.id in new.repeats or normalised(str(old)) == text]
+        await self._read([*linked_repetitions(equal), *[self._known[name] for name in relations]])
+        equal_ids, trust = {old.id for old in equal}, self._facts._trust
+        present = [now for old in known if (now := self._present.get(old.id, old))]
+        trusted = [old for old in present if old.trust >= trust]
+        for candidates in (
+            {stored_kind(old.metadata) for old in trusted if old.id in equal_ids},
+            {new.kind, *[old.kind for old in trusted if old.id in new.replaces]} - {""},
+            {old.kind for old in present if relations.get(old.id) == REPLACES} - {""},
+        ):
+            if kinds := [kind for kind in KINDS if kind in candidates]:
+                return kinds[0]
+        return None
+
+    def _add(self, turn: Fact, key: str, text: str, kind: str | None) -> Fact:
+        """Add the write of a fact, and return the fact as later turns of this commit know it."""
+        now_us, labels = self._facts._backend.now_us(), without_kind(turn.metadata)
+        said: Said = {
+            "text": text,
+            "kind": kind,
+            "evidence": [citation(turn.id)],
+            "valid_at": began_us(turn),
+            "tags": turn.tags,
+            "metadata": {
+                name: one for name, one in labels.items() if name not in (MESSAGE, LEARNED)
+            },
+        }
+        if turn.expires_at_us is not None:
+            said["ttl_ms"] = max(1, (turn.expires_at_us - now_us) // 1_000)
+        statement = CheckedStatement(said, turn.scopes)
+        name, claim = statement.identity(key), {**statement.claim, "created_at_us": now_us}
+        changes = {"claim": claim, **statement.labels()}
+        self.steps.append(self._write(name, changes, statement.options(now_us)))
+        fact = self._known[name] = self._present[name] = Fact(
+            **claim,
+            id=name,
+            about=turn.about,
+            trust=self._facts._trust,
+            recorded_at_us=now_us + len(self.added),
+            metadata=changes.get("metadata", {}),
+        )
+        self.added.append(fact)
+        return fact
+
+    def _relate(self, fact: Fact, relation: str, other_id: str, dot: str) -> ListedVerdict:
+        """Add the writes of a verdict, unless the known fact has changed since it was shown."""
+        other, by, trust = self._present[other_id], self._judge, self._facts._trust
+        if other is not None and other.dot == dot:
+            sides = (fact.id, fact), relation, (other_id, other)
+            twins, options = twin_writes(*sides, trust, by.name, by.version)
+            unchanged = replace(options, observed=other.observed.dots, conditional=True)
+            own = self._write(fact.id, {VERDICTS: twins[fact.id]}, options)
+            twin = self._write(other_id, {VERDICTS: twins[other_id]}, unchanged if dot else options)
+            self.verdicts.append([own, twin])
+            if relation != CONFLICTS and other.trust <= trust:
+                seen, old = SAME if relation == SAME else REPLACED_BY, self._known[other_id]
+                verdict = Verdict(relation=seen, fact_id=fact.id, claim=fact)
+                self._known[other_id] = replace(old, verdicts=(*old.verdicts, verdict))
+        return fact.id, relation, other_id, dot or text_digest(str(other))
+
+    def _write(self, fact_id: str, changes: dict[str, Any], options: Options) -> Operation:
+        return self._facts._operation(fact_id, "write", changes, options=options)
+
+
+def linked_repetitions(repeated: Sequence[Fact]) -> list[Fact]:
+    """Return the most trusted and newest facts of each text, and of each of ``same_groups``.
+
+    A verdict on every pair would take 630 verdicts for a statement that is made 36 times.
+    """
+    groups, taken, linked = same_groups(repeated), Counter[str](), []
+    for fact in sorted(repeated, key=lambda one: (one.trust, one.order), reverse=True):
+        alike = groups[fact.id], normalised(str(fact))
+        has_room = sum(one.relation == SAME for one in fact.verdicts) < _MOST_LINKS
+        if has_room and all(taken[name] < _LINKS for name in alike):
+            taken.update(alike)
+            linked.append(fact)
+    return linked
+
+
+def verdicts_of(
+    fact_id: str, new: NewFact, turn: Fact, known: Sequence[Fact]
+) -> list[ListedVerdict]:
+    """Return one verdict for each known fact that a new one names: the one that hides least.
+
+    A fact is replaced together with its repetitions, of which a model may name only the first.
+    """
+    verdicts, named = [], {*new.repeats} - {*new.contradicts, *new.replaces}
+    repeated = {one.id for one in linked_repetitions([one for one in known if one.id in named])}
+    groups = same_groups(known) if new.replaces else {}
+    replaced = {groups[one.id] for one in known if one.id in new.replaces}
+    for other in known:
+        if other.id in new.contradicts:
+            relation = CONFLICTS
+        elif groups.get(other.id) in replaced and other.id not in named:
+            relation = REPLACES if began_us(other) <= began_us(turn) else CONFLICTS
+        elif other.id in repeated:
+            relation = SAME
+        else:
+            continue
+        verdicts.append((fact_id, relation, other.id, other.dot))
+    return verdicts

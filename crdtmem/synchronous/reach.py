@@ -1,0 +1,288 @@
+"""Calls a memory from any event loop and thread, as frameworks do with their stores.
+
+A program may construct a store on one loop, run on another, and call it from threads. ``Shared``
+allows that. An open ``Memory`` or ``Client`` belongs to one loop, so calls are carried out there.
+A ``SyncMemory`` has such a loop too. In place of a memory a program may give a session, whose
+author and subjects the writes then have.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from concurrent.futures import Future
+from functools import partial, wraps
+from os import PathLike, fspath
+from typing import Any, Self, TypeVar, cast
+
+from crdtmem.api.lost_writes import goes_on
+from crdtmem.api.session import MemoryBase, MemoryProtocol, Session
+from crdtmem.client.address import environment_key
+from crdtmem.client.client import Client
+from crdtmem.client.connection import copy_error
+from crdtmem.common.event_loops import OWN_LOOPS, running_loop
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.subjects import subjects_of
+from crdtmem.errors import InvalidValue, LocalError
+from crdtmem.membership.durability import DURABILITIES
+from crdtmem.replica.transaction import WriteOptions
+from crdtmem.synchronous import Shared
+from crdtmem.synchronous.environment_key import EnvironmentLease, takes_environment_key
+from crdtmem.synchronous.handles import SyncMemoryProtocol, SyncSession
+from crdtmem.synchronous.leases import Lease
+from crdtmem.synchronous.shared import within
+from crdtmem.synchronous.shell import LoopCaller, LoopHandle, carry_out
+
+T = TypeVar("T")
+
+AnyMemory = (
+    Shared | MemoryProtocol | Session | SyncMemoryProtocol | SyncSession | str | PathLike[str]
+)
+"""What a store or saver is made from; a URL or path is opened as ``Shared`` opens it."""
+
+_DEFAULTS = WriteOptions()
+_BLOCKED: dict[asyncio.AbstractEventLoop, str] = {}
+"""The event loops that wait for a ``sync_method``, each with the name of its coroutine method."""
+
+
+class _BlockingCallError(LocalError, asyncio.InvalidStateError):
+    """A blocking call on a memory's loop; LangGraph's own stores raise ``InvalidStateError``."""
+
+
+def _refusal(method: str) -> _BlockingCallError:
+    example = "" if method.startswith("_") else f", such as {method}"
+    return _BlockingCallError(
+        "a call without await would stop the event loop of the memory",
+        hint=f"await the methods that begin with a{example}",
+    )
+
+
+class _ProgramLoop:
+    """Makes calls on an event loop of the program, from any thread."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+
+    async def ask(self, call: Callable[[], Any]) -> Any:
+        if asyncio.get_running_loop() is self._loop:
+            return await call()
+        return await asyncio.wrap_future(self._submit(call))
+
+    def run(self, call: Callable[[], Any]) -> Any:
+        if running_loop() is self._loop:
+            raise _refusal(_BLOCKED[self._loop])
+        return self._submit(call).result()
+
+    def _submit(self, call: Callable[[], Any]) -> Future[Any]:
+        return asyncio.run_coroutine_threadsafe(carry_out(call), self._loop)
+
+
+class _LoopBoundMemory:
+    """Gives an open memory the interface of ``Shared``, by running calls on its event loop."""
+
+    def __init__(self, memory: MemoryProtocol, loop: LoopCaller | None) -> None:
+        self._memory = memory
+        self._loop = loop or _ProgramLoop(_loop_of(memory))
+
+    async def ask(self, call: Callable[[MemoryProtocol], Awaitable[T]]) -> T:
+        return cast("T", await self._loop.ask(lambda: call(self._memory)))
+
+    def run(self, call: Callable[[MemoryProtocol], Awaitable[T]]) -> T:
+        return cast("T", self._loop.run(lambda: call(self._memory)))
+
+    def _run_within(self, call: Callable[[MemoryProtocol], Awaitable[T]], timeout_s: float) -> T:
+        return self.run(lambda memory: within(timeout_s, call(memory)))
+
+
+class AdapterMemory:
+    """A framework adapter's handle on a memory, usable from any thread.
+
+    It closes the memory only if it opened the memory itself.
+    """
+
+    def __init__(
+        self,
+        memory: Any,
+        about: str | Sequence[str] = (),
+        *,
+        key: str | None = None,
+        durability: str | None = None,
+    ) -> None:
+        check_durability(durability)
+        self._options: dict[str, Any] = {}
+        loop = None
+        if isinstance(memory, SyncMemoryProtocol | SyncSession):
+            memory._follow_fork()
+            loop, memory = memory._loop, memory._inner
+        if isinstance(memory, Session) and not isinstance(memory, MemoryBase):
+            given = {name: getattr(memory.options, name) for name in WriteOptions.__slots__}
+            changed = {name: one for name, one in given.items() if one != getattr(_DEFAULTS, name)}
+            self._options, memory = changed, memory._backend
+        if about:
+            self._options["about"] = (*self._options.get("about", ()), *subjects_of(about))
+        if durability is not None:
+            self._options["durability"] = durability
+        self._own = _own_memory(memory, key)
+        is_opened_by_url = isinstance(memory, Shared) and bool(memory._urls)
+        self.has_own_thread = bool(self._own) or is_opened_by_url or isinstance(loop, LoopHandle)
+        self._reach: Any = self._own or (
+            memory if isinstance(memory, Shared) else _LoopBoundMemory(memory, loop)
+        )
+
+    async def ask(self, call: Callable[[Any], Awaitable[T]], timeout_s: float | None = None) -> T:
+        """Call a function with the memory. If ``can_block``, this blocks the thread.
+
+        Raises ``TimeoutError`` after ``timeout_s``, which includes the opening of the memory.
+        """
+        result: T
+        call = partial(_serve, call)
+        if timeout_s is None:
+            result = self._reach.run(call) if can_block() else await self._reach.ask(call)
+        elif can_block():
+            result = self._reach._run_within(call, timeout_s)
+        else:
+            result = await within(timeout_s, self._reach.ask(call))
+        return result
+
+    def writer(self, memory: Any, *, author: str = "", about: Sequence[str] = ()) -> Any:
+        """Return a session with the adapter's write options, plus ``author`` and ``about``."""
+        options = {**self._options, **({"author": author} if author else {})}
+        if about:
+            options["about"] = (*options.get("about", ()), *about)
+        return memory.session(**options) if options else memory
+
+    def close(self) -> None:
+        """Close the memory if it was opened here. Idempotent, and allowed anywhere."""
+        if self._own is not None:
+            self._own.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        if self._own is not None:
+            await asyncio.to_thread(self.close)
+
+
+class UsersMemory(AdapterMemory):
+    """The handle of an adapter that fails over user by user: see ``client.standby``."""
+
+    async def ask(self, call: Callable[[Any], Awaitable[T]], timeout_s: float | None = None) -> T:
+        """Call a function with the memory, or with its standby if that is in use."""
+        return await super().ask(
+            lambda one: call(one._standbys.in_use() if isinstance(one, Client) else one), timeout_s
+        )
+
+    async def ask_for(
+        self, user: str, space: SpaceName, call: Callable[[Any], Awaitable[T]], timeout_s: float
+    ) -> T:
+        """Call a function with a memory that has a user's writes to a space.
+
+        Raises ``NotCovered`` in place of ``TimeoutError`` if a node that is behind is the cause,
+        and ``StoreLocked`` if the store's lock is.
+        """
+        client: Client | None = None
+
+        async def serve(memory: Any) -> T:
+            nonlocal client
+            if not isinstance(memory, Client):
+                return await call(memory)
+            client = memory._standbys.in_use()  # For the error, if connecting takes too long.
+            client = await memory._standbys.connected(space)
+            async with memory._standbys.serving(client, space, user):
+                return await call(client)
+
+        try:
+            return await super().ask(serve, timeout_s)
+        except TimeoutError:
+            if isinstance(self._reach, Shared) and (locked := self._reach._awaited_lock()):
+                raise locked from None
+            for nodes in () if client is None else client._all_nodes:
+                if refusal := nodes.behind:
+                    raise copy_error(refusal) from None
+            raise
+
+
+@goes_on
+async def _serve(call: Callable[[Any], Awaitable[T]], memory: Any) -> T:
+    return await call(memory)
+
+
+def check_durability(durability: str | None) -> None:
+    """Raise ``InvalidValue`` for an unknown durability, which would only fail at a write."""
+    if durability is not None and durability not in DURABILITIES:
+        raise InvalidValue(
+            f"there is no durability {durability!r:.40}", hint=f"use {', '.join(DURABILITIES)}"
+        )
+
+
+def _own_memory(memory: object, key: str | None) -> Shared | None:
+    """Return a ``Shared`` for a URL or path, and ``None`` for a memory of the program."""
+    url = fspath(memory) if isinstance(memory, str | PathLike) else None
+    if key is not None and (url is None or url.startswith("memory:")):
+        raise InvalidValue(
+            "an adapter takes an API key only with the URL of a node",
+            hint="leave the key out, or pass it where the memory is opened: Shared(url, key=…)",
+        )
+    if not isinstance(memory, str | PathLike):
+        return None
+    if key is None and takes_environment_key(fspath(memory)) and (found := environment_key()):
+        return EnvironmentLease(memory, key=found)
+    if fspath(memory).startswith("memory:"):
+        return Shared(memory)
+    return Lease(memory) if key is None else Lease(memory, key=key)
+
+
+def _loop_of(memory: object) -> asyncio.AbstractEventLoop:
+    """Return the loop of an open memory, on which the caller runs. Raises ``InvalidValue``."""
+    if not isinstance(memory, MemoryProtocol) or not inspect.iscoroutinefunction(memory.commit):
+        raise InvalidValue(
+            f"a {type(memory).__name__} is no memory for an adapter",
+            hint='pass a URL such as "sqlite:///agents.db", a Shared, an open memory or a session',
+        )
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        raise InvalidValue(
+            "an open memory belongs to its event loop, and none runs here",
+            hint="pass a Shared, or construct the store on the loop of the memory",
+        ) from None
+
+
+def can_block() -> bool:
+    """Return whether a call may block: no event loop runs here, or it was made without await."""
+    return (loop := running_loop()) is None or loop in _BLOCKED
+
+
+def sync_method(method: Callable[..., Coroutine[Any, Any, T]]) -> Callable[..., T]:
+    """Wrap a coroutine method as a synchronous method.
+
+    The coroutine must finish without suspending if ``can_block``. On the event loop of a memory,
+    the wrapper raises a ``LocalError`` that is also an ``InvalidStateError``.
+    """
+
+    @wraps(method)
+    def call(self: object, *args: Any, **options: Any) -> T:
+        loop = None if can_block() else running_loop()
+        if loop is not None:
+            if loop in OWN_LOOPS:
+                raise _refusal(method.__name__)
+            _BLOCKED[loop] = method.__name__
+        try:
+            method(self, *args, **options).send(None)
+        except StopIteration as done:
+            result: T = done.value
+            return result
+        finally:
+            if loop is not None:
+                del _BLOCKED[loop]
+        raise AssertionError(f"{method.__name__} awaits where it may block")
+
+    return call

@@ -1,0 +1,220 @@
+"""Tests which memories ``Facts.prompt`` chooses, and that it accounts for the others."""
+
+from __future__ import annotations
+
+import pytest
+
+from crdtmem import InvalidValue, Memory, SyncMemory
+from crdtmem.api.facts.prompt import reworded
+from crdtmem.api.facts.prompts import reads
+from crdtmem.api.facts.prompts.phrases import has_cue
+from crdtmem.api.streams.prompts import rebuilt_prompt
+from crdtmem.crdt.turns import ASSISTANT_TURN, USER_TURN
+from crdtmem.replica.facts.views import FactViews
+from tests.support.inside import run
+
+ALLERGY = "The user is allergic to peanuts."
+FLYER = "The user's frequent flyer number for flights is QX4471."
+REQUEST, HOTEL = "Find me a flight to Vienna on Monday.", "Which hotel has a garden?"
+
+
+@pytest.fixture
+def memory():
+    with SyncMemory.open("memory:", tune_gc=False) as opened:
+        yield opened
+
+
+def alice(memory, trust=0, **scopes):
+    return memory.session(author="agent", trust=trust).space("t").facts.of(user="alice", **scopes)
+
+
+def say(memory, session, text, fact="", **more):
+    facts = alice(memory, session=session)
+    turn = facts.add(text, key=f"turn {facts.count()}", source=USER_TURN)
+    return facts.add(fact, evidence=[f"fact:{turn.id}"], **more) if fact else turn
+
+
+def talk(memory, turns=20, *, learns=True, **more):
+    for n in range(turns):
+        fact = f"The user saw the garden of hotel {n}." if learns else ""
+        say(memory, "hotels", f"Yes please, hotel {n} has a garden.", fact, **more)
+
+
+def prompt_of(memory, messages, budget=200, conversation="today"):
+    prompt = alice(memory).prompt(messages, conversation=conversation, budget_tokens=budget)
+    ids = [one.id for one in (*prompt.facts, *prompt.quoted, *prompt.left_out)]
+    assert len(ids) == len({*ids})
+    assert prompt.tokens <= budget
+    assert reworded([*prompt.facts, *prompt.quoted], []) == prompt.text
+    return prompt
+
+
+@pytest.mark.parametrize(("fact", "kind"), [("Spanish, please.", "always"), (ALLERGY, None)])
+def test_standing_fact_is_in_a_prompt_on_another_topic(memory, fact, kind):
+    alice(memory).add(fact, kind=kind)
+    talk(memory)
+    prompt = prompt_of(memory, HOTEL)
+    assert fact in prompt.text
+    assert prompt.standing_left_out == 0
+    accounted = {one.id for one in (*prompt.facts, *prompt.quoted, *prompt.left_out)}
+    assert {hit.fact.id for hit in alice(memory).recall(HOTEL, fold_turns=False)} <= accounted
+
+
+def test_fact_that_was_unmarked_is_not_guessed_to_be_standing(memory):
+    alice(memory).update(alice(memory).add(ALLERGY, kind="always").id, kind="")
+    talk(memory)
+    assert ALLERGY not in prompt_of(memory, HOTEL).text
+
+
+@pytest.mark.parametrize("page", [1_000, 5])
+def test_flood_of_marks_is_reported_and_spares_higher_trust(memory, monkeypatch, page):
+    monkeypatch.setattr(reads, "FOUND_AT_MOST", page)
+    alice(memory, trust=5).add("Refunds need approval.", kind="always")
+    alice(memory).add(FLYER)
+    talk(memory, kind="always")
+    prompt = prompt_of(memory, REQUEST)
+    assert prompt.text.startswith("- Refunds need approval.")
+    assert FLYER in prompt.text
+    assert prompt.standing_left_out == 21 - sum(one.kind == "always" for one in prompt.facts) > 0
+
+
+def test_all_facts_are_present_while_they_fit_half_of_the_budget(memory):
+    facts = [f"The user owns {n} violins." for n in range(7)]
+    for fact in facts:
+        say(memory, "music", f"{HOTEL} {fact}", fact)
+    talk(memory, learns=False)
+    assert {*facts} <= {*map(str, prompt_of(memory, HOTEL).facts)}
+
+
+def test_copies_of_a_turn_take_one_line_and_hide_no_other_turn(memory):
+    say(memory, "first", "The Astoria is the hotel that I liked.")
+    for day in range(25):
+        say(memory, f"day {day}", HOTEL)
+    prompt = prompt_of(memory, f"So: {HOTEL}")
+    assert prompt.text.count(HOTEL) == 1
+    assert "Astoria" in prompt.text
+    assert {one.reason for one in prompt.left_out} == {"repeated"}
+
+
+@pytest.mark.parametrize("answer", ["Yes please, go ahead.", "The morning one.", "Ja, bitte"])
+def test_follow_up_keeps_the_memories_of_its_request(memory, answer):
+    alice(memory).add(FLYER)
+    talk(memory)
+    assert FLYER in prompt_of(memory, [REQUEST, ("assistant", "At nine?"), answer]).text
+    say(memory, "today", REQUEST)
+    assert FLYER in prompt_of(memory, answer).text
+
+
+def test_prompt_stays_equal_after_its_message_is_learned(memory):
+    alice(memory).add(FLYER)
+    first = prompt_of(memory, REQUEST)
+    say(memory, "today", REQUEST, "The user flies to Vienna.", kind="always")
+    later = prompt_of(memory, [REQUEST, ("tool", "3 flights")])
+    assert (later.text, later.standing_left_out) == (first.text, 0)
+    assert [one.reason for one in later.left_out] == ["present"]
+
+
+@pytest.mark.parametrize(
+    "message", ["Where were we?", "¿Donde nos quedamos?", "Où en étions-nous ?", "我们上次聊到哪了"]
+)
+def test_reference_to_the_last_conversation_recalls_it(memory, message):
+    talk(memory)
+    say(memory, "yesterday", "My boiler shows error F28.")
+    say(memory, "this morning", "Hello, where were we?")
+    assert "boiler" in prompt_of(memory, message).text
+
+
+def test_replaced_fact_appears_only_with_its_replacement(memory):
+    old = say(memory, "may", "I take 5 mg.", "The user takes 5 mg.", kind="always")
+    new = say(memory, "june", "Make that ten.", "The dose is ten milligrams.")
+    alice(memory).relate(new.id, "replaces", old.id)
+    for budget in (20, 50, 200):
+        prompt = prompt_of(memory, "Do I take 5 mg?", budget)
+        assert "milligrams" in prompt.text
+        assert all("milligrams" in line for line in prompt.text.splitlines() if "5 mg" in line)
+
+
+@pytest.mark.slow
+def test_prompt_does_not_read_all_turns(memory, monkeypatch):
+    talk(memory)
+    for n in range(400):
+        alice(memory, session="long").add(f"Turn {n}", source=USER_TURN)
+    say(memory, "today", HOTEL)
+    read, view_of = set(), FactViews.of
+    monkeypatch.setattr(FactViews, "of", lambda views, key: read.add(key) or view_of(views, key))
+    prompt_of(memory, HOTEL)
+    assert 0 < len(read) < 100
+
+
+@pytest.mark.parametrize("bad", [{"messages": 5}, {"budget_tokens": "9"}, {"conversation": 5}])
+def test_prompt_refuses_a_bad_argument(memory, bad):
+    with pytest.raises(InvalidValue):
+        alice(memory).prompt(**{"messages": "Hello", **bad})
+
+
+def test_message_that_is_stored_during_the_reads_is_no_hit(memory, monkeypatch):
+    list_stored = reads.CandidateReader._list_stored
+
+    async def list_and_store(reader, messages):
+        await list_stored(reader, messages)
+        await reader._facts.of(session="today").add(REQUEST, source=USER_TURN)
+
+    monkeypatch.setattr(reads.CandidateReader, "_list_stored", list_and_store)
+    assert prompt_of(memory, REQUEST).left_out == []
+
+
+def test_idiom_is_no_cue_for_a_wish():
+    assert not has_cue("John can't wait to play with them.", "preference")
+    assert has_cue("John can't wait to go, but can't stand crowds.", "preference")
+
+
+def test_equal_facts_take_one_line(memory):
+    for day in range(3):
+        alice(memory).add(ALLERGY, key=f"day {day}", kind="always")
+    prompt = prompt_of(memory, HOTEL)
+    assert (prompt.text.count(ALLERGY), prompt.standing_left_out) == (1, 0)
+    assert [one.reason for one in prompt.left_out] == ["repeated"] * 2
+
+
+def test_best_hit_is_cut_if_it_exceeds_the_room(memory):
+    alice(memory).add(ALLERGY, kind="always")
+    talk(memory)
+    text = "My boiler shows error F28." + " The boiler rattles." * 100
+    say(memory, "may", text)
+    prompt = alice(memory).prompt("What error did my boiler show?", budget_tokens=200)
+    assert "F28" in prompt.text
+    assert prompt.cut
+    assert prompt.tokens <= 200
+    assert {ALLERGY, text} <= {*map(str, prompt.facts)}
+
+
+def test_reply_that_answers_has_room_beside_the_users_turns(memory):
+    for n in range(20):
+        say(memory, f"day {n}", f"Hotel {n} has no garden, and its breakfast is cold.")
+    alice(memory, session="may").add("The Astoria hotel has a garden.", source=ASSISTANT_TURN)
+    assert "Astoria" in prompt_of(memory, "Where was the hotel with a garden?", 160).text
+
+
+def test_audit_reproduces_a_prompt_with_an_outdated_turn_that_no_learner_read():
+    async def body():
+        async with Memory.open("memory:", tune_gc=False) as memory:
+            facts, stream = alice(memory), memory.space("t").stream("answers")
+            await facts.add(ALLERGY, kind="always")
+            turn = await facts.add("Book the train tickets on 1234.", source=USER_TURN)
+            old = await facts.add("Owns a Visa.", evidence=[f"fact:{turn.id}"])
+            for text in ("Owns a Maestro.", "Owns an Amex."):
+                new = await facts.add(text)
+                await facts.relate(new.id, "replaces", old.id)
+                old = new
+            for n in range(80):
+                await facts.add(f"The user took train {n}.")
+            prompt = await facts.prompt("Book the train tickets.", budget_tokens=300)
+            assert "outdated; now: Owns an Amex. (agent, " in prompt.text
+            await stream.publish("Done.", basis=prompt)
+            await facts.delete_all()
+            (event,) = (await stream.read()).events
+            rebuilt = await rebuilt_prompt(memory, ("t",), "answers", event)
+            assert rebuilt is not None
+            assert rebuilt.text == prompt.text
+
+    run(body)
