@@ -64,6 +64,7 @@ teams.team Team
 agent.agent_memory AgentMemory
 agent.conversation Conversation
 agent.memories Memories
+agent.turn Turn
 memory Memory
 learning.model_extractor ModelExtractor
 learning.model_judge ModelJudge

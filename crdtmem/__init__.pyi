@@ -1,6 +1,7 @@
 from crdtmem.agent.agent_memory import AgentMemory as AgentMemory
 from crdtmem.agent.conversation import Conversation as Conversation
 from crdtmem.agent.memories import Memories as Memories
+from crdtmem.agent.turn import Turn as Turn
 from crdtmem.api.backend import ChangeFeed as ChangeFeed
 from crdtmem.api.blob import Blob as Blob
 from crdtmem.api.document_conflict import DocumentConflict as DocumentConflict

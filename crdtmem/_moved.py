@@ -110,10 +110,13 @@ crdtmem.demo crdtmem.cli.demo agents child cluster ledger link picture report st
 crdtmem.facts crdtmem.api.facts assembling=prompt deciding=decision disagreements=conflicts fact
 crdtmem.facts crdtmem.api.facts instructions keeping=facts reading=reader saying=claim_input
 crdtmem.history crdtmem.history erased_past=subjects
-crdtmem.integrations crdtmem.agent adapter_names agent_memory background_learning background_work
-crdtmem.integrations crdtmem.agent conversation layout memories memory_tools open_turns outcome
+crdtmem.integrations crdtmem.agent adapter_names agent_memory background_learning=agent_memory
+crdtmem.integrations crdtmem.agent background_work conversation layout memories memory_tools
+crdtmem.integrations crdtmem.agent open_turns outcome=message_lists own_connections
 crdtmem.integrations crdtmem.agent team_member team_state team_tools
+crdtmem.integrations crdtmem.integrations.langchain langchain_run=run
 crdtmem.integrations crdtmem.integrations.mcp mcp_graph=graph mcp_tools=tools
+crdtmem.integrations crdtmem.integrations.openai openai_guardrails=guardrails openai_results=results
 crdtmem.integrations crdtmem.synchronous reach
 crdtmem.integrations.bridge crdtmem.integrations.bridge.kafka schemas
 crdtmem.integrations.bridge crdtmem.integrations.bridge.postgres postgres_server=server
@@ -268,7 +271,10 @@ NOW_PACKAGES: Final = {
     "crdtmem.api.streams": "crdtmem.api.streams.stream",
     "crdtmem.api.tasks": "crdtmem.api.tasks.tasks",
     "crdtmem.integrations.bridge.postgres": "crdtmem.integrations.bridge.postgres.target",
+    "crdtmem.integrations.langchain": "crdtmem.integrations.langchain.middleware",
     "crdtmem.integrations.mcp": "crdtmem.integrations.mcp.server",
+    "crdtmem.integrations.openai": "crdtmem.integrations.openai.memory",
+    "crdtmem.integrations.pydantic_ai": "crdtmem.integrations.pydantic_ai.capability",
     "crdtmem.node.http.routes": "crdtmem.node.http.route_table",
     "crdtmem.replica": "crdtmem.replica.replica",
     "crdtmem.replica.select": "crdtmem.replica.select.selection",

@@ -1,1 +1,29 @@
-"""The long-term memory of an agent."""
+"""The long-term memory of an agent, and the parts from which its adapters are made.
+
+``agent_memory`` puts ``options``, a ``link`` to the memory and ``background_work`` together. Its
+``conversation`` begins each ``turn``, which acts as a ``participant``: it uses ``recalling`` for
+``memories``, ``message_store`` for messages, and ``user_tools`` and ``team_member`` for tools.
+
+An adapter needs ``AgentMemory``, ``Turn`` and ``Memories`` from ``crdtmem``. The names here help it
+to read and change the messages of a framework.
+"""
+
+from __future__ import annotations
+
+from crdtmem.agent.adapter_names import OfferedTool, adapter_name, offered_tools
+from crdtmem.agent.breakpoints import mark_in, openai_mark, with_breakpoints
+from crdtmem.agent.memories import Place
+from crdtmem.agent.message_lists import as_sent, ending_with, unanswered, user_texts
+from crdtmem.agent.open_turns import find_turns_by, is_in_tool
+from crdtmem.agent.own_connections import with_own_connections
+from crdtmem.api.facts.messages import Message, message_of, time_us
+from crdtmem.api.facts.prompt import line_of
+from crdtmem.recall.model_errors import check_finish, is_broken_off
+from crdtmem.synchronous.reach import AnyMemory, sync_method
+
+__all__ = [
+    "AnyMemory", "Message", "OfferedTool", "Place", "adapter_name", "as_sent", "check_finish",
+    "ending_with", "find_turns_by", "is_broken_off", "is_in_tool", "line_of", "mark_in",
+    "message_of", "offered_tools", "openai_mark", "sync_method", "time_us", "unanswered",
+    "user_texts", "with_breakpoints", "with_own_connections",
+]  # fmt: skip

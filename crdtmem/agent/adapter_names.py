@@ -7,6 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from crdtmem.agent.agent_memory import AgentMemory
 from crdtmem.agent.conversation import Conversation
+from crdtmem.agent.turn import Turn
 from crdtmem.errors import InvalidValue
 
 _NAME: Final = re.compile(r"[\w-]{0,40}", re.ASCII)
@@ -21,7 +22,7 @@ class OfferedTool(NamedTuple):
     description: str
     parameters: dict[str, Any]
 
-    def works_in(self, chat: Conversation) -> bool:
+    def works_in(self, chat: Conversation | Turn) -> bool:
         """Return whether a run can use the tool: ``remember`` needs a user, for example."""
         return self.inner_name in chat.tool_specs
 

@@ -1,67 +1,49 @@
-"""``AgentMemory``: holds an agent's options, its connection to the memory, and its learner.
+"""``AgentMemory``: puts an agent's options, connection, learner and team together.
 
 The adapters of agent frameworks are thin layers over this, and so is a program without one. The
-work of a turn is in ``conversation``. Programs also import the names of that module, of
-``memories`` and of ``memory_tools`` from here.
+work of a turn is in ``turn``. Programs also import the names of ``conversation``, ``memories``,
+``message_lists`` and ``memory_tools`` from here.
 """
 
 from __future__ import annotations
 
-import asyncio
-import inspect
-import logging
-import os
-from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Final, Literal, Self, TypeVar
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Any, Literal, Self
 
-from crdtmem.agent.background_learning import BackgroundLearning
-from crdtmem.agent.conversation import TURN_GOES_ON as TURN_GOES_ON
+from crdtmem.agent.background_work import BackgroundWork
 from crdtmem.agent.conversation import Conversation as Conversation
-from crdtmem.agent.conversation import unanswered as unanswered
-from crdtmem.agent.layout import Layout
+from crdtmem.agent.link import MemoryLink
 from crdtmem.agent.memories import Memories as Memories
 from crdtmem.agent.memories import Place, check_place
 from crdtmem.agent.memory_tools import TOOLS as TOOLS
 from crdtmem.agent.memory_tools import ToolSpec, user_tool_specs
 from crdtmem.agent.memory_tools import parameters_of as parameters_of
-from crdtmem.agent.open_turns import OpenTurns, enclosing_turn, part_of_turn
+from crdtmem.agent.message_lists import TURN_GOES_ON as TURN_GOES_ON
+from crdtmem.agent.message_lists import unanswered as unanswered
+from crdtmem.agent.open_turns import OpenTurns
+from crdtmem.agent.options import AgentOptions
+from crdtmem.agent.participant import AgentParts
 from crdtmem.agent.team_state import TeamState, no_team
 from crdtmem.agent.team_tools import SETTLE, TEAM_TOOLS
-from crdtmem.api.facts.cross_encoder import load_cross_encoder
-from crdtmem.api.facts.reranking import Reranker, check_reranker
+from crdtmem.api.facts.model_calls import CallBudget
+from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.places import space_name
-from crdtmem.api.session import Session
+from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.space_names import parse_space
 from crdtmem.crdt.text.timestamps import Moment
-from crdtmem.crdt.user_groups import group_of
-from crdtmem.errors import (
-    CrdtmemError,
-    InvalidValue,
-    LocalError,
-    Unreachable,
-)
+from crdtmem.errors import InvalidValue
 from crdtmem.learning.authors import PreferredAuthor
+from crdtmem.learning.counts import Learned
 from crdtmem.learning.extractor import Extractor
-from crdtmem.recall.embedders.static_files import download_hint
-from crdtmem.synchronous.reach import (
-    AnyMemory,
-    UsersMemory,
-    can_block,
-    check_durability,
-    sync_method,
-)
+from crdtmem.learning.failed_turns import FailedTurn, failed_turns
+from crdtmem.learning.relearning import relearn
+from crdtmem.synchronous.reach import AnyMemory, UsersMemory, sync_method
 from crdtmem.teams.answers import UndoneAgent, undo_agent
 from crdtmem.teams.team import Team, team_of
 
-T = TypeVar("T")
 
-_log = logging.getLogger("crdtmem.agent")
-
-_WAIT_SHARE: Final = 0.8
-"""A wait for other nodes ends before the call's time-out, so that its error names the cause."""
-
-
-class AgentMemory(BackgroundLearning):
+class AgentMemory:
     """The long-term memory of an agent, for all its users, threads and event loops.
 
     ```python
@@ -132,8 +114,6 @@ class AgentMemory(BackgroundLearning):
     no call: a warning is logged, and all users are served without them.
     """
 
-    _memory: UsersMemory
-
     def __init__(
         self,
         memory: AnyMemory,
@@ -161,46 +141,35 @@ class AgentMemory(BackgroundLearning):
                 f"a {type(extractor).__name__} is no extractor",
                 hint="pass ModelExtractor(url, model), or ModelExtractor.using(function, name)",
             )
-        if if_unreachable not in ("raise", "continue"):
-            raise InvalidValue(
-                f'if_unreachable must be "raise" or "continue", not {if_unreachable!r:.40}',
-                hint="leave it out to raise",
-            )
-        if store_filter is not None and (
-            not callable(store_filter) or inspect.iscoroutinefunction(store_filter)
-        ):
-            raise InvalidValue(
-                "store_filter must be a synchronous function",
-                hint="pass one that takes role and text, and returns the text to store or None",
-            )
-        check_place(place)
-        check_durability(durability)
-        if rerank is not None:
-            check_reranker(rerank)
-        self._rerank = rerank
-        self._team = (
+        options = AgentOptions(
+            space=parse_space(space) if isinstance(space, str) else space_name(tuple(space)),
+            spread=spread,
+            facts_per_user=facts_per_user,
+            author=author,
+            agent_authors=agent_authors or team is not None,
+            learns=learn or extractor is not None,
+            budget_tokens=budget_tokens,
+            if_unreachable=if_unreachable,
+            timeout_ms=timeout_ms,
+            rerank=rerank,
+            place=place,
+            durability=durability,
+            store_filter=store_filter,
+        )
+        CallBudget(calls_per_hour)
+        in_team = (
             None if team is None else TeamState(team_of(team), budget_tokens, timeout_ms, rerank)
         )
-        self._unloaded = "" if rerank is None or callable(rerank) else os.fspath(rerank)
-        labels = parse_space(space) if isinstance(space, str) else space_name(tuple(space))
-        super().__init__(
-            UsersMemory(memory, key=key), labels, spread, extractor, calls_per_hour, self._team
+        self._memory = UsersMemory(memory, key=key)
+        self._spaces = options.groups or [options.space]
+        self._work = BackgroundWork(
+            self._memory, options.space, options.groups, extractor, calls_per_hour, in_team
         )
-        self._author = PreferredAuthor(author)
-        self._learns = learn or extractor is not None
-        self._layout = Layout(labels, facts_per_user=facts_per_user, timeout_ms=timeout_ms)
-        self._budget_tokens = budget_tokens
-        self._place = place
-        self._store_filter = store_filter
-        # Not for the learner: it goes on in a partition, and facts that are lost are learned again.
-        self._durability = durability
-        self._wait_ms = int(timeout_ms * _WAIT_SHARE)
-        self._has_warned = False
-        self._continues = if_unreachable == "continue"
-        self._timeout_s = timeout_ms / 1_000
-        self._turns = OpenTurns()
-        self._default_agent = author
-        self._agent_authors = agent_authors or team is not None
+        link = MemoryLink(self._memory, options, self._work)
+        self.parts = AgentParts(
+            options, link, OpenTurns(), PreferredAuthor(author), in_team, self._work.tasks
+        )
+        """The collaborators that this object's conversations share."""
 
     @classmethod
     def given(
@@ -208,7 +177,7 @@ class AgentMemory(BackgroundLearning):
     ) -> AgentMemory:
         """Return the ``AgentMemory`` that an adapter was given, or make one of its arguments.
 
-        An adapter may have its own ``place``, which it applies by ``placed``.
+        An adapter may have its own ``place``, which it sets in each ``Memories``.
         """
         if not isinstance(memory, AgentMemory):
             return cls(memory, extractor, **options)
@@ -220,9 +189,14 @@ class AgentMemory(BackgroundLearning):
         return memory
 
     @property
+    def space(self) -> SpaceName:
+        """The labels of the space that holds the turns and facts."""
+        return self.parts.options.space
+
+    @property
     def team(self) -> Team | None:
         """The team whose findings the agents share."""
-        return None if self._team is None else self._team.team
+        return None if self.parts.team is None else self.parts.team.team
 
     @property
     def tool_specs(self) -> dict[str, ToolSpec]:
@@ -241,14 +215,14 @@ class AgentMemory(BackgroundLearning):
         is the name of the agent that answers, which counts with a team or ``agent_authors``. With a
         team the user may be left out; no turns are stored then.
         """
-        if not (isinstance(user, str) and (user or self._team)):
+        if not (isinstance(user, str) and (user or self.team)):
             raise InvalidValue(
                 f"the user must be non-empty text, not {user!r:.40}",
                 hint="pass the user's id as a text",
             )
         given = {"agent": agent, "session": conversation}
         named = {name: str(one) for name, one in given.items() if one}
-        return Conversation(self, {"user": user, **named}, author if self._agent_authors else "")
+        return Conversation(self, {"user": user, **named}, author)
 
     async def aundo_agent(
         self, agent: str, *, since: Moment = 0, dry_run: bool = False
@@ -271,50 +245,69 @@ class AgentMemory(BackgroundLearning):
     undo_agent = sync_method(aundo_agent)
     """Do the same as ``aundo_agent``, and block."""
 
-    async def _ask(self, call: Callable[[Session], Awaitable[T]], instead: T, user: str = "") -> T:
-        """Call a function with a session; if the user chose so, return ``instead`` on failure."""
-        turn = enclosing_turn()
-        space = group_of(self._space, user) if self._groups else self._space
-        if self._team is not None and not user:
-            space = self._team.team.space
+    async def await_learning(self, *, timeout_ms: int = 60_000) -> bool:
+        """Wait until the turns that are stored so far are learned; return whether they are.
 
-        async def started(memory: Any) -> T:
+        That includes the waiting turns of other programs. If one of those fails, or a turn that was
+        stored or queued here, the result is false once; ``failed_turns`` goes on listing that turn.
+        After 1,000 turns without a wait, any failed turn of the space counts for the next wait.
+        """
+
+        async def wait(memory: Any) -> bool:
+            self._work.start(memory)
+            return await self._work.wait(timeout_ms, memory, self._spaces)
+
+        return await self._memory.ask(wait)
+
+    wait_for_learning = sync_method(await_learning)
+    """Do the same as ``await_learning``, and block."""
+
+    async def afailed_turns(self, *, limit: int = 1_000) -> list[FailedTurn]:
+        """Return at most ``limit`` turns that any learner has set aside, with the reasons.
+
+        A turn that the model refuses or answers unreadably is set aside after two attempts, or
+        three if other turns precede it: the last attempt omits those, in case a content filter
+        objects to them. Other failures pause that user, and set the turn aside after four attempts,
+        or six if they resemble an outage. Each learner counts its own attempts.
+
+        After two consecutive failures the learner probes the model with "Hello.". If the model is
+        down, all users pause for up to a minute at a time, or as long as the service asks.
+        """
+        return await self._memory.ask(lambda memory: failed_turns(memory, self._spaces, limit))
+
+    failed_turns = sync_method(afailed_turns)
+    """Do the same as ``afailed_turns``, and block."""
+
+    async def arelearn(self, *, user: str | None = None, all_turns: bool = False) -> int:
+        """Queue the failed turns of a ``user`` or of everybody again; return their number.
+
+        With ``all_turns`` the other turns are read again too, and get the facts that an earlier
+        model has missed. A turn is left alone if it was replaced, or if one of its facts was
+        deleted, undone, corrected or replaced. A fact whose matter has ended since is not added.
+
+        New turns go first, and queued turns use about half of the calls that new turns leave.
+        """
+
+        async def queue(memory: Any) -> int:
             self._work.start(memory)
             session = self._memory.writer(memory)
-            if user:
-                await self._layout.prepare(session, space)
-            if self._durability is not None:
-                session = session.session(durability=self._durability, timeout_ms=self._wait_ms)
-            with part_of_turn(*turn):
-                return await call(session)
-
-        if model := self._unloaded:
-            # Before the time-out begins: PyTorch alone takes seconds to import.
-            loading = load_cross_encoder(model)
-            loading.result() if can_block() else await asyncio.wrap_future(loading)
-            self._unloaded = ""
-        try:
-            return await self._memory.ask_for(user, space, started, self._timeout_s)
-        except TimeoutError:
-            error: CrdtmemError = Unreachable(
-                f"the memory has not answered within {self._timeout_s:g} s",
-                hint=download_hint() or 'check its node, or pass if_unreachable="continue"',
+            return await relearn(
+                session,
+                self._spaces,
+                user=user,
+                all_turns=all_turns,
+                note_task=self._work.old_tasks.append,
             )
-        except CrdtmemError as failure:
-            error = failure
-        if not self._continues or isinstance(error, LocalError):
-            raise error
-        _log.warning("the agent goes on without its memory: %s", error)
-        return instead
 
-    def _warn_of_left_out(self, count: int) -> None:
-        """Log the first prompt that lacks marked facts: an adapter's user sees no ``Memories``."""
-        if count and not self._has_warned:
-            self._has_warned = True
-            _log.warning(
-                'a prompt lacks %d facts marked "always": raise budget_tokens, or unmark some',
-                count,
-            )
+        return await self._memory.ask(queue)
+
+    relearn = sync_method(arelearn)
+    """Do the same as ``arelearn``, and block."""
+
+    @property
+    def learned(self) -> Learned:
+        """The counts of this program's learner, with its present failure and backlog."""
+        return replace(self._work.counts)
 
     def close(self) -> None:
         """Stop learning, and close the memory if it was opened here. Idempotent.

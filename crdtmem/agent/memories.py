@@ -10,9 +10,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
+from crdtmem.agent.breakpoints import with_breakpoints
+from crdtmem.agent.message_content import appended, content_of, prepended, with_content
 from crdtmem.api.facts import Assembled
 from crdtmem.api.facts.messages import USER, message_of
 from crdtmem.common.older_pickles import reads_older_pickles
@@ -40,7 +42,7 @@ _CLOSING: Final = "\n</memories>"
 @reads_older_pickles
 @dataclass(frozen=True, slots=True)
 class Memories:
-    """What ``Conversation.before`` has recalled. ``str()`` of it is ``text``."""
+    """What a turn has recalled for a call of the model. ``str()`` of it is ``text``."""
 
     text: str = ""
     """A paragraph for the model; empty if nothing is known."""
@@ -67,11 +69,29 @@ class Memories:
         """The number of facts that are marked ``"always"`` and did not fit into the text."""
         return 0 if self.prompt is None else self.prompt.standing_left_out
 
-    def added_to(self, messages: Iterable[Any] | str) -> list[Any]:
+    @property
+    def tagged(self) -> str:
+        """The text for a user's message, between tags that no remembered text can close."""
+        return _OPENING + _TAG.sub("&lt;", self.text) + _CLOSING
+
+    def index_in(self, messages: Sequence[Any]) -> int | None:
+        """Return the index of the message that gets the memories, or ``None`` for ``system``."""
+        if self.place != "message":
+            return None
+        backwards = reversed(range(len(messages)))
+        return next((at for at in backwards if message_of(messages[at]).role == USER), None)
+
+    def added_to(
+        self, messages: Iterable[Any] | str, *, cache_mark: Mapping[str, Any] | None = None
+    ) -> list[Any]:
         """Return a copy of the messages that has the memories at their ``place``.
 
         Send the copy to the model, and keep the original as the history. A dict or a pair of role
-        and content is extended; beside any other object the memories are a dict of their own.
+        and content is extended; beside a user's message of any other type the memories are a dict
+        of their own. A system message is always extended, since some models accept only one.
+
+        ``cache_mark`` has the fields that mark the history before the memories for a provider's
+        cache, such as ``{"cache_control": {"type": "ephemeral"}}``.
         """
         given = [messages] if isinstance(messages, str) else messages
         sent: list[Any] = [
@@ -79,19 +99,17 @@ class Memories:
         ]
         if not self.text:
             return sent
-        if (at := message_index(self, sent)) is not None:
-            role, text, extend = USER, tagged(self), prepended
-        else:
-            at, role, text, extend = 0, "system", self.text, appended
-        has_role = role == USER or (sent and message_of(sent[0]).role in SYSTEM_ROLES)
-        message = sent[at] if has_role else None
-        if isinstance(message, Mapping):
-            sent[at] = {**message, "content": extend(message.get("content") or "", text)}
-        elif type(message) in (tuple, list):
-            sent[at] = (sent[at][0], extend(sent[at][1], text))
-        else:
-            sent.insert(at, {"role": role, "content": text})
-        return sent
+        if (at := self.index_in(sent)) is not None:
+            if isinstance(sent[at], Mapping) or type(sent[at]) in (tuple, list):
+                sent[at] = with_content(sent[at], prepended(content_of(sent[at]), self.tagged))
+            else:
+                sent.insert(at, {"role": USER, "content": self.tagged})
+            return sent if cache_mark is None else with_breakpoints(sent, at, cache_mark)
+        for at, message in enumerate(sent):
+            if message_of(message).role in SYSTEM_ROLES:
+                sent[at] = with_content(message, appended(content_of(message), self.text))
+                return sent
+        return [{"role": "system", "content": self.text}, *sent]
 
 
 def check_place(place: object) -> None:
@@ -103,47 +121,8 @@ def check_place(place: object) -> None:
         )
 
 
-def placed(memories: Memories, place: Place | None) -> Memories:
-    """Return the memories with an adapter's own place, if it has one."""
-    return replace(memories, place=place or memories.place)
-
-
-def message_index(memories: Memories, messages: Sequence[Any]) -> int | None:
-    """Return the index of the message that gets the memories; ``None`` for the system prompt."""
-    if memories.place != "message":
-        return None
-    backwards = reversed(range(len(messages)))
-    return next((at for at in backwards if message_of(messages[at]).role == USER), None)
-
-
-def tagged(memories: Memories) -> str:
-    """Return the memories between tags that no remembered text can close."""
-    return _OPENING + _TAG.sub("&lt;", memories.text) + _CLOSING
-
-
 def without_memories(text: str) -> str:
     """Return the text of a message without the tagged memories that it begins with."""
     while text.startswith((_OPENING + HEADING, _OPENING + TEAM_HEADING)) and _CLOSING in text:
         text = text.partition(_CLOSING)[2].lstrip("\n")
     return text
-
-
-def prepended(content: Any, text: str) -> Any:
-    """Return a message's content, a text or a list of parts, with a text before it."""
-    if isinstance(content, str):
-        return f"{text}\n\n{content}"
-    return [_part_for(content, text), *content]
-
-
-def appended(content: Any, text: str) -> Any:
-    """Return a message's content, a text or a list of parts, with a text after it."""
-    if isinstance(content, str):
-        return f"{content}\n\n{text}".lstrip()
-    return [*content, _part_for(content, text)]
-
-
-def _part_for(parts: Iterable[Any], text: str) -> dict[str, str]:
-    """Return a text part that suits other parts: OpenAI's Responses API has types of its own."""
-    types = [str(one.get("type")) for one in parts if isinstance(one, Mapping)]
-    is_input = any(name in ("input_text", "input_image", "input_file") for name in types)
-    return {"type": "input_text" if is_input else "text", "text": text}

@@ -47,6 +47,7 @@ TOOLS: Final = {
 """The tools by name, each with its only argument, a text, and its description for the model."""
 
 FILTERED: Final = "That was not stored: the program keeps such text out of the memory."
+READ_ONLY: Final = "That failed: this agent may only read the memory."
 UNREACHED: Final = "The memory cannot be reached, so this may not have been done."
 
 _KINDS: Final = {ALWAYS: ALWAYS, WISH: WISH, "unmark": ""}

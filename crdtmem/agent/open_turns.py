@@ -13,8 +13,9 @@ import itertools
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
+from crdtmem.agent.memories import Memories
 from crdtmem.api.facts import Assembled
 from crdtmem.api.facts.messages import USER, Message
 from crdtmem.common.bounded_dict import BoundedDict
@@ -37,6 +38,12 @@ class OpenTurn(NamedTuple):
     number: int
     mark: str = ""
     """The ``mark_of`` the message."""
+
+    @classmethod
+    def of(cls, memories: Memories) -> OpenTurn | None:
+        """Return the turn of some memories, which may come from another process."""
+        began = memories.began
+        return None if began is None else cls(began, b"", memories._number, memories._mark)
 
     def is_begun_by(self, text: str) -> bool:
         """Return whether a text is that of this turn's message."""
@@ -86,11 +93,19 @@ class OpenTurns:
         self._by_conversation.put(_digest(scopes), turn)
         return turn
 
-    def continued(self, scopes: Mapping[str, str], said: Sequence[Message]) -> OpenTurn | None:
-        """Return the turn that some messages continue, such as with the result of a tool."""
+    def continued(
+        self, scopes: Mapping[str, str], said: Sequence[Message], own: OpenTurn | None
+    ) -> OpenTurn | None:
+        """Return the turn that some messages continue, such as with the result of a tool.
+
+        The caller's ``own`` turn goes before a later turn that the same text has begun.
+        """
         if not said or said[-1].role == USER:
             return None
-        return self._by_question.get(_digest((scopes, _of_user(said)[-1:])))
+        asked = _of_user(said)[-1:]
+        if own and asked and own.is_begun_by(asked[0].text) and own.mark == mark_of(asked):
+            return own
+        return self._by_question.get(_digest((scopes, asked)))
 
     def latest(self, scopes: Mapping[str, str]) -> OpenTurn | None:
         """Return the turn of a conversation that began last."""
@@ -156,14 +171,27 @@ class OpenTurns:
         return self._prompts.get(turn.number)
 
 
+class HasBegun(Protocol):
+    """The part of a ``Turn`` that its sub-agents depend on."""
+
+    @property
+    def user(self) -> str:
+        """The user, or an empty text."""
+
+    @property
+    def began(self) -> Context | None:
+        """The first context, if it is known."""
+
+
 UsersTurn = tuple[str, Context | None]
 """A user, and the turn's first context. A resumed run or an unreachable memory leaves that open."""
 
 NO_TURN: Final[UsersTurn] = "", None
 
-TURN_FINDERS: Final[list[Callable[[], UsersTurn]]] = []
-"""Functions that return the calling tool's turn, from adapters that cannot wrap a tool's call."""
+_FINDERS: Final[list[Callable[[], HasBegun | None]]] = []
 
+_Tool = tuple[OpenTurns, Mapping[str, str], OpenTurn | None]
+_running_tools: ContextVar[tuple[_Tool, ...]] = ContextVar("crdtmem_tools", default=())
 _enclosing: ContextVar[UsersTurn] = ContextVar("crdtmem_turn", default=NO_TURN)
 
 
@@ -187,10 +215,45 @@ def enclosing_turn() -> UsersTurn:
     return _enclosing.get()
 
 
+@contextmanager
+def in_tool_of(
+    turns: OpenTurns, scopes: Mapping[str, str], turn: OpenTurn | None
+) -> Iterator[None]:
+    """Mark a block as a tool of a conversation's turn: see ``Turn.running_tool``."""
+    token = _running_tools.set((*_running_tools.get(), (turns, scopes, turn)))
+    try:
+        with part_of_turn(scopes["user"], None if turn is None else turn.began):
+            yield
+    finally:
+        _running_tools.reset(token)
+
+
+def is_in_tool() -> bool:
+    """Return whether the caller runs within ``Turn.running_tool``."""
+    return bool(_running_tools.get())
+
+
+def turn_of_running_tool(turns: OpenTurns, scopes: Mapping[str, str]) -> OpenTurn | None:
+    """Return the outermost turn of a conversation among those whose tools run the caller."""
+    found = (one for owner, its, one in _running_tools.get() if owner is turns and its == scopes)
+    return next(filter(None, found), None)
+
+
+def find_turns_by(finder: Callable[[], HasBegun | None]) -> None:
+    """Add a function that returns the ``Turn`` whose tool has called it, or ``None``.
+
+    It is for a framework whose hooks cannot wrap a tool in ``Turn.running_tool``. The sub-agents of
+    such a tool then share no words of the user with a team.
+    """
+    _FINDERS.append(finder)
+
+
 def calling_turn() -> UsersTurn:
     """Return the user's turn whose tool has started the caller, in any framework."""
-    turns = (find() for find in (enclosing_turn, *TURN_FINDERS))
-    return next((turn for turn in turns if turn[0]), NO_TURN)
+    if (enclosing := enclosing_turn())[0]:
+        return enclosing
+    found = (find() for find in _FINDERS)
+    return next(((one.user, one.began) for one in found if one is not None and one.user), NO_TURN)
 
 
 def earliest(user: str, context: Context) -> Context:

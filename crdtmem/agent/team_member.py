@@ -1,4 +1,4 @@
-"""``TeamMember``: the part of a conversation that reads and writes a team's findings.
+"""``TeamMember``: the part of a turn that reads and writes a team's findings.
 
 Invariant: during a user's turn, also in a sub-agent without a user, no text reaches the team unless
 ``from_users`` is set. Every write of such a turn is marked with the user, and made from the turn's
@@ -9,24 +9,25 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, TypeVar
 
 from crdtmem.agent.memories import TEAM_HEADING, Memories
 from crdtmem.agent.memory_tools import FILTERED, UNREACHED, ToolSpec
+from crdtmem.agent.message_lists import unanswered
 from crdtmem.agent.open_turns import calling_turn
-from crdtmem.agent.team_state import TeamState
+from crdtmem.agent.participant import Participant
+from crdtmem.agent.team_state import no_team
 from crdtmem.agent.team_tools import SEARCH, SETTLE, SHARE, TEAM_TOOLS
 from crdtmem.api.facts import Assembled
-from crdtmem.api.facts.messages import Message
+from crdtmem.api.facts.messages import ASSISTANT, USER, Message
 from crdtmem.api.facts.prompts.dialogue import MAJOR, Dialogue
 from crdtmem.api.session import Session
-from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.subjects import is_refused_as_erased
+from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, UnknownName
-from crdtmem.learning.authors import PreferredAuthor
 from crdtmem.teams.answers import record_answer
 from crdtmem.teams.findings import Findings, call_text, value_text
-from crdtmem.teams.handover import await_handovers, handover_token
+from crdtmem.teams.handover import await_handovers, handover_token, tokens_in
 
 T = TypeVar("T")
 
@@ -40,34 +41,22 @@ _LACKS_HANDOVER: Final = (
 _MORE: Final = "The team has more findings than fit here."
 
 
-class _Chat(Protocol):
-    """The part of ``Conversation`` that a member uses."""
-
-    _user: str
-    _name: str
-    _spaces: list[SpaceName]
-    _author: PreferredAuthor
-
-    async def _ask(self, call: Callable[[Session], Awaitable[T]], instead: T) -> T: ...
-
-    def _filtered(self, role: str, text: str) -> str: ...
-
-    def _in_turn(self, session: Session, memories: Memories | None = None) -> Session: ...
-
-
 class TeamMember:
-    """One agent of a team, in one conversation."""
+    """One agent of a team, in a turn that ``began`` at a context. Raises ``InvalidValue``."""
 
-    def __init__(self, state: TeamState, chat: _Chat, agent: str) -> None:
-        self._state = state
-        self._team = state.team
-        self._chat = chat
-        self._agent = agent
-        self._key = chat._user, chat._name, agent
+    def __init__(self, speaker: Participant, began: Context | None) -> None:
+        if speaker.parts.team is None:
+            raise no_team()
+        self._state = speaker.parts.team
+        self._team = self._state.team
+        self._speaker = speaker
+        self._began = began
+        self._agent = speaker.agent
+        self._key = speaker.user, speaker.conversation, speaker.agent
 
     @property
     def _may_write(self) -> bool:
-        return self._team.from_users or not (self._chat._user or calling_turn()[0])
+        return self._team.from_users or not (self._speaker.user or calling_turn()[0])
 
     @property
     def tool_specs(self) -> dict[str, ToolSpec]:
@@ -84,12 +73,11 @@ class TeamMember:
         recall: Callable[[Session], Awaitable[Memories]],
     ) -> Memories:
         """Wait for the hand-overs in ``said``; return ``recall`` with the findings for ``sent``."""
-        state, texts = self._state, [one.text for one in said]
-        has_all = await await_handovers(session, self._chat._spaces, texts, state.handover_ms)
+        state, has_all = self._state, await self._await_handovers(session, said)
         own = await recall(session)
         asked = Dialogue(sent, ())
         question = " ".join([one.text for one in asked.questions if one.weight >= MAJOR])
-        budget = state.shared_tokens if self._chat._user else state.budget_tokens
+        budget = state.shared_tokens if self._speaker.user else state.budget_tokens
         found = await Findings(session, self._team).prompt(question, budget, state.rerank)
         state.note_prompt(self._key, found)
         lines = [*filter(None, (_listed(found), "" if has_all else _LACKS_HANDOVER))]
@@ -102,26 +90,37 @@ class TeamMember:
             lacks_handover=not has_all,
         )
 
-    async def _write(
-        self, call: Callable[[Session], Awaitable[T]], memories: Memories | None = None
-    ) -> T | None:
+    async def _await_handovers(self, session: Session, said: Sequence[Message]) -> bool:
+        """Return whether all hand-overs have arrived. Each token costs the agent a single wait."""
+        if not (tokens := tokens_in(one.text for one in said)):
+            return True
+        # The agent that has answered a message has waited for it, perhaps in another process.
+        asked_at = max([at for at, one in enumerate(said) if one.role == USER], default=0)
+        answered_at = max([at for at in range(asked_at) if said[at].role == ASSISTANT], default=0)
+        open_ = [one.text for at, one in enumerate(said) if one.role != USER or at >= answered_at]
+        due = {one for one in tokens_in(open_) if not self._state.has_awaited(self._key, one)}
+        due |= tokens_in(one.text for one in unanswered(said))
+        spaces = self._speaker.spaces
+        has_due = await await_handovers(session, spaces, due, self._state.handover_ms)
+        self._state.note_awaited(self._key, due)
+        return has_due and await await_handovers(session, spaces, tokens - due, 0)
+
+    async def _write(self, call: Callable[[Session], Awaitable[T]]) -> T | None:
         """Call a function with the agent's session; ``None`` if the agent goes on without it."""
-        chat, (outer_user, began) = self._chat, calling_turn()
+        speaker, (outer_user, outer_began) = self._speaker, calling_turn()
 
         async def write(session: Session) -> T | None:
-            persons = filter(None, (*session.options.about, chat._user, outer_user))
-            session = chat._in_turn(session, memories).session(about=[*dict.fromkeys(persons)])
-            if began is not None and not chat._user:
-                session = session.made_from(began)
-            return await chat._author.write(session, call)
+            persons = filter(None, (*session.options.about, speaker.user, outer_user))
+            session = speaker.fenced(session, self._began).session(about=[*dict.fromkeys(persons)])
+            if outer_began is not None and not speaker.user:
+                session = session.made_from(outer_began)
+            return await speaker.author.write(session, call)
 
-        return await chat._ask(write, None)
+        return await speaker.ask(write, None)
 
-    async def _write_unless_erased(
-        self, call: Callable[[Session], Awaitable[object]], memories: Memories | None = None
-    ) -> None:
+    async def _write_unless_erased(self, call: Callable[[Session], Awaitable[object]]) -> None:
         try:
-            await self._write(call, memories)
+            await self._write(call)
         except ConditionFailed as error:
             if not is_refused_as_erased(error):
                 raise
@@ -133,7 +132,7 @@ class TeamMember:
                 "nothing of a user's conversation is shared with the team",
                 hint="allow it by Team(name, from_users=True), or work without a user",
             )
-        return self._chat._filtered(_FINDING, text)
+        return self._speaker.filtered(_FINDING, text)
 
     async def share(
         self, text: str, topic: str, evidence: Iterable[str], ttl_ms: int | None = None
@@ -183,20 +182,20 @@ class TeamMember:
             state.note_search(self._key, found)
             return found
 
-        return await self._chat._ask(read, None)
+        return await self._speaker.ask(read, None)
 
-    async def note_answer(self, text: str, memories: Memories | None) -> None:
+    async def note_answer(self, text: str, findings: Assembled | None) -> None:
         """Record the findings that the agent was given for an answer, if there were any."""
-        basis = self._state.take_basis(self._key, memories.findings if memories else None)
+        basis = self._state.take_basis(self._key, findings)
         if basis is not None and basis.facts:
             await self._write_unless_erased(
-                lambda by: record_answer(by, self._team, self._chat._name, text, basis), memories
+                lambda by: record_answer(by, self._team, self._speaker.conversation, text, basis)
             )
 
     async def handover(self) -> str:
         """Return the token of a hand-over. Without a memory it is a token that never arrives."""
-        chat = self._chat
-        return await chat._ask(lambda by: handover_token(by, chat._spaces), "[handover c1.]")
+        speaker = self._speaker
+        return await speaker.ask(lambda by: handover_token(by, speaker.spaces), "[handover c1.]")
 
     async def call_tool(self, name: str, arguments: object) -> str:
         """Carry out one of the team's tools, and return its answer for the model."""

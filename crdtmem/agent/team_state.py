@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
@@ -17,6 +17,7 @@ from typing import Any, Final
 from crdtmem.api.facts import Assembled, Fact
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.common.bounded_dict import BoundedDict
+from crdtmem.crdt.turns import text_digest
 from crdtmem.errors import InvalidValue
 from crdtmem.teams.team import Team
 
@@ -24,6 +25,7 @@ _log = logging.getLogger("crdtmem.team")
 
 _MOST_CONVERSATIONS: Final = 1_000
 _MOST_SEARCHED: Final = 400
+_MOST_HANDOVERS: Final = 10_000
 
 _Key = tuple[str, str, str]
 """A user, a conversation and an agent."""
@@ -48,6 +50,7 @@ class TeamState:
         self.handover_ms = min(team.handover_ms, timeout_ms // 2)
         self._prompts = BoundedDict[_Key, Assembled](_MOST_CONVERSATIONS)
         self._searched = BoundedDict[_Key, list[Fact]](_MOST_CONVERSATIONS)
+        self._awaited = BoundedDict[tuple[_Key, str], bool](_MOST_HANDOVERS)
         self._has_warned = False
         self._arbiter: asyncio.Task[None] | None = None
         self._arbiter_memory: object = None
@@ -75,6 +78,15 @@ class TeamState:
             return None
         facts = {(fact.id, fact.observed): fact for fact in (*prompt.facts, *searched)}
         return replace(prompt, facts=[*facts.values()])
+
+    def note_awaited(self, key: _Key, tokens: Iterable[str]) -> None:
+        """Note that an agent has waited for some hand-overs."""
+        for token in tokens:
+            self._awaited.put((key, text_digest(token)), True)
+
+    def has_awaited(self, key: _Key, token: str) -> bool:
+        """Return whether an agent has waited for a hand-over, among the last 10,000 of all."""
+        return (key, text_digest(token)) in self._awaited
 
     def warn_of_private_result(self, tool: str) -> None:
         """Log the first result that ``learn_from`` asks for and that a user's privacy keeps out."""

@@ -15,6 +15,7 @@ from crdtmem.api.facts.fact import began_us
 from crdtmem.api.facts.prompt import FILTER, HITS_FOR_PROMPTS, REASONS, assembled, places_in
 from crdtmem.api.facts.reranking import RERANK_EXPLAINED
 from crdtmem.api.facts.search_query import HITS_AT_MOST, PARTS_EXPLAINED, WEIGHTS
+from crdtmem.api.facts.turn_step import PromptRequest
 from crdtmem.cli.base import ask, find_space, limit_option, node_options
 from crdtmem.cli.exit_codes import EXIT_FOUND, print_json
 from crdtmem.cli.fact_options import (
@@ -189,9 +190,7 @@ def prompt_command(
         raise click.UsageError("a prompt is made for one user: pass --user")
 
     async def build(facts: Facts) -> Assembled:
-        made = await facts._prompt(
-            messages, conversation=conversation, budget_tokens=budget, rerank=rerank
-        )
+        made = await facts._prompt(PromptRequest.of(messages, conversation, budget, rerank))
         if not made.text:
             await mention_other_layout(facts)
         return made

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import aclosing
 from contextvars import ContextVar
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from google.adk.events import Event, get_active_events
@@ -19,33 +20,54 @@ from google.adk.plugins import BasePlugin
 from google.adk.tools import BaseTool
 from google.genai import types
 
-from crdtmem.agent.adapter_names import OfferedTool, adapter_name, offered_tools
-from crdtmem.agent.agent_memory import AgentMemory
-from crdtmem.agent.conversation import TURN_GOES_ON, Conversation, ending_with
-from crdtmem.agent.memories import Memories, Place, placed, tagged
-from crdtmem.agent.open_turns import NO_TURN, TURN_FINDERS, UsersTurn
-from crdtmem.agent.outcome import (
+from crdtmem import (
+    AgentMemory,
+    Conversation,
+    Extractor,
+    InvalidValue,
+    Memories,
+    ModelExtractor,
+    Turn,
+)
+from crdtmem.agent import (
+    AnyMemory,
+    Message,
+    OfferedTool,
+    Place,
+    adapter_name,
     as_sent,
+    check_finish,
+    ending_with,
+    find_turns_by,
     is_broken_off,
     is_in_tool,
-    note_inner_answer,
+    line_of,
+    offered_tools,
+    time_us,
     user_texts,
+    with_own_connections,
 )
-from crdtmem.api.facts.messages import ASSISTANT, USER, Message, time_us
-from crdtmem.api.facts.prompt import line_of
-from crdtmem.common.bounded_dict import BoundedDict
-from crdtmem.errors import InvalidValue
-from crdtmem.integrations.own_connections import with_own_connections
-from crdtmem.learning.extractor import Extractor
-from crdtmem.learning.model_extractor import ModelExtractor
-from crdtmem.recall.model_errors import check_finish
-from crdtmem.synchronous.reach import AnyMemory
 
-_OPEN_ANSWERS: Final = 1_000
+USER: Final = "user"
+ASSISTANT: Final = "assistant"
 
-_turn_of_tool: ContextVar[UsersTurn] = ContextVar("crdtmem_adk_turn", default=NO_TURN)
+_OPEN_RUNS: Final = 1_000
+"""A run that fails or is left may call no last hook, so only the latest runs are kept."""
+
+_turn_of_tool: ContextVar[Turn | None] = ContextVar("crdtmem_adk_turn", default=None)
 """Needs no reset: ADK calls a tool and its callbacks in a task that is not the caller's."""
-TURN_FINDERS.append(_turn_of_tool.get)
+find_turns_by(_turn_of_tool.get)
+
+
+@dataclass(slots=True)
+class _Run:
+    """The turn of one invocation."""
+
+    turn: Turn
+    first_request: tuple[str, list[str], Any] | None = None
+    """Until the model has accepted the user's message: its agent, given texts and request."""
+    answering: set[str] = field(default_factory=set)
+    """The agents that have got memories, and have not given their final response."""
 
 
 class CrdtMemory(BaseMemoryService, BasePlugin):
@@ -66,7 +88,7 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
     ``user_id`` is no person. ``name`` tells several ``CrdtMemory`` of one app apart, and
     precedes the names of the tools.
 
-    The plugin stores the user's message once the model has responded, and each agent's final
+    The plugin stores the user's message once the model has begun to respond, and each agent's final
     response after all plugins have changed it. The app's name is the ``agent`` scope of the facts.
 
     - If another plugin has an ``on_event_callback``, responses may be stored only when the run
@@ -109,10 +131,7 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
         self._per_app, self._has_users = per_app, users
         self.tools = [_Tool(one, self) for one in offered_tools(self.memory, name)]
         """The tools remember, recall and forget for the session's user, and those of the team."""
-        self._recalled = BoundedDict[tuple[str, str], Memories](_OPEN_ANSWERS)
-        self._recalled_in_tools = BoundedDict[tuple[str, str], Memories](_OPEN_ANSWERS)
-        self._running = BoundedDict[str, None](_OPEN_ANSWERS)
-        self._first_requests = BoundedDict[tuple[str, str], tuple[list[str], Any]](_OPEN_ANSWERS)
+        self._runs: dict[str, _Run] = {}
 
     def _of(self, app: str, user: str, conversation: str = "", author: str = "") -> Conversation:
         user, app = user if self._has_users else "", app if self._per_app else ""
@@ -120,6 +139,12 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
 
     def _conversation(self, session: Any, author: str = "") -> Conversation:
         return self._of(session.app_name, session.user_id, session.id, author)
+
+    def _caller(self, context: Any) -> Turn | Conversation:
+        """Return the turn of a tool's run. After a confirmation, the tool runs before any model."""
+        if (run := self._runs.get(context.invocation_id)) is None:
+            return self._conversation(context.session, context.agent_name)
+        return run.turn.for_agent(context.agent_name)
 
     async def add_session_to_memory(self, session: Any) -> None:
         """Store the turns of a session that are not stored yet.
@@ -156,47 +181,53 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
 
     async def delete_memory(self, *, app_name: str, user_id: str, memory_id: Any = None) -> None:
         """Delete a fact with its turn, or a turn with its facts."""
-        await self._of(app_name, user_id)._delete_memory(memory_id)
+        await self._of(app_name, user_id).aforget(memory_id)
 
     async def before_model_callback(self, *, callback_context: Any, llm_request: Any) -> None:
         """Add the memories to the request, but not to the session."""
-        run = callback_context
-        chat = self._conversation(run.session, run.agent_name)
-        is_first = run.invocation_id not in self._running
-        self._running.put(run.invocation_id, None)
-        asked = _questions(run)
-        if is_first and _is_users(run):
-            await chat._withdraw_messages(_rewound(run.session.events))
-            given = user_texts(_said(llm_request))
-            if asked and asked[-1].text not in given and _follows_user(run):
-                given[-1:] = [asked[-1].text]  # An earlier plugin has rewritten it.
-            self._first_requests.put((run.invocation_id, run.agent_name), (given, llm_request))
+        context, asked = callback_context, _questions(callback_context)
         # The messages of other agents have the user's role too, so the question is named last.
-        question = Message(USER, _text(run.user_content), asked[-1].id if asked else "")
-        said = ending_with(_said(llm_request), [question]) + ([] if is_first else [TURN_GOES_ON])
-        memories = await chat.abefore(said, store=False)
+        question = Message(USER, _text(context.user_content), asked[-1].id if asked else "")
+        said = ending_with(_said(llm_request), [question])
+        run = self._runs.get(context.invocation_id) or await self._begin(context, said, llm_request)
+        memories = await run.turn.for_agent(context.agent_name).arecall(said)
         if memories.text:
-            _add_memories(llm_request, placed(memories, self._place), _text(run.user_content))
-        recalled = self._recalled if _is_users(run) else self._recalled_in_tools
-        recalled.put((run.invocation_id, run.agent_name), memories)
+            placed = replace(memories, place=self._place or memories.place)
+            _add_memories(llm_request, placed, question.text)
+        run.answering.add(context.agent_name)
+
+    async def _begin(self, context: Any, said: list[Message], request: Any) -> _Run:
+        chat, asked = self._conversation(context.session), _questions(context)
+        own = [one for one in context.session.events if one.invocation_id == context.invocation_id]
+        resumes = any(one.get_function_responses() for one in own)
+        turn = chat.turn(said, is_users=_is_users(context), resumes=resumes)
+        run = self._runs[context.invocation_id] = _Run(turn)
+        if len(self._runs) > _OPEN_RUNS:
+            self._runs.pop(next(iter(self._runs)), None)
+        if _is_users(context):
+            given = user_texts(_said(request))
+            if asked and asked[-1].text not in given and _follows_user(context):
+                given[-1:] = [asked[-1].text]  # An earlier plugin has rewritten it.
+            run.turn.pending, run.first_request = asked, (context.agent_name, given, request)
+            await chat.awithdraw(_rewound(context.session.events))
+        return run
 
     async def after_model_callback(self, *, callback_context: Any, llm_response: Any) -> None:
         """Store the user's message in the form that the model has accepted."""
-        run, name = callback_context, (callback_context.invocation_id, callback_context.agent_name)
-        if llm_response.partial or is_broken_off(llm_response.error_code):
+        run = self._runs.get(callback_context.invocation_id)
+        if run is None or run.first_request is None or is_broken_off(llm_response.error_code):
             return
-        if first := self._first_requests.pop(name, None):
-            given, request = first
-            asked = as_sent(_questions(run), given, user_texts(_said(request)))
-            await self._conversation(run.session, run.agent_name)._store_outcome(
-                asked, "", self._recalled.get(name)
-            )
+        agent, given, request = run.first_request
+        if agent == callback_context.agent_name:
+            run.first_request = None
+            run.turn.pending = as_sent(run.turn.pending, given, user_texts(_said(request)))
+            await run.turn.aaccept()
 
     async def before_tool_callback(self, *, tool: Any, tool_args: Any, tool_context: Any) -> None:
         """Mark a tool as part of the user's turn, so that its sub-agents share no user's words."""
-        if self._has_users and _turn_of_tool.get() == NO_TURN:
-            memories = self._recalled.get((tool_context.invocation_id, tool_context.agent_name))
-            _turn_of_tool.set((tool_context.session.user_id, memories.began if memories else None))
+        if self._has_users and _turn_of_tool.get() is None:
+            caller = self._caller(tool_context)
+            _turn_of_tool.set(caller if isinstance(caller, Turn) else caller.turn((), resumes=True))
 
     async def after_tool_callback(
         self, *, tool: Any, tool_args: Any, tool_context: Any, result: Any
@@ -205,8 +236,7 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
         fields = result if isinstance(result, dict) else {}
         has_failed = fields.get("error") or fields.get("isError") or fields.get("status") == "error"
         if self.memory.team and result is not None and not has_failed:
-            chat = self._conversation(tool_context.session, tool_context.agent_name)
-            await chat.anote_tool_result(tool.name, tool_args, result)
+            await self._caller(tool_context).anote_tool_result(tool.name, tool_args, result)
 
     async def on_event_callback(self, *, invocation_context: Any, event: Event) -> None:
         """Store a final response that no later plugin can change: the caller may stop reading."""
@@ -214,22 +244,24 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
         later = plugins[plugins.index(self) + 1 :]
         harmless = BasePlugin.on_event_callback, CrdtMemory.on_event_callback
         if all(type(one).on_event_callback in harmless for one in later):
-            await self._store_answer(invocation_context.session, event)
+            await self._store_answer(event)
 
     async def after_run_callback(self, *, invocation_context: Any) -> None:
         """Store the remaining final responses, as other plugins have left them in the session."""
         for event in reversed(invocation_context.session.events):
             if event.invocation_id == invocation_context.invocation_id:
-                self._first_requests.pop((event.invocation_id, event.author), None)
-                await self._store_answer(invocation_context.session, event)
+                await self._store_answer(event)
+        if (run := self._runs.pop(invocation_context.invocation_id, None)) is not None:
+            run.turn.abandon()
 
-    async def _store_answer(self, session: Any, event: Event) -> None:
-        if event.is_final_response() and event.content:
-            memories = self._recalled.pop((event.invocation_id, event.author), None)
-            for answer in _turns([event] if memories else []):
-                await self._conversation(session, event.author).aafter(answer, memories)
-            if inner := self._recalled_in_tools.pop((event.invocation_id, event.author), None):
-                await note_inner_answer(self._conversation(session, event.author), inner)
+    async def _store_answer(self, event: Event) -> None:
+        run = self._runs.get(event.invocation_id)
+        if run and event.author in run.answering and event.is_final_response() and event.content:
+            run.answering.remove(event.author)
+            if run.first_request is not None:
+                run.turn.pending = ()  # A guard has answered in place of the model.
+            for answer in _turns([event]):
+                await run.turn.for_agent(event.author).afinish(answer)
 
 
 class _Tool(BaseTool):
@@ -250,8 +282,7 @@ class _Tool(BaseTool):
             await super().process_llm_request(tool_context=tool_context, llm_request=llm_request)
 
     async def run_async(self, *, args: dict[str, Any], tool_context: Any) -> str:
-        chat = self._memory._conversation(tool_context.session, tool_context.agent_name)
-        return await chat.acall_tool(self._tool.inner_name, args)
+        return await self._memory._caller(tool_context).acall_tool(self._tool.inner_name, args)
 
 
 def _add_memories(request: Any, memories: Memories, question: str) -> None:
@@ -266,7 +297,13 @@ def _add_memories(request: Any, memories: Memories, question: str) -> None:
         request.append_instructions([memories.text])
         return
     at = max([at for at in asked if _text(contents[at]) == question] or asked)
-    parts = [types.Part(text=tagged(memories)), *contents[at].parts]
+    # ADK sets its breakpoint before the contents of this list, and has no public way to add one.
+    transient = getattr(request, "_transient_user_contents", None)
+    if request.cache_config is not None and isinstance(transient, list):
+        contents.insert(at, _content(memories.tagged))
+        transient.append(contents[at])
+        return
+    parts = [types.Part(text=memories.tagged), *contents[at].parts]
     contents[at] = contents[at].model_copy(update={"parts": parts})
 
 

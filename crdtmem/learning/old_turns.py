@@ -103,11 +103,10 @@ class OldTurnFacts(TurnFacts):
 class FurtherFacts(OldTurnFacts):
     """Asks about a learned turn again, and adds the facts that the earlier answer lacked."""
 
-    async def learn(
-        self, turn_id: str, owner: Mapping[str, str], _later_ids: Sequence[str] = (), /
+    async def _learn(
+        self, facts: Facts, turn_id: str, owner: Mapping[str, str], _later_ids: Sequence[str], /
     ) -> dict[str, list[str]]:
         """Store the further facts of a turn and their verdicts; return the ids of all its facts."""
-        facts = self._facts(self._session, owner)
         if (intact := await self._intact(facts, turn_id)) is None:
             return {turn_id: []}
         turn, own = intact

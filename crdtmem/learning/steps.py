@@ -16,7 +16,6 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
 from crdtmem.api.facts import Assembled, Fact, Facts
-from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.turn_step import PromptRequest, Statements, Step, StepOutcome
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import joined_at
@@ -105,21 +104,14 @@ async def _commit_and_prompt(
     return StepOutcome(True, began, committed, prompt, prompt is None)
 
 
-async def prompt_unless_kept(
-    facts: Facts, wanted: PromptRequest, rerank: Reranker | None = None
-) -> Assembled | None:
+async def prompt_unless_kept(facts: Facts, wanted: PromptRequest) -> Assembled | None:
     """Return a prompt from the facts of a whole space; ``None`` if the earlier one still holds."""
     facts = facts.of(**wanted.scopes)
     if wanted.kept is not None:
         held = await asyncio.gather(*map(facts.get, {name for name, _, _ in wanted.kept}))
         if wanted.kept <= statements_of(filter(None, held)):
             return None
-    return await facts._prompt(
-        wanted.messages,
-        conversation=wanted.conversation,
-        budget_tokens=wanted.budget_tokens,
-        rerank=rerank,
-    )
+    return await facts._prompt(wanted)
 
 
 def statements_of(facts: Iterable[Fact]) -> Statements:

@@ -42,6 +42,7 @@ from crdtmem.learning.extractor import (
     Extractor,
     extract_many_of,
 )
+from crdtmem.learning.read_fence import ErasedSinceRead, ReadFence
 from crdtmem.learning.turn_writes import ListedVerdict, TurnWrites
 from crdtmem.replica.facts.index import FOUND_AT_MOST
 
@@ -80,6 +81,8 @@ class Known(NamedTuple):
 class TurnFacts:
     """Learns from the turns of a space, and writes with the trust of ``session`` at most."""
 
+    _fence: ReadFence
+
     def __init__(
         self,
         session: Session,
@@ -107,6 +110,14 @@ class TurnFacts:
         The first few of the conversation's next turns, ``later_ids``, may be learned with it.
         """
         facts = self._facts(self._session, owner)
+        while True:
+            self._fence = await ReadFence.before_reading(facts)
+            with suppress(ErasedSinceRead):
+                return await self._learn(facts, turn_id, owner, later_ids)
+
+    async def _learn(
+        self, facts: Facts, turn_id: str, owner: Mapping[str, str], later_ids: Sequence[str], /
+    ) -> dict[str, list[str]]:
         await asyncio.sleep(self._budget.wait_s())
         turn = await facts._without_verdicts(turn_id)
         if turn is None or turn.source != USER_TURN or MARK in turn.metadata:
@@ -121,7 +132,7 @@ class TurnFacts:
             known = known._replace(facts=[*{fact.id: fact for fact in both}.values()])
         # Other workers of this process may have used the budget meanwhile.
         if self._budget.wait_s():
-            return await self.learn(turn_id, owner, later_ids)
+            return await self._learn(facts, turn_id, owner, later_ids)
         answers, shown = await self._extract(facts, said, before, known)
         return await self._store(owner, _of_user(said), answers, [*known.ended, *shown])
 
@@ -139,6 +150,7 @@ class TurnFacts:
         if close.keys() <= shown.keys():
             return answers, known.facts
         # A turn that was erased during the first call must not reach the model again.
+        await self._fence.check()
         present = await asyncio.gather(*[facts._without_verdicts(one.id) for one in said])
         if not all(present) or self._budget.wait_s():
             return answers, known.facts
@@ -167,6 +179,7 @@ class TurnFacts:
         self, said: Sequence[Fact], before: Sequence[Fact], known: Sequence[Fact]
     ) -> Answers:
         self._count_call()
+        self._fence.note_shown((*said, *before, *known))
         if len(said) == 1 or (extract_many := extract_many_of(self._extractor)) is None:
             return [await self._extractor.extract(said[0], before, known)]
         answers, turns = await extract_many(said, before, known), len(_of_user(said))
@@ -259,6 +272,7 @@ class TurnFacts:
         writer, facts = self._writer(turns[0]), self._facts(self._session, owner)
         writes = TurnWrites(self._facts(writer, owner), self._extractor, known)
         await writes.plan(turns, answers)
+        await self._fence.check()
         unfinished = [turns[0].id]
         with suppress(UnknownName):  # A turn has just been deleted or erased.
             if writes.ids:

@@ -130,6 +130,15 @@ def timed_out(label: str, timeout_s: float) -> Unreachable:
     )
 
 
+def is_broken_off(*finish_reasons: object) -> bool:
+    """Return whether a content filter or a failure has ended a response that raised no error."""
+    try:
+        check_finish(*finish_reasons)
+    except (InvalidValue, Unreachable):
+        return True
+    return False
+
+
 def check_finish(*reasons: object, label: str = "the model") -> None:
     """Raise if one of the reasons for the end of an answer is a filter or a failure.
 

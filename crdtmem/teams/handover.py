@@ -7,7 +7,7 @@ then counts as a hand-over that has not arrived.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Sequence, Set
 from functools import reduce
 from typing import Final
 
@@ -27,11 +27,16 @@ async def handover_token(session: Session, spaces: Sequence[SpaceName]) -> str:
         return f"[handover {await session._backend.joined()}]"
 
 
+def tokens_in(texts: Iterable[str]) -> set[str]:
+    """Return the contexts of the hand-overs in some texts."""
+    return {token for text in texts for token in _TOKEN.findall(text)}
+
+
 async def await_handovers(
-    session: Session, spaces: Sequence[SpaceName], texts: Iterable[str], timeout_ms: int
+    session: Session, spaces: Sequence[SpaceName], tokens: Set[str], timeout_ms: int
 ) -> bool:
-    """Wait for the writes that the tokens in some texts name; return whether all have arrived."""
-    if not (tokens := {token for text in texts for token in _TOKEN.findall(text)}):
+    """Wait for the writes that some ``tokens_in`` name; return whether all have arrived."""
+    if not tokens:
         return True
     try:
         context = reduce(Context.merge, map(Context.parse, tokens))

@@ -191,8 +191,9 @@ def test_users_words_stay_out_of_the_team(regions, fleet):
     eu, us = fleet()
     disagree(regions, eu, us)
     alice = eu.of("alice", "may", author="planner")
-    memories = alice.before("My secret")
-    with alice._during(memories):
+    turn = alice.turn("My secret")
+    memories = turn.recall()
+    with turn.running_tool():
         for chat in (alice, eu.of(author="planner")):
             assert "share_finding" not in chat.tool_specs
             for tool in ("share_finding", "settle_finding"):
@@ -325,6 +326,6 @@ def test_api_key_for_the_teams_space_is_author_of_findings(tmp_path):
 
 def test_sub_agent_shares_nothing_in_a_turn_that_another_process_began():
     with AgentMemory("memory:", team="scouts", timeout_ms=60_000) as memory:
-        resumed = memory.of("alice")._during(["I am ill."])
+        resumed = memory.of("alice").turn("I am ill.", resumes=True).running_tool()
         with resumed, pytest.raises(InvalidValue, match="nothing of a user's conversation"):
             memory.of(author="scout").share("Alice is ill.")

@@ -42,7 +42,6 @@ from crdtmem.api.facts.judge_lease import Lease
 from crdtmem.api.facts.judging import Judged, Judging, PairJudge, Screen
 from crdtmem.api.facts.kinds import KINDS, stored_kind, without_kind
 from crdtmem.api.facts.linked import LINKED, highest_trust, linked_to
-from crdtmem.api.facts.messages import message_of
 from crdtmem.api.facts.nearest import hits_for
 from crdtmem.api.facts.orphans import was_deleted_as
 from crdtmem.api.facts.other_layout import note_on_other_layout
@@ -267,38 +266,22 @@ class Facts(FactsRead):
         cite them. If copies of one turn take most of the hits, a further search filters all of the
         user's turns.
         """
-        made = await self._prompt(
-            messages, conversation=conversation, budget_tokens=budget_tokens, rerank=rerank
-        )
+        made = await self._prompt(PromptRequest.of(messages, conversation, budget_tokens, rerank))
         if made.text or made.degraded or self._in_transaction:
             return made
         return replace(made, degraded=await note_on_other_layout(self, "spread_facts") or "")
 
-    async def _prompt(
-        self,
-        messages: Iterable[Any] | str,
-        *,
-        conversation: str,
-        budget_tokens: int,
-        rerank: Reranker | None = None,
-    ) -> Assembled:
+    async def _prompt(self, wanted: PromptRequest) -> Assembled:
         """Carry out ``prompt`` for an interface that checks the other layout itself."""
         from crdtmem.api.facts.prompts.reads import CandidateReader
 
-        given = [messages] if isinstance(messages, str | Mapping) else messages
-        if not (isinstance(given, Iterable) and isinstance(conversation, str)):
-            raise InvalidValue(
-                "messages must be a text or a list, and conversation a text",
-                hint='call prompt([{"role": "user", "content": "Hello"}], conversation="monday")',
-            )
-        budget_tokens = plain(budget_tokens)
-        assembled(Recalled([], None, 0, ""), budget_tokens)  # Refuses a bad budget before any read.
-        said = [*map(message_of, given)]
-        if rerank is None:
-            step = Step(self.scopes, PromptRequest(self.scopes, said, conversation, budget_tokens))
-            if (sent := await self._backend._send_step(self._space, step)) and sent.prompt:
-                return sent.prompt
-        return await CandidateReader(self, conversation, budget_tokens).prompt(said, rerank)
+        wanted = wanted._replace(
+            scopes=self.scopes, budget_tokens=plain(wanted.budget_tokens), kept=None
+        )
+        # This refuses a bad budget before any read.
+        assembled(Recalled([], None, 0, ""), wanted.budget_tokens)
+        sent = await self._backend._send_step(self._space, Step(self.scopes, wanted))
+        return sent.prompt if sent and sent.prompt else await CandidateReader(self, wanted).prompt()
 
     # ------------------------------------------------------------------ remembering
 

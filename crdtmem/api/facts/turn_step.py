@@ -5,12 +5,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
 
-from crdtmem.api.facts.messages import Message
+from crdtmem.api.facts.messages import Message, message_of
 from crdtmem.api.facts.prompt import Assembled
+from crdtmem.api.facts.reranking import Reranker
 from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import InvalidValue
 from crdtmem.replica.transaction import Committed
 
 Statements = frozenset[tuple[str, str, str]]
@@ -18,7 +20,10 @@ Statements = frozenset[tuple[str, str, str]]
 
 
 class PromptRequest(NamedTuple):
-    """The scopes and the arguments of ``Facts.prompt``."""
+    """The scopes and the arguments of ``Facts.prompt``, from any interface to the selection.
+
+    A node gets the fields up to ``kept``. The client builds a prompt that sets any later field.
+    """
 
     scopes: Mapping[str, str]
     messages: Sequence[Message]
@@ -26,6 +31,29 @@ class PromptRequest(NamedTuple):
     budget_tokens: int
     kept: Statements | None = None
     """The statements of an earlier prompt. While all of them are stored, no prompt is built."""
+    rerank: Reranker | None = None
+
+    @classmethod
+    def of(
+        cls,
+        messages: Iterable[Any] | str,
+        conversation: str,
+        budget_tokens: int,
+        rerank: Reranker | None = None,
+    ) -> PromptRequest:
+        """Read a caller's arguments; the facts that get the request add their scopes."""
+        given = [messages] if isinstance(messages, str | Mapping) else messages
+        if not (isinstance(given, Iterable) and isinstance(conversation, str)):
+            raise InvalidValue(
+                "messages must be a text or a list, and conversation a text",
+                hint='call prompt([{"role": "user", "content": "Hello"}], conversation="monday")',
+            )
+        return cls({}, [*map(message_of, given)], conversation, budget_tokens, rerank=rerank)
+
+    @property
+    def is_for_node(self) -> bool:
+        """Whether the fields that a node gets are all that the request says."""
+        return self == PromptRequest(*self[: self._fields.index("kept") + 1])
 
 
 class Step(NamedTuple):

@@ -43,6 +43,7 @@ def fits_request(step: Step) -> bool:
     spoken = [one for one in (*wanted.messages, *step.resent) if one.role in (USER, ASSISTANT)]
     return (
         bool(step.scopes and wanted.scopes)
+        and wanted.is_for_node
         and type(wanted.budget_tokens) is int
         and 0 < wanted.budget_tokens <= _MOST_TOKENS
         and max(map(len, lists)) <= MOST_ITEMS

@@ -22,6 +22,7 @@ from crdtmem.api.facts.other_layout import note_on_other_layout
 from crdtmem.api.facts.outdated_turns import changes_of, with_changes
 from crdtmem.api.facts.reader import note_on_gaps
 from crdtmem.api.facts.tokens import about_tokens
+from crdtmem.api.facts.turn_step import PromptRequest
 from crdtmem.api.moments import parse_as_of, parse_moment
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning
@@ -410,7 +411,7 @@ async def _prompt(caller: ToolContext, given: Any) -> Any:
             hint="use recall, or start the server with --user",
         )
     made = await caller.facts._prompt(
-        given.messages, conversation=given.conversation, budget_tokens=given.budget_tokens
+        PromptRequest.of(given.messages, given.conversation, given.budget_tokens)
     )
     notes = {"standing_left_out": made.standing_left_out, "degraded": made.degraded}
     if not (made.text or made.degraded):

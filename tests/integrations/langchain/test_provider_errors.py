@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from langchain_openai import ChatOpenAI
 
-from crdtmem.integrations.langchain import _extractor_of
+from crdtmem.integrations.langchain.middleware import _extractor_of
 from tests.support.provider_errors import check_errors
 
 

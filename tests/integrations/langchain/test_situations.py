@@ -16,8 +16,8 @@ from langgraph.graph import MessagesState, StateGraph
 from langgraph.types import Command, interrupt
 
 from crdtmem import Shared
-from crdtmem.integrations import langchain_run
 from crdtmem.integrations.langchain import CrdtMemory
+from crdtmem.integrations.langchain import run as langchain_run
 from tests.integrations.remembered import stored
 from tests.integrations.situations import RAW, SITUATIONS, Refused, check_situation, redact
 from tests.integrations.teamwork import (

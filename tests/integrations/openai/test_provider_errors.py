@@ -5,7 +5,7 @@ from __future__ import annotations
 from agents import OpenAIChatCompletionsModel
 from openai import AsyncOpenAI
 
-from crdtmem.integrations.openai import _extractor_of
+from crdtmem.integrations.openai.memory import _extractor_of
 from tests.support.provider_errors import check_errors
 
 

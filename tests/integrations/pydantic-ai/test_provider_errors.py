@@ -5,7 +5,7 @@ from __future__ import annotations
 from pydantic_ai.models.openai import OpenAIChatModel
 from pydantic_ai.providers.openai import OpenAIProvider
 
-from crdtmem.integrations.pydantic_ai import _extractor_of
+from crdtmem.integrations.pydantic_ai.capability import _extractor_of
 from tests.support.provider_errors import check_errors
 
 

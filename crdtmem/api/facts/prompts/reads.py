@@ -17,7 +17,6 @@ from typing import Any, Final, NamedTuple
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.hits import Recalled, degradation_of, facts_of, trusted_in
 from crdtmem.api.facts.kinds import ALWAYS, WISH, of_kind
-from crdtmem.api.facts.messages import Message
 from crdtmem.api.facts.nearest import BY_LIKENESS
 from crdtmem.api.facts.orphans import orphans_among, without_orphans
 from crdtmem.api.facts.outdated_turns import changes_of
@@ -43,6 +42,7 @@ from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.search_query import HITS_AT_MOST, RecallQuery
 from crdtmem.api.facts.shared_fact import own_copy
+from crdtmem.api.facts.turn_step import PromptRequest
 from crdtmem.crdt.fact_ids import citation
 from crdtmem.crdt.turns import LEARNED, NO_TURNS, SPEAKERS, USER_TURN
 from crdtmem.crdt.version_vector import Context
@@ -81,19 +81,20 @@ class _Planned(NamedTuple):
 class CandidateReader:
     """Reads the candidates of one prompt from a user's facts."""
 
-    def __init__(self, facts: FactsRead, conversation: str, budget_tokens: int) -> None:
+    def __init__(self, facts: FactsRead, wanted: PromptRequest) -> None:
         self._facts = facts
-        self._session = conversation or facts.scopes.get("session")
-        self._budget = budget_tokens
+        self._wanted = wanted
+        self._session = wanted.conversation or facts.scopes.get("session")
+        self._budget = wanted.budget_tokens
         self._stored: list[Fact] = []
         self._found = Candidates()
         self._spare_hits = 0
         # The context at which each shared fact was read.
         self._contexts: dict[str, Context | None] = {}
 
-    async def prompt(self, messages: Sequence[Message], rerank: Reranker | None) -> Assembled:
-        """Return the prompt for some messages, without the facts of deleted turns."""
-        dialogue, found = await self._read(messages, rerank)
+    async def prompt(self) -> Assembled:
+        """Return the prompt, without the facts of deleted turns."""
+        dialogue, found = await self._read()
         checked = {one.id for search in found.searches for one in search.facts}
         checked.update([one.id for one in self._stored])
         while True:
@@ -111,10 +112,9 @@ class CandidateReader:
     def _own(self, facts: Sequence[Fact]) -> list[Fact]:
         return [own_copy(one, self._contexts.get(one.id)) for one in facts]
 
-    async def _read(
-        self, messages: Sequence[Message], rerank: Reranker | None
-    ) -> tuple[Dialogue, Candidates]:
-        """Return the dialogue of some messages, and all memories that its prompt may have."""
+    async def _read(self) -> tuple[Dialogue, Candidates]:
+        """Return the dialogue of the messages, and all memories that its prompt may have."""
+        messages, rerank = self._wanted.messages, self._wanted.rerank
         # The conversation comes last: a message that is stored after its list costs more searches.
         list_stored: Callable[[], Awaitable[None]] = partial(self._list_stored, len(messages))
         await read_all(self._facts, (self._list_marked, self._list_few, list_stored))

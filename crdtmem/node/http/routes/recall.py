@@ -10,6 +10,7 @@ from pydantic import Field
 from crdtmem.api.facts.other_layout import note_on_other_layout
 from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS
 from crdtmem.api.facts.search_query import HITS_AT_MOST
+from crdtmem.api.facts.turn_step import PromptRequest
 from crdtmem.errors import InvalidValue
 from crdtmem.node.http.backend import RequestBackend
 from crdtmem.node.http.exchange import HttpExchange
@@ -266,9 +267,7 @@ async def _prompt(exchange: HttpExchange) -> web.StreamResponse:
     body: PromptFacts = await exchange.body()
     await exchange.join_context()
     made = await facts_of(exchange, body)._prompt(
-        exchange.plain(body.messages),
-        conversation=body.conversation,
-        budget_tokens=body.budget_tokens,
+        PromptRequest.of(exchange.plain(body.messages), body.conversation, body.budget_tokens)
     )
     note = {} if made.text else await _layout_note(exchange, body)
     return exchange.reply(made.as_value() | note)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 from pydantic import TypeAdapter
@@ -13,43 +13,32 @@ from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering
 from pydantic_ai.direct import model_request
 from pydantic_ai.messages import (
     BinaryContent,
-    CapabilitySource,
-    DataCapabilityPart,
     ModelRequest,
     ModelResponse,
-    SystemPromptPart,
     ToolReturn,
     UserPromptPart,
 )
 from pydantic_ai.models import Model, ModelRequestContext, infer_model
 
-from crdtmem.agent.adapter_names import OfferedTool, offered_tools
-from crdtmem.agent.agent_memory import AgentMemory
-from crdtmem.agent.conversation import TURN_GOES_ON, Conversation, unanswered
-from crdtmem.agent.memories import Memories, Place, placed
-from crdtmem.agent.outcome import (
+from crdtmem import AgentMemory, Conversation, Extractor, InvalidValue, ModelExtractor, Turn
+from crdtmem.agent import (
+    AnyMemory,
+    Message,
+    OfferedTool,
+    Place,
     as_sent,
+    check_finish,
     is_in_tool,
-    note_inner_answer,
-    running_tool,
+    message_of,
+    offered_tools,
+    time_us,
+    unanswered,
     user_texts,
+    with_own_connections,
 )
-from crdtmem.api.facts.messages import ASSISTANT, USER, Message, text_of_content, time_us
-from crdtmem.errors import InvalidValue
-from crdtmem.integrations.own_connections import with_own_connections
-from crdtmem.learning.extractor import Extractor
-from crdtmem.learning.model_extractor import ModelExtractor
-from crdtmem.recall.model_errors import check_finish
-from crdtmem.synchronous.reach import AnyMemory
+from crdtmem.integrations.pydantic_ai.requests import with_memories
 
 _JSON: TypeAdapter[Any] = TypeAdapter(Any, config={"ser_json_bytes": "base64"})
-
-
-@dataclass(kw_only=True)
-class _MemoriesPart(  # type: ignore[call-arg, unused-ignore]
-    DataCapabilityPart[str], namespace="crdtmem", name="memories", tag="memories"
-):
-    """The recalled memories, which the framework shows to the model as data."""
 
 
 class CrdtMemory(AbstractCapability[Any]):
@@ -71,8 +60,9 @@ class CrdtMemory(AbstractCapability[Any]):
     ``CrdtMemory`` of one agent apart, and precedes the names of the tools.
 
     The prompt and the output are stored when the run ends, after validators and other capabilities
-    have changed them. A failed run stores nothing. Structured output is stored as JSON;
-    instructions and tool results are not stored as turns.
+    have changed them. A failed run stores nothing, and logs that. A run that is cancelled, or whose
+    stream is left, stores the prompt if that has reached the model. Structured output is stored as
+    JSON; instructions and tool results are not stored as turns.
 
     - A run with ``metadata={"message_id": "m1"}`` replaces an earlier turn with that id.
     - The capability places itself outermost. Use ``store_filter`` if an outermost capability that
@@ -104,10 +94,10 @@ class CrdtMemory(AbstractCapability[Any]):
         self._offered = [one for one in offered_tools(self.memory, name) if tools]
         self._toolset = FunctionToolset([*map(self._tool, self._offered)]) if tools else None
         self._user = user
-        self._stores = True
-        self._memories: Memories | None = None
+        self._is_users = True
+        self._turn: Turn | None = None
         self._said: list[Message] = []
-        self._questions: list[Message] | None = None
+        self._has_reached_model = False
 
     def _conversation(self, ctx: RunContext[Any]) -> Conversation:
         if not (user := ctx.user_id or self._user) and self.memory.team is None:
@@ -117,6 +107,20 @@ class CrdtMemory(AbstractCapability[Any]):
             )
         author = (ctx.agent and ctx.agent.name) or ""
         return self.memory.of(user, ctx.conversation_id or "", author=author)
+
+    def _turn_of(self, ctx: RunContext[Any]) -> Turn:
+        """Return the run's turn, which its first call of the model begins."""
+        if self._turn is None:
+            said = self._said = [*_said(ctx.messages, ctx.prompt)]
+            if unanswered(said) and (name := (ctx.metadata or {}).get("message_id")):
+                said[-1] = said[-1]._replace(id=str(name))
+            self._turn = self._conversation(ctx).turn(said, is_users=self._is_users)
+        return self._turn
+
+    def _turn_for_tool(self, ctx: RunContext[Any]) -> Turn:
+        """Return the run's turn. After an approval, a tool runs before any call of the model."""
+        said = _said(ctx.messages, ctx.prompt)
+        return self._turn or self._conversation(ctx).turn(said, resumes=True)
 
     def _tool(self, tool: OfferedTool) -> Tool[Any]:
         async def call(ctx: RunContext[Any], /, **given: Any) -> str:
@@ -144,21 +148,21 @@ class CrdtMemory(AbstractCapability[Any]):
     async def for_run(self, ctx: RunContext[Any]) -> CrdtMemory:
         """Return the copy that keeps the memories of one run."""
         run = copy.copy(self)
-        run._stores = not is_in_tool()
+        run._is_users = not is_in_tool()
         return run
 
     async def wrap_tool_execute(
         self, ctx: Any, *, args: Any, handler: Any, call: Any = None, **_: Any
     ) -> Any:
         """Run a tool, mark the runs that it starts, and pass its result to the team."""
-        chat = self._conversation(ctx)
+        turn = self._turn_for_tool(ctx)
         # Perhaps only another adapter of the agent names the user.
-        owner = self if chat._user else next((one for one in _adapters(ctx) if one._user), self)
-        with owner._conversation(ctx)._during(owner._memories), running_tool():
+        owner = self if turn.user else next((one for one in _adapters(ctx) if one._user), self)
+        with owner._turn_for_tool(ctx).running_tool(), turn.running_tool():
             result = await handler(args)
             if call is not None and self.memory.team:
                 value = result.return_value if isinstance(result, ToolReturn) else result
-                await chat.anote_tool_result(call.tool_name, call.args_as_dict(), value)
+                await turn.anote_tool_result(call.tool_name, call.args_as_dict(), value)
         return result
 
     async def wrap_output_process(self, ctx: Any, *, output: Any, handler: Any, **_: Any) -> Any:
@@ -169,41 +173,23 @@ class CrdtMemory(AbstractCapability[Any]):
         self, ctx: RunContext[Any], request_context: ModelRequestContext
     ) -> ModelRequestContext:
         """Put the memories at their place, in this request but not in the history."""
-        if self._memories is None:
-            said = self._said = [*_said(ctx.messages, ctx.prompt)]
-            if unanswered(said) and (name := (ctx.metadata or {}).get("message_id")):
-                said[-1] = said[-1]._replace(id=str(name))
-        else:
-            said = [*self._said, TURN_GOES_ON]
-        memories = await self._conversation(ctx)._recall_for_run(said, is_users=self._stores)
-        self._memories = placed(memories, self._place)
-        messages = [*request_context.messages]
-        places = [
-            (at, index)
-            for at, message in enumerate(messages)
-            for index, part in enumerate(message.parts)
-            if isinstance(part, UserPromptPart)
-        ]
-        if self._memories.text and places and self._memories.place == "system":
-            at, index = places[0]
-            parts = [*messages[at].parts]
-            parts.insert(index, SystemPromptPart(self._memories.text))
-            messages[at] = replace(messages[at], parts=parts)
-        elif self._memories.text and places:
-            at, index = places[-1]
-            source, parts = CapabilitySource("crdtmem", authority="none"), [*messages[at].parts]
-            parts.insert(index, _MemoriesPart(content=self._memories.text, source=source))
-            messages[at] = replace(messages[at], parts=parts)
-        return replace(request_context, messages=messages)
+        memories = await self._turn_of(ctx).arecall()
+        return with_memories(
+            request_context, replace(memories, place=self._place or memories.place)
+        )
 
     async def after_model_request(
         self, ctx: RunContext[Any], *, request_context: ModelRequestContext, response: ModelResponse
     ) -> ModelResponse:
         """Note the user's messages in the form that the model has accepted."""
-        if self._questions is None:
-            sent = user_texts(_said(request_context.messages, ctx.prompt))
-            self._questions = as_sent(unanswered(self._said), user_texts(self._said), sent)
+        self._note_sent(ctx, request_context)
         return response
+
+    def _note_sent(self, ctx: RunContext[Any], request: ModelRequestContext) -> None:
+        if self._turn is not None and not self._has_reached_model:
+            sent = user_texts(_said(request.messages, ctx.prompt))
+            self._turn.pending = as_sent(self._turn.pending, user_texts(self._said), sent)
+            self._has_reached_model = True
 
     async def after_run(self, ctx: RunContext[Any], *, result: Any) -> Any:
         """Return the result. A subclass may change it here, since ``wrap_run`` stores it later."""
@@ -211,15 +197,20 @@ class CrdtMemory(AbstractCapability[Any]):
 
     async def wrap_run(self, ctx: RunContext[Any], *, handler: Any) -> Any:
         """Store the user's message and the output that the caller gets."""
-        result = await handler()
-        if self._stores and self._memories is not None:
-            chat = self._conversation(ctx)
+        try:
+            result = await handler()
+        except BaseException as error:
+            if self._turn is not None:
+                if self._has_reached_model and not isinstance(error, Exception):
+                    await self._turn.aaccept()
+                self._turn.abandon(f"its run has ended by {type(error).__name__}")
+            raise
+        if self._turn is not None:
+            if not self._has_reached_model:
+                self._turn.pending = ()  # A guard has answered in place of the model.
             # With an id, several adapters of one space store the answer once.
             name = (len(_adapters(ctx)) > 1 and ctx.run_id) or ""
-            answer = Message(ASSISTANT, _answer(result), name)
-            await chat._store_outcome(self._questions or (), answer, self._memories)
-        elif self._memories is not None:
-            await note_inner_answer(self._conversation(ctx), self._memories)
+            await self._turn.afinish(Message("assistant", _answer(result), name))
         return result
 
 
@@ -241,7 +232,7 @@ def _said(messages: Iterable[Any], prompt: Any) -> Iterator[Message]:
     """Yield the messages of the history. Content that comes with a tool's result is the tool's."""
     for message in messages:
         if isinstance(message, ModelResponse):
-            yield Message(ASSISTANT, message.text or "")
+            yield Message("assistant", message.text or "")
             continue
         has_results = any(getattr(part, "tool_name", None) for part in message.parts)
         for part in message.parts:
@@ -249,7 +240,9 @@ def _said(messages: Iterable[Any], prompt: Any) -> Iterator[Message]:
                 items = [part.content] if isinstance(part.content, str) else part.content
                 texts = [getattr(one, "content", one) for one in items]
                 sent = part.timestamp
-                yield Message(USER, text_of_content(texts), sent.isoformat(), time_us(sent))
+                yield Message(
+                    "user", message_of(("user", texts)).text, sent.isoformat(), time_us(sent)
+                )
 
 
 def _extractor_of(model: Model) -> ModelExtractor:

@@ -6,7 +6,7 @@ import gc
 from functools import cached_property
 from types import SimpleNamespace
 
-from crdtmem.integrations.own_connections import with_own_connections
+from crdtmem.agent.own_connections import with_own_connections
 
 
 class AsyncConnectionPool:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager, nullcontext
+from dataclasses import replace
 from typing import Any
 
 from langchain.agents.middleware import AgentMiddleware, ModelRequest, ModelResponse
@@ -13,25 +15,18 @@ from langgraph.config import get_config
 from langgraph.runtime import get_runtime
 from langgraph.types import Command
 
-from crdtmem.agent.adapter_names import OfferedTool, adapter_name, offered_tools
-from crdtmem.agent.agent_memory import AgentMemory
-from crdtmem.agent.conversation import Conversation
-from crdtmem.agent.memories import (
+from crdtmem import (
+    AgentMemory,
+    Conversation,
+    Extractor,
+    InvalidValue,
     Memories,
-    Place,
-    appended,
-    message_index,
-    placed,
-    prepended,
-    tagged,
+    ModelExtractor,
+    Turn,
 )
-from crdtmem.agent.outcome import running_tool
-from crdtmem.errors import InvalidValue
-from crdtmem.integrations.langchain_run import AsyncRun, BlockingRun, in_users_turn
-from crdtmem.learning.extractor import Extractor
-from crdtmem.learning.model_extractor import ModelExtractor
-from crdtmem.recall.model_errors import check_finish
-from crdtmem.synchronous.reach import AnyMemory
+from crdtmem.agent import AnyMemory, OfferedTool, Place, adapter_name, check_finish, offered_tools
+from crdtmem.integrations.langchain.model_call import ModelCall
+from crdtmem.integrations.langchain.run import AsyncRun, BlockingRun, watched_runs
 
 
 class CrdtMemory(AgentMiddleware):
@@ -56,7 +51,9 @@ class CrdtMemory(AgentMiddleware):
     has changed them. The extractor's output appears in none of the agent's streams.
 
     - A failed run stores no answer. It stores the message only if it failed in or directly after a
-      tool, since it can be resumed from there. A stream that is closed early stores nothing.
+      tool, since it can be resumed from there. A dropped message is logged.
+    - A stream that is closed early stores the message once it has reached the model. It stores a
+      whole answer too, unless an ``after_model`` or ``after_agent`` hook has not seen that yet.
     - An interrupt stores the message. The resumed run stores the answer if it calls the model.
     - An agent inside a tool receives memories but stores no turn. If it is unnamed, it shares
       findings under the outer agent's name.
@@ -95,7 +92,7 @@ class CrdtMemory(AgentMiddleware):
     @property
     def name(self) -> str:
         """The middleware's name, which LangChain requires to be unique within an agent."""
-        usual, space = type(self).__name__, self.memory._space
+        usual, space = type(self).__name__, self.memory.space
         # A subclass may add nodes to the graph, whose names are in checkpoints.
         if type(self) is CrdtMemory and space != ("memories",):
             usual = "-".join([usual, *space])
@@ -126,42 +123,51 @@ class CrdtMemory(AgentMiddleware):
             call, acall, tool.name, tool.description, args_schema=tool.parameters
         )
 
+    def _turn_of_tool(self, request: Any) -> Turn:
+        """Return the run's turn. After an interrupt a tool runs before any call of the model."""
+        own = [one.turn for one in watched_runs() if one.memory is self.memory]
+        return own[0] if own else self._conversation().turn(request.state["messages"], resumes=True)
+
     def wrap_tool_call(self, request: Any, handler: Callable[[Any], Any]) -> Any:
         """Run a tool as part of its turn, so that it cannot bring an erased user's words back."""
-        chat, call = self._conversation(), request.tool_call
-        with in_users_turn(chat), chat._during(request.state["messages"]), running_tool():
+        turn, call = self._turn_of_tool(request), request.tool_call
+        if turn.user and turn.began is None:
+            turn.recall()
+        with _running_tool(turn):
             result = handler(request)
-            if self.memory.team and (text := _result_text(result, call["id"])):
-                chat.note_tool_result(call["name"], call["args"], text)
+            if text := _result_text(result, call["id"]):
+                turn.note_tool_result(call["name"], call["args"], text)
         return result
 
     async def awrap_tool_call(self, request: Any, handler: Callable[[Any], Awaitable[Any]]) -> Any:
         """Do the same as ``wrap_tool_call`` on an event loop."""
-        chat, call = self._conversation(), request.tool_call
-        with in_users_turn(chat), chat._during(request.state["messages"]), running_tool():
+        turn, call = self._turn_of_tool(request), request.tool_call
+        if turn.user and turn.began is None:
+            await turn.arecall()
+        with _running_tool(turn):
             result = await handler(request)
-            if self.memory.team and (text := _result_text(result, call["id"])):
-                await chat.anote_tool_result(call["name"], call["args"], text)
+            if text := _result_text(result, call["id"]):
+                await turn.anote_tool_result(call["name"], call["args"], text)
         return result
 
-    def _prepared(self, request: ModelRequest, memories: Memories) -> ModelRequest:
+    def _prepared(self, request: ModelRequest, turn: Turn, call: ModelCall) -> ModelRequest:
         """Return a request with the memories, and without the tools that this run cannot use."""
-        chat = self._conversation()
-        if useless := {id(tool) for one, tool in self._offered if not one.works_in(chat)}:
+        if useless := {id(tool) for one, tool in self._offered if not one.works_in(turn)}:
             request = request.override(
                 tools=[one for one in request.tools if id(one) not in useless]
             )
-        return _with_memories(request, placed(memories, self._place))
+        memories = replace(turn.memories, place=self._place or turn.memories.place)
+        return _with_memories(request, memories, call) if memories.text else request
 
     def wrap_model_call(
         self, request: ModelRequest, handler: Callable[[ModelRequest], ModelResponse]
     ) -> ModelResponse:
         """Call the model with the memories. The turn is stored when the run ends."""
-        run = BlockingRun.current(self._conversation(), request.state["messages"])
-        spoken = _spoken(request)
-        memories = run.recall(spoken)
-        with run.calling_model(spoken, memories):
-            response = handler(self._prepared(request, memories))
+        spoken, state = _spoken(request), request.state["messages"]
+        run = BlockingRun.current(self.memory, self._conversation(), spoken, state)
+        run.turn.recall(spoken)
+        with run.calling_model(call := ModelCall()):
+            response = handler(self._prepared(request, run.turn, call))
         run.note_response(response)
         return response
 
@@ -169,13 +175,21 @@ class CrdtMemory(AgentMiddleware):
         self, request: ModelRequest, handler: Callable[[ModelRequest], Awaitable[ModelResponse]]
     ) -> ModelResponse:
         """Do the same as ``wrap_model_call`` on an event loop."""
-        run = AsyncRun.current(self._conversation(), request.state["messages"])
-        spoken = _spoken(request)
-        memories = await run.arecall(spoken)
-        with run.calling_model(spoken, memories):
-            response = await handler(self._prepared(request, memories))
+        spoken, state = _spoken(request), request.state["messages"]
+        run = AsyncRun.current(self.memory, self._conversation(), spoken, state)
+        await run.turn.arecall(spoken)
+        with run.calling_model(call := ModelCall()):
+            response = await handler(self._prepared(request, run.turn, call))
         await run.anote_response(response)
         return response
+
+
+@contextmanager
+def _running_tool(turn: Turn) -> Iterator[None]:
+    """Mark a block as a turn's tool. Perhaps only another adapter of the agent names the user."""
+    named = [] if turn.user else [one.turn for one in watched_runs() if one.turn.user]
+    with named[0].running_tool() if named else nullcontext(), turn.running_tool():
+        yield
 
 
 def _extractor_of(model: BaseChatModel) -> ModelExtractor:
@@ -208,15 +222,15 @@ def _spoken(request: ModelRequest) -> list[BaseMessage]:
     return [one for one in request.messages if "lc_source" not in one.additional_kwargs]
 
 
-def _with_memories(request: ModelRequest, memories: Memories) -> ModelRequest:
+def _with_memories(request: ModelRequest, memories: Memories, call: ModelCall) -> ModelRequest:
     """Return a request with the memories at their place; the agent's state keeps its messages."""
-    if not memories.text:
-        return request
     messages = [*request.messages]
-    if (at := message_index(memories, messages)) is not None:
-        content = prepended(messages[at].content, tagged(memories))
-        messages[at] = messages[at].model_copy(update={"content": content})
+    if (at := memories.index_in(messages)) is not None:
+        (beside,) = memories.added_to([{"role": "user", "content": messages[at].content}])
+        messages[at] = messages[at].model_copy(update={"content": beside["content"]})
+        messages[:at] = call.markable(messages[:at], memories.tagged)
         return request.override(messages=messages)
-    system = request.system_message or SystemMessage("")
-    content = appended(system.content, memories.text)
-    return request.override(system_message=system.model_copy(update={"content": content}))
+    if request.system_message is None and any(one.type == "system" for one in messages):
+        return request.override(messages=memories.added_to(messages))
+    (system,) = memories.added_to([request.system_message or SystemMessage("")])
+    return request.override(system_message=system)

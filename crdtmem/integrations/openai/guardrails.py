@@ -13,15 +13,15 @@ from typing import Any
 
 
 class WatchedGuardrails(list[Any]):
-    """The input or output guardrails of a ``RunConfig``; calls ``on_pass`` after each pass."""
+    """The input or output guardrails of a ``RunConfig``; calls ``on_verdict`` after each."""
 
     def __init__(
-        self, given: list[Any] | None, on_pass: Callable[[], Awaitable[None]], *, is_input: bool
+        self, given: list[Any] | None, on_verdict: Callable[..., Awaitable[None]], *, is_input: bool
     ) -> None:
         super().__init__(given or ())
         # The configuration may come from ``for_run`` of another ``CrdtMemory``.
         self._inner = given if isinstance(given, WatchedGuardrails) else None
-        self._on_pass = on_pass
+        self._on_verdict = on_verdict
         self._is_input = is_input
         self._unpassed: set[int] = set()
         self._expected: set[int] = set()
@@ -57,7 +57,7 @@ class WatchedGuardrails(list[Any]):
             result = await watched.run(*given, **named)
             if not result.output.tripwire_triggered:
                 self._unpassed.discard(id(guardrail))
-                await self._on_pass()
+            await self._on_verdict(has_tripped=result.output.tripwire_triggered)
             return result
 
         reporting = copy.copy(guardrail)

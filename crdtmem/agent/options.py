@@ -1,0 +1,59 @@
+"""``AgentOptions``: the checked arguments of an ``AgentMemory``, which describes them."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from crdtmem.agent.memories import Place, check_place
+from crdtmem.api.facts.reranking import Reranker, check_reranker
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.user_groups import group_of, groups_of
+from crdtmem.errors import InvalidValue
+from crdtmem.synchronous.reach import check_durability
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AgentOptions:
+    """The options that all conversations of an agent share. Raises ``InvalidValue``."""
+
+    space: SpaceName
+    spread: bool
+    facts_per_user: bool
+    author: str
+    agent_authors: bool
+    learns: bool
+    budget_tokens: int
+    if_unreachable: str
+    timeout_ms: int
+    rerank: Reranker | None
+    place: Place | None
+    durability: str | None
+    store_filter: Callable[[str, str], str | None] | None
+
+    def __post_init__(self) -> None:
+        if self.if_unreachable not in ("raise", "continue"):
+            raise InvalidValue(
+                f'if_unreachable must be "raise" or "continue", not {self.if_unreachable!r:.40}',
+                hint="leave it out to raise",
+            )
+        keep = self.store_filter
+        if keep is not None and (not callable(keep) or inspect.iscoroutinefunction(keep)):
+            raise InvalidValue(
+                "store_filter must be a synchronous function",
+                hint="pass one that takes role and text, and returns the text to store or None",
+            )
+        check_place(self.place)
+        check_durability(self.durability)
+        if self.rerank is not None:
+            check_reranker(self.rerank)
+
+    @property
+    def groups(self) -> list[SpaceName]:
+        """The spaces among which the users are spread; empty if they are not."""
+        return groups_of(self.space) if self.spread else []
+
+    def space_of(self, user: str) -> SpaceName:
+        """Return the space with a user's turns and facts."""
+        return group_of(self.space, user) if self.spread else self.space

@@ -1,0 +1,120 @@
+"""``Participant``: one agent in one conversation, with its spaces, its author and its filter.
+
+Invariant: a text reaches a node only as ``store_filter`` leaves it, except for the question of a
+search.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import NamedTuple, TypeVar
+
+from crdtmem.agent.link import MemoryLink
+from crdtmem.agent.open_turns import OpenTurns, earliest
+from crdtmem.agent.options import AgentOptions
+from crdtmem.agent.team_state import TeamState
+from crdtmem.api.facts import Facts
+from crdtmem.api.facts.messages import ASSISTANT, USER, Message
+from crdtmem.api.facts.prompts.dialogue import as_question
+from crdtmem.api.session import Session
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import InvalidValue
+from crdtmem.learning.authors import PreferredAuthor
+from crdtmem.learning.turns import check_length
+from crdtmem.teams.handover import without_tokens
+
+T = TypeVar("T")
+
+
+class AgentParts(NamedTuple):
+    """The collaborators that the conversations of an ``AgentMemory`` share."""
+
+    options: AgentOptions
+    link: MemoryLink
+    turns: OpenTurns
+    author: PreferredAuthor
+    """The author of the users' messages, and of agents without a name."""
+    team: TeamState | None
+    tasks: deque[tuple[SpaceName, str]]
+    """Gets the learning task of each stored turn, for ``wait_for_learning``."""
+
+
+class Participant:
+    """An agent's access to the memory within a conversation. ``user`` may be empty in a team."""
+
+    def __init__(self, parts: AgentParts, scopes: dict[str, str], author: str = "") -> None:
+        author = author if parts.options.agent_authors else ""
+        self.parts = parts
+        self.scopes = scopes
+        self.user = scopes["user"]
+        self.conversation = scopes.get("session", "")
+        self.agent = author or parts.options.author
+        self.author = PreferredAuthor(author) if author else parts.author
+        self.space = parts.options.space_of(self.user)
+        self.spaces = [self.space] if self.user else []
+        """The spaces that a prompt reads."""
+        if parts.team is not None:
+            self.spaces.append(parts.team.team.space)
+
+    async def ask(self, call: Callable[[Session], Awaitable[T]], instead: T) -> T:
+        """Call a function with a session: see ``MemoryLink.ask``."""
+        return await self.parts.link.ask(call, instead, self.user, self.spaces[0])
+
+    def facts(self, session: Session) -> Facts:
+        """Return the user's facts, from all conversations."""
+        return session.space(*self.space).facts.of(user=self.user, agent=self.scopes.get("agent"))
+
+    def own_facts(self, session: Session) -> Facts:
+        """Return the turns and facts of this conversation."""
+        return session.space(*self.space).facts.of(**self.scopes)
+
+    async def change_facts(self, session: Session, change: Callable[[Facts], Awaitable[T]]) -> T:
+        """Call a function with the user's facts, which it changes as this agent."""
+        return await self.author.write(session, lambda writer: change(self.facts(writer)))
+
+    def fenced(self, session: Session, began: Context | None) -> Session:
+        """Return a session whose writes fail if the user was erased after a turn ``began``."""
+        return session if began is None else session.made_from(earliest(self.user, began))
+
+    def filtered(self, role: str, text: str) -> str:
+        """Return a text as the program's ``store_filter`` leaves it; empty to store nothing."""
+        keep = self.parts.options.store_filter
+        kept = keep(role, text) if keep and text else text
+        if keep and not isinstance(kept, str | None):
+            raise InvalidValue(
+                f"store_filter has returned a {type(kept).__name__}",
+                hint="pass a plain function that returns the text to store, or None",
+            )
+        return kept or ""
+
+    def as_stored(self, said: Iterable[Message]) -> list[Message]:
+        """Return some messages with the texts that their turns have."""
+        return [
+            one._replace(text=self.filtered(one.role, one.text)) for one in self._untagged(said)
+        ]
+
+    def storable(self, said: Iterable[Message]) -> list[Message]:
+        """Return the messages to store, none without a user. Raises ``LimitExceeded``."""
+        kept = self.as_stored(said) if self.user else []
+        for message in kept:
+            check_length(message)
+        return kept
+
+    def searchable(self, said: Sequence[Message]) -> list[Message]:
+        """Return the messages that a node may get: only the question bypasses ``store_filter``."""
+        sent = self._untagged(said)
+        if self.parts.options.store_filter is None:
+            return sent
+        asked = [at for at, one in enumerate(sent) if one.role == USER and one.text.strip()]
+        for at, one in enumerate(sent):
+            text = self.filtered(one.role, one.text) if one.role in (USER, ASSISTANT) else ""
+            if text != one.text:
+                sent[at] = one._replace(text=as_question(one.text) if at in asked[-1:] else text)
+        return sent
+
+    def _untagged(self, said: Iterable[Message]) -> list[Message]:
+        if self.parts.team is None:
+            return [*said]
+        return [one._replace(text=without_tokens(one.text)) for one in said]

@@ -1,0 +1,123 @@
+"""Long-term memory for the OpenAI Agents SDK, by a run's input filter and hooks."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from agents import (
+    FunctionTool,
+    ItemHelpers,
+    Model,
+    ModelSettings,
+    ModelTracing,
+    MultiProvider,
+    RunConfig,
+    RunHooks,
+)
+
+from crdtmem import AgentMemory, Extractor, ModelExtractor
+from crdtmem.agent import AnyMemory, Place, check_finish, offered_tools, with_own_connections
+from crdtmem.integrations.openai.run import Run, call_tool, user_of_tool
+
+
+class CrdtMemory:
+    """Puts memories into each call of the model, stores the turns, and learns from them.
+
+    ```python
+    memory = CrdtMemory("sqlite:///agents.db", model, place="message")
+    agent = Agent(name="Assistant", model=model, tools=memory.tools)
+    Runner.run_sync(agent, "I moved to Oslo.", **memory.for_run("alice"))
+    ```
+
+    ``extractor`` is a ``Model``, the name of one, or an ``Extractor``. ``options`` are those of
+    ``AgentMemory``, which may also be passed as ``memory``.
+    ``place`` is one of them, and overrides that of a passed ``AgentMemory``.
+
+    With ``team=`` the agent's name is its author, and a run needs no user. ``name`` tells several
+    ``CrdtMemory`` of one agent apart, and precedes the names of the tools.
+
+    The user's message and the last answer are stored once the run has its final output and all
+    guardrails have passed, so a failed run stores nothing, and logs that. A streamed run that is
+    cancelled stores the message if that has passed. Tool results are not stored as turns.
+
+    - The message is stored as ``call_model_input_filter`` returned it. With input guardrails, only
+      the last of consecutive user messages is stored, because a session keeps blocked messages.
+    - Agents after a handoff or inside ``as_tool`` receive memories too, and share findings under
+      their own names. A model's request to such a tool is not stored.
+    - A team learns from function tools after their guardrails. Inside ``as_tool``, a result is not
+      learned if it ends that run, or if OpenAI stores the conversation.
+    - The SDK's own messages for failed tools are not learned, but those of a custom
+      ``failure_error_function`` or tool guardrail may be.
+    - The learner calls a copy of the extractor's model, which has its own connections.
+    """
+
+    def __init__(
+        self,
+        memory: AnyMemory | AgentMemory,
+        extractor: Model | str | Extractor | None = None,
+        *,
+        place: Place | None = None,
+        name: str = "",
+        **options: Any,
+    ) -> None:
+        if isinstance(extractor, str):
+            extractor = _extractor_of(MultiProvider().get_model(extractor))
+        elif isinstance(extractor, Model):
+            extractor = _extractor_of(extractor)
+        self._place = place
+        self.memory = AgentMemory.given(memory, extractor, place=place, **options)
+        """The ``AgentMemory``, by which to wait for learning, and to close."""
+        self.tools = [
+            FunctionTool(
+                one.name,
+                one.description,
+                one.parameters,
+                partial(call_tool, self.memory, one.inner_name),
+            )
+            for one in offered_tools(self.memory, name)
+        ]
+        """The tools remember, recall and forget for the run's user, and those of the team."""
+
+    def for_run(
+        self,
+        user: str = "",
+        conversation: str = "",
+        *,
+        run_config: RunConfig | None = None,
+        hooks: RunHooks[Any] | None = None,
+        message_id: str = "",
+    ) -> dict[str, Any]:
+        """Return the ``run_config`` and ``hooks`` for one run; they extend those that are given.
+
+        ``message_id`` names the user's message. A later run of the conversation with the same id is
+        an edit or a regeneration, and replaces the turn.
+
+        The conversation defaults to the ``group_id``. A call directly inside a tool inherits the
+        user of that tool's run, which keeps the user's words out of the team. To combine two
+        memories, pass ``**ops.for_run(**scouts.for_run())`` to the run.
+        """
+        config = run_config or RunConfig()
+        if user == "" and self.memory.team:
+            user = user_of_tool()  # A sub-agent's order may quote the user.
+        chat_of = partial(self.memory.of, user, conversation or config.group_id or "")
+        run = Run(self.memory, chat_of, config, hooks or RunHooks(), self._place, message_id)
+        config = replace(config, call_model_input_filter=run)
+        config.input_guardrails, config.output_guardrails = run.input_guards, run.output_guards
+        return {"run_config": config, "hooks": run}
+
+
+def _extractor_of(model: Model) -> ModelExtractor:
+    own = with_own_connections(model)
+
+    async def complete(instructions: str, question: str) -> str:
+        response = await own.get_response(
+            instructions, question, ModelSettings(), [], None, [], ModelTracing.DISABLED,
+            previous_response_id=None, conversation_id=None, prompt=None,
+        )  # fmt: skip
+        parts = [part for one in response.output if one.type == "message" for part in one.content]
+        check_finish(*[part.type for part in parts])
+        return "".join([ItemHelpers.extract_text(one) or "" for one in response.output])
+
+    return ModelExtractor.using(complete, str(getattr(model, "model", type(model).__name__)))

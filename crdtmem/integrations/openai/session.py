@@ -1,0 +1,121 @@
+"""``CrdtSession``: the SDK's protocol ``Session``.
+
+The runner calls it from the event loop of the run, which with ``Runner.run_sync`` is another one
+each time; a ``Shared`` allows that.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Any, TypeVar
+
+from agents.memory import (
+    SessionSettings,
+    await_session_mutation,
+    coerce_session_settings,
+    resolve_session_limit,
+)
+
+from crdtmem.api.facts.messages import USER, message_of
+from crdtmem.api.session import MemoryProtocol, Session
+from crdtmem.crdt.version_vector import Context
+from crdtmem.integrations.transcripts import Transcript, adapter_memory
+from crdtmem.synchronous import Shared
+
+T = TypeVar("T")
+
+
+class CrdtSession:
+    """A conversation of the OpenAI Agents SDK, which any process or region can continue.
+
+    - ``session_id`` names the conversation, and is the key of its log.
+    - ``memory`` is a ``Shared``, an open asynchronous memory, or a session of one, whose author the
+      items then have. ``Runner.run_sync`` needs a ``Shared``. Use one memory for all conversations,
+      and close that; a ``CrdtSession`` needs no closing.
+    - ``space`` is the labels of the space that holds the conversations.
+    - ``session_settings`` are those of the SDK's own sessions, such as the ``limit`` of items to
+      read.
+    - ``about`` names the persons whose data the conversation is, so that an erasure removes it.
+
+    ```python
+    memory = Shared("sqlite:///agents.db")
+    session = CrdtSession("ticket-17", memory, about="alice")
+    result = await Runner.run(agent, "Where is my order?", session=session)
+    ```
+
+    An item can hold up to 256 MiB. Items that a run adds together, such as a tool call and its
+    output, stay together. Concurrent runs may interleave, but lose nothing.
+    """
+
+    def __init__(
+        self,
+        session_id: str,
+        memory: Shared | MemoryProtocol | Session,
+        *,
+        space: Sequence[str] = ("sessions",),
+        session_settings: SessionSettings | dict[str, Any] | None = None,
+        about: str | Sequence[str] = (),
+    ) -> None:
+        self.session_id = session_id
+        self.session_settings = coerce_session_settings(session_settings or {})
+        self._memory = adapter_memory(memory, space, about)
+        self._space = tuple(space)
+        self._read: tuple[Context, set[int]] | None = None
+        self._began: Context | None = None
+
+    async def _ask(self, call: Callable[[Transcript], Awaitable[T]]) -> T:
+        writer, place = self._memory.writer, (self._space, self.session_id)
+        return await self._memory.ask(
+            lambda memory: call(Transcript(memory, writer(memory), *place))
+        )
+
+    async def get_items(self, limit: int | None = None) -> list[Any]:
+        """Return the last ``limit`` items, oldest first; by default as the settings say, or all."""
+        count = resolve_session_limit(limit, self.session_settings)
+
+        async def read(transcript: Transcript) -> list[Any]:
+            context, items = await transcript.joined(), await transcript.last(count)
+            self._read = context, {*map(_question_hash, filter(_is_question, items))}
+            return items
+
+        return await self._ask(read)
+
+    async def add_items(self, items: list[Any]) -> None:
+        """Append items to the conversation. They stay together and in order in every region.
+
+        If the person is erased during a turn, the remaining items of that turn are left out.
+        """
+        await await_session_mutation(self._ask(partial(self._add, list(items))))
+
+    async def _add(self, items: list[Any], transcript: Transcript) -> None:
+        """Append items as made from the history that was read for the user's latest message."""
+        (read, earlier), self._read = self._read or (None, set[int]()), None
+        questions = [*filter(_is_question, items)]
+        if questions or self._began is None:
+            self._began = read or await transcript.joined()
+            if not questions and any(map(_is_result, items)) and not await transcript.last(1):
+                # A run goes on after an approval, and its call is gone: any erasure may be later.
+                self._began = Context()
+        if await transcript.extend_unless_erased(items, self._began) is not None:
+            await transcript.extend(one for one in questions if _question_hash(one) not in earlier)
+
+    async def pop_item(self) -> Any:
+        """Remove and return the last item, ``None`` if there is none."""
+        return await await_session_mutation(self._ask(lambda transcript: transcript.pop()))
+
+    async def clear_session(self) -> None:
+        """Delete the conversation."""
+        await await_session_mutation(self._ask(lambda transcript: transcript.delete()))
+
+
+def _is_question(item: Any) -> bool:
+    return isinstance(item, dict) and item.get("role") == USER
+
+
+def _is_result(item: Any) -> bool:
+    return isinstance(item, dict) and str(item.get("type")).endswith("_call_output")
+
+
+def _question_hash(item: Any) -> int:
+    return hash(message_of(item).text)

@@ -1,0 +1,121 @@
+"""Puts memories into a request of Pydantic AI, with cache points before them if it is cached."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from typing import Any
+
+from pydantic_ai.messages import (
+    CachePoint,
+    CapabilitySource,
+    DataCapabilityPart,
+    InstructionPart,
+    ModelResponse,
+    SystemPromptPart,
+    TextPart,
+    ToolReturnPart,
+    UserPromptPart,
+)
+from pydantic_ai.models import ModelRequestContext
+from pydantic_ai.models.fallback import FallbackModel
+
+from crdtmem import Memories
+
+_Place = tuple[int, int]
+"""The index of a message, and of one of its parts."""
+
+
+@dataclass(kw_only=True)
+class _MemoriesPart(  # type: ignore[call-arg, unused-ignore]
+    DataCapabilityPart[str], namespace="crdtmem", name="memories", tag="memories"
+):
+    """The recalled memories, which the framework shows to the model as data."""
+
+
+def with_memories(request: ModelRequestContext, memories: Memories) -> ModelRequestContext:
+    """Return a request with the memories at their place; the history keeps its messages."""
+    messages = [*request.messages]
+    if not (memories.text and (asked := _places(messages, UserPromptPart))):
+        return request
+    if memories.place == "system":
+        return _with_system_text(request, memories.text, asked[0])
+    source = CapabilitySource("crdtmem", authority="none")
+    _insert(messages, asked[-1], _MemoriesPart(content=memories.text, source=source))
+    point, count = _cache_points(request, asked[-1])
+    # Only the first message of a turn follows the history that the next request repeats.
+    starts = [one for one in asked if _follows_answer(request.messages, one)]
+    for place in reversed(starts[-count:] if count else []):
+        _insert(messages, place, UserPromptPart([point]))
+    return replace(request, messages=messages)
+
+
+def _with_system_text(
+    request: ModelRequestContext, text: str, first: _Place
+) -> ModelRequestContext:
+    """Extend the instructions or the system prompt, since some models accept only one of them."""
+    messages, given = [*request.messages], request.model_request_parameters
+    if given.instruction_parts:
+        parts = [*given.instruction_parts, InstructionPart(content=text, dynamic=True)]
+        return replace(request, model_request_parameters=replace(given, instruction_parts=parts))
+    if standing := [one for one in _places(messages, SystemPromptPart) if one < first]:
+        at, index = standing[-1]
+        parts = [*messages[at].parts]
+        parts[index] = replace(parts[index], content=f"{parts[index].content}\n\n{text}")
+        messages[at] = replace(messages[at], parts=parts)
+    else:
+        _insert(messages, first, SystemPromptPart(text))
+    return replace(request, messages=messages)
+
+
+def _places(messages: list[Any], kind: type) -> list[_Place]:
+    return [
+        (at, index)
+        for at, message in enumerate(messages)
+        for index, part in enumerate(message.parts)
+        if isinstance(part, kind)
+    ]
+
+
+def _insert(messages: list[Any], place: _Place, part: Any) -> None:
+    at, index = place
+    parts = messages[at].parts
+    messages[at] = replace(messages[at], parts=[*parts[:index], part, *parts[index:]])
+
+
+def _follows_answer(messages: list[Any], place: _Place) -> bool:
+    """Return whether a part follows one that can end a cached prefix, which a thought cannot."""
+    at, index = place
+    owner = messages[at] if index else messages[at - 1] if at else None
+    last = owner.parts[index - 1] if owner is not None and owner.parts else None
+    if isinstance(owner, ModelResponse):
+        return isinstance(last, TextPart) and bool(last.content.strip())
+    return isinstance(last, ToolReturnPart)
+
+
+def _cache_points(request: ModelRequestContext, question: _Place) -> tuple[CachePoint, int]:
+    """Return the cache point for a request, and the number of turns that need it.
+
+    The framework keeps the provider's limit. OpenAI needs the previous request's point again.
+    """
+    model = request.model
+    if isinstance(model, FallbackModel):
+        return CachePoint(), 0  # The request is made before its model is known.
+    settings: Any = {**(model.settings or {}), **(request.model_settings or {})}
+    is_openai = bool(model.profile.get("openai_supports_prompt_cache_breakpoints"))
+    content = request.messages[question[0]].parts[question[1]].content
+    if own := [one for one in content if isinstance(one, CachePoint)]:
+        return own[-1], 1 + is_openai
+    unified = settings.get("cache")
+    has_messages = not isinstance(unified, Mapping) or unified.get("messages", True)
+    if is_openai:
+        options = settings.get("openai_prompt_cache_options")
+        is_on = options.get("mode") != "explicit" if options else has_messages
+        return CachePoint(), 2 if is_on else 0
+    specific = {name: one for name, one in settings.items() if "_cache" in name}
+    is_on = any(one for name, one in specific.items() if name.endswith(("_cache", "_messages")))
+    retention = model.resolve_cache_retention(request.model_settings)
+    if retention is None or not (is_on or (unified and has_messages and not specific)):
+        return CachePoint(), 0
+    return CachePoint(ttl="1h" if retention >= timedelta(hours=1) else "5m"), 1
