@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import asyncio
 import atexit
-import contextvars
 import logging
 import threading
 from collections import deque
@@ -24,11 +23,11 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from crdtmem.agent.team_state import TeamState
+from crdtmem.api.jobs.job import start_task
 from crdtmem.common.event_loops import running_loop
 from crdtmem.common.ownership import in_children
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.errors import (
-    Closed,
     ConditionFailed,
     CrdtmemError,
 )
@@ -152,11 +151,7 @@ class BackgroundWork:
             self.counts = self._learner.counts
         self._stop = asyncio.Event()
         self._has_stopped.clear()
-        # With the agent's context, a framework would stream the extractor's answer to the user.
-        self._learning = asyncio.create_task(
-            self._learner.run(stop=self._stop, groups=self._groups),
-            context=contextvars.Context(),
-        )
+        self._learning = start_task(self._learner.keep_running(self._stop, self._groups))
         self._learning.add_done_callback(self._note_end)
         _LEARNING.add(self)
         _finish_at_exit()
@@ -220,11 +215,8 @@ class BackgroundWork:
             if (space, name) in tasks:
                 tasks.remove((space, name))
 
-    def _note_end(self, learning: asyncio.Task[None]) -> None:
+    def _note_end(self, _: asyncio.Task[None]) -> None:
         _LEARNING.discard(self)
-        error = None if learning.cancelled() else learning.exception()
-        if error is not None and not isinstance(error, Closed):
-            _log.error("learning has stopped, and starts again with the next turn: %s", error)
         self._has_stopped.set()
 
     def _finish_learning(self) -> None:

@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 from weakref import finalize
 
@@ -86,17 +85,25 @@ class MemoryLink:
         _log.warning("the agent goes on without its memory: %s", error)
         return instead
 
-    @contextmanager
-    def unless_read_only(self) -> Iterator[None]:
-        """Let a block end at its first write if the API key may only read."""
-        try:
-            yield
-        except Forbidden as error:
-            if not error.message.startswith(_READ_ONLY):
-                raise
-            self.warn_once("the agent's API key may only read, so its turns are not stored")
+    def unless_read_only(self) -> _UnlessReadOnly:
+        """Return a block that ends at its first write if the API key may only read."""
+        return _UnlessReadOnly(self)
 
     def warn_once(self, template: str, *values: object) -> None:
         """Log a warning the first time, and the same template later with the level ``INFO``."""
         _log.log(logging.INFO if template in self._warnings else logging.WARNING, template, *values)
         self._warnings.add(template)
+
+
+class _UnlessReadOnly:
+    def __init__(self, link: MemoryLink) -> None:
+        self._link = link
+
+    def __enter__(self) -> None:
+        return None
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> bool:
+        is_refused = isinstance(error, Forbidden) and error.message.startswith(_READ_ONLY)
+        if is_refused:
+            self._link.warn_once("the agent's API key may only read, so its turns are not stored")
+        return is_refused

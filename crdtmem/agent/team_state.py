@@ -7,7 +7,6 @@ kept to name them in a settlement or in the record of an answer, and are never s
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import logging
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
@@ -16,6 +15,7 @@ from typing import Any, Final
 
 from crdtmem.api.facts import Assembled, Fact
 from crdtmem.api.facts.reranking import Reranker
+from crdtmem.api.jobs.job import start_task
 from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.crdt.turns import text_digest
 from crdtmem.errors import InvalidValue
@@ -101,8 +101,7 @@ class TeamState:
         if memory is not self._arbiter_memory:
             self.stop_arbiter()
             self._arbiter_memory = memory
-            # With the agent's context, a framework would stream the judge's answer to the user.
-            self._arbiter = asyncio.create_task(run(), context=contextvars.Context())
+            self._arbiter = start_task(run())
 
     def stop_arbiter(self) -> None:
         """Cancel the arbiter, from any thread."""

@@ -17,12 +17,12 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
-from crdtmem.api.lost_writes import goes_on
+from crdtmem.api.jobs.following import Follower
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.crdt.entries import SUBJECTS, parse_dot
 from crdtmem.crdt.subjects import with_persons
@@ -107,7 +107,7 @@ class Contest(Generic[C]):
     """False if the sides are separate facts, of which a settlement removes none."""
 
 
-class Settler(ABC, Generic[P, C]):
+class Settler(Follower[Any], Generic[P, C]):
     """Settles the conflicts of a space. ``P`` names a conflict, and the rule gets it as ``C``."""
 
     def __init__(
@@ -125,19 +125,17 @@ class Settler(ABC, Generic[P, C]):
         """Settle the conflicts that are open now; return the number that were settled."""
         return sum([await self._settle(place) for place in await self._present()])
 
-    @goes_on
-    async def follow(self) -> int:
-        """Settle present and future conflicts, until the call is cancelled or the feed fails."""
-        await self.settle_present()
+    async def _visit_state(self, feed: Any) -> None:
+        for place in await self._present():
+            await self._work_on(place)
+
+    async def _read_changes(self, feed: Any) -> None:
         while True:
-            try:
-                places = await self._changed()
-            except HistoryGap:
-                # An erasure or retention has taken unread changes. The state has all conflicts.
-                await self._reopen_feed()
-                places = await self._present()
-            for place in places:
-                await self._settle(place)
+            for place in await self._changed(feed):
+                await self._work_on(place)
+
+    async def _work_on(self, place: P) -> None:
+        await self._settle(place)
 
     async def _settle(self, place: P) -> bool:
         """Settle a conflict as it is now; return whether a write has ended it."""
@@ -211,12 +209,8 @@ class Settler(ABC, Generic[P, C]):
         """List the open conflicts."""
 
     @abstractmethod
-    async def _changed(self) -> list[P]:
+    async def _changed(self, feed: Any) -> list[P]:
         """Wait for the next part of the feed; return the conflicts that it may have changed."""
-
-    @abstractmethod
-    async def _reopen_feed(self) -> None:
-        """Replace the feed by a feed that begins now."""
 
     @abstractmethod
     async def _read(self, place: P) -> Contest[C] | None:

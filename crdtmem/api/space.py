@@ -415,7 +415,7 @@ class Space(Generic[R]):
                 hint="call it on the space of a memory or session",
             )
         settler = ValueSettler(self._backend, self.name, self._trust, rule, self._commit, prefix)
-        return await (settler.follow() if follow else settler.settle_present())
+        return await (settler.follow_changes() if follow else settler.settle_present())
 
     async def policy(self, *, at_least: AnyContext | None = None) -> Policy:
         """Return the policy that applies: the space's own, one of a space above, or the default.

@@ -32,8 +32,6 @@ _DATATYPES: Final = frozenset({"register", "multi_value", "map"})
 class ValueSettler(Settler[Conflict, Conflict]):
     """Runs ``Space.settle``."""
 
-    _feed: ChangeFeed
-
     def __init__(
         self,
         backend: InternalBackend,
@@ -51,17 +49,8 @@ class ValueSettler(Settler[Conflict, Conflict]):
         self._commit, self._prefix = commit, prefix
         self._listed_at = Context()
 
-    async def follow(self) -> int:
-        """Follow a feed of the space, which is closed when the call ends."""
-        self._feed = await self._backend.changes(self._space)
-        try:
-            return await super().follow()
-        finally:
-            await self._feed.close()
-
-    async def _reopen_feed(self) -> None:
-        await self._feed.close()
-        self._feed = await self._backend.changes(self._space)
+    async def _open(self, after: Context | None) -> ChangeFeed:
+        return await self._backend.changes(self._space)
 
     def _selects(self, datatype: str, key: str) -> bool:
         return datatype in _DATATYPES and key.startswith(self._prefix)
@@ -76,10 +65,10 @@ class ValueSettler(Settler[Conflict, Conflict]):
             and _listed_dots(conflict) not in self._left_open
         ]
 
-    async def _changed(self) -> list[Conflict]:
+    async def _changed(self, feed: ChangeFeed) -> list[Conflict]:
         # A change does not name its map member. One listing serves all changes before it, so a
         # burst of writes costs no read for each key.
-        part = await self._feed.next()
+        part = await feed.next()
         is_outdated = not isinstance(part, Lagging) and any(
             self._selects(change.datatype, change.key)
             and not self._listed_at.vector.covers(parse_dot(change.dot) or 0)

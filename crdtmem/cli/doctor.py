@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from crdtmem.api.history_text import history_notes
+from crdtmem.api.jobs.problems import spaces_with_problems, summaries_of
 from crdtmem.api.recall_notes import language_notes, ranking_notes
 from crdtmem.cli.base import ask, connector, node_options
 from crdtmem.cli.check import Check
@@ -142,6 +143,7 @@ def _examine(
         notes[:] = await _old_erasure_warnings(client)
         notes.extend(await _language_notes(client, has_node="host" not in health))
         stuck = await _learning_problems(client, notes, spaces)
+        stuck += await _job_problems(client, notes, spaces)
         health = {**health, "alarms": [*health["alarms"], *stuck]}
         if "host" in health:
             return health, []  # A store without a node has no members.
@@ -253,6 +255,20 @@ async def _learning_problems(
     except (Forbidden, NotCaughtUp, Unreachable) as error:
         notes.append(f"the turns of agents were not checked: {error.message}")
     return [{"name": "learning", "message": words, "remedy": how} for words, how in found]
+
+
+async def _job_problems(
+    client: Client, notes: list[str], spaces: list[SpaceName]
+) -> list[dict[str, Any]]:
+    """Return the problems that background jobs have stored, as alarms."""
+    found = []
+    try:
+        for space in spaces_with_problems(spaces):
+            found += await summaries_of(client, space)
+    except (Forbidden, NotCaughtUp, Unreachable) as error:
+        notes.append(f"the background jobs were not checked: {error.message}")
+    remedy = "see the log of the program that runs it; the job tries again by itself"
+    return [{"name": "jobs", "message": one.text, "remedy": remedy} for one in found]
 
 
 async def _storage_notes(client: Client, spaces: list[SpaceName]) -> list[str]:

@@ -14,27 +14,27 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Final, Protocol
 
 from crdtmem.api.facts import Fact
+from crdtmem.api.jobs.job import running
 from crdtmem.api.session import Session
 from crdtmem.api.tasks.tasks import Task
-from crdtmem.common.backoff import Backoff
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import SEQUENCE_BITS
-from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.crdt.turns import text_digest
-from crdtmem.errors import Closed, CrdtmemError, Unreachable
+from crdtmem.errors import CrdtmemError, Unreachable
 from crdtmem.learning.concurrent_facts import (
     COMPARING,
     ConcurrentFacts,
+    FollowingFinders,
     Lesson,
     Lessons,
-    follow,
 )
+from crdtmem.learning.jobs import job_of
 
 _log = logging.getLogger("crdtmem.learning")
 
@@ -44,7 +44,6 @@ _MOST_CLAIMS: Final = 20
 _RETRY_MS, _LONGEST_RETRY_MS = 1_000, 86_400_000
 """With these pauses, the claims of a task last for three days."""
 
-_FIRST_PAUSE_S, _LONGEST_PAUSE_S = 1.0, 60.0
 _BUSY_CHECK_S, _IDLE_CHECK_S = 5.0, 60.0
 """How often the queue is counted, which also finds a task that an operator has retried."""
 
@@ -67,32 +66,15 @@ async def comparing(
 ) -> AsyncIterator[None]:
     """Compare the concurrent lessons of some spaces in the background, until the block ends."""
     session, slots = session.session(author=""), asyncio.Semaphore(_CONCURRENCY)
-    finders, jobs = [], []
+    finding = job_of(session, "search for concurrent facts", next(iter(comparers)), _log)
+    finders, tasks = [], []
     for space, comparer in comparers.items():
         queue = _Queue(session, space, comparer, slots)
-        finders.append(ConcurrentFacts(session, space, comparer, queue.add))
-        jobs.append(asyncio.create_task(_repeat(queue.work, space)))
-    jobs.append(asyncio.create_task(_repeat(lambda: follow(session, finders), finders[0].space)))
-    try:
+        finders.append(ConcurrentFacts(session, space, comparer, queue.add, finding))
+        tasks.append(asyncio.create_task(job_of(session, "comparer", space, _log).run(queue.work)))
+    tasks.append(asyncio.create_task(finding.run(FollowingFinders(finding, session, finders).run)))
+    async with running(*tasks):
         yield
-    finally:
-        await _cancel(jobs)
-
-
-async def _repeat(job: Callable[[], Awaitable[None]], space: SpaceName) -> None:
-    """Run a job again and again until the memory is closed, with a pause after a failure."""
-    pauses, name = Backoff(_FIRST_PAUSE_S, _LONGEST_PAUSE_S), space_text(space)
-    while True:
-        try:
-            await job()
-        except Closed:
-            return
-        except CrdtmemError as error:
-            _log.warning("comparing facts in %s goes on in %.0f s: %s", name, pauses.pause_s, error)
-            await pauses.wait()
-        except Exception:
-            _log.exception("comparing facts in %s has ended by a defect", name)
-            raise
 
 
 class _Queue:
@@ -132,21 +114,20 @@ class _Queue:
         self._added.set()
 
     async def work(self) -> None:
-        """Work until the queue is empty, and then wait for a task."""
-        if await self._has_tasks():
-            worker = asyncio.create_task(
-                self._tasks.work(self._work_on, concurrency=_CONCURRENCY, stop=asyncio.Event())
-            )
-            try:
-                while not worker.done() and await self._has_tasks():
-                    await asyncio.wait([worker], timeout=_BUSY_CHECK_S)
-                if worker.done():
-                    worker.result()
-            finally:
-                await _cancel([worker])
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_IDLE_CHECK_S):
-                await self._added.wait()
+        """Run a worker whenever the queue has tasks."""
+        while True:
+            if await self._has_tasks():
+                worker = asyncio.create_task(
+                    self._tasks.work(self._work_on, concurrency=_CONCURRENCY, stop=asyncio.Event())
+                )
+                async with running(worker):
+                    while not worker.done() and await self._has_tasks():
+                        await asyncio.wait([worker], timeout=_BUSY_CHECK_S)
+                    if worker.done():
+                        worker.result()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_IDLE_CHECK_S):
+                    await self._added.wait()
 
     async def _has_tasks(self) -> bool:
         self._added.clear()
@@ -165,9 +146,3 @@ class _Queue:
             raise Unreachable(
                 f"the comparison raised {type(error).__name__}", hint="see the learner's log"
             ) from error
-
-
-async def _cancel(jobs: Sequence[asyncio.Task[None]]) -> None:
-    for job in jobs:
-        job.cancel()
-    await asyncio.gather(*jobs, return_exceptions=True)

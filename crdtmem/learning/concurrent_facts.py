@@ -15,11 +15,14 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 from crdtmem.api.backend import ChangeFeed
 from crdtmem.api.facts import Fact
 from crdtmem.api.facts.orphans import versions_of
+from crdtmem.api.jobs.following import Follower
+from crdtmem.api.jobs.job import Job
+from crdtmem.api.jobs.problems import Item
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import joined_at
 from crdtmem.common.bounded_dict import BoundedDict
@@ -30,7 +33,7 @@ from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.turns import NO_TURNS, text_digest
 from crdtmem.crdt.verdicts import other_of
 from crdtmem.crdt.version_vector import Context, VersionVector
-from crdtmem.errors import HistoryGap, InvalidToken, NotCovered
+from crdtmem.errors import InvalidToken
 from crdtmem.replica.changes import Change, Lagging
 
 COMPARING: Final = "comparing"
@@ -87,10 +90,10 @@ The text is empty, or the id of a deleted fact because of which they need anothe
 
 
 class ConcurrentFacts:
-    """Reports the concurrent lessons of a space, each pair at least once: see ``follow``."""
+    """Reports the concurrent lessons of a space, each pair at least once."""
 
     def __init__(
-        self, session: Session, space: SpaceName, lessons: Lessons, report: Report
+        self, session: Session, space: SpaceName, lessons: Lessons, report: Report, job: Job
     ) -> None:
         self.space = space
         self.unsaved_reads = 0
@@ -99,6 +102,7 @@ class ConcurrentFacts:
         self._facts = session.space(*space).facts
         self._lessons = lessons
         self._report = report
+        self._job = job
         self._start = VersionVector()
         self._checked: dict[str, VersionVector] = {}
         self._call: object = None
@@ -116,7 +120,7 @@ class ConcurrentFacts:
                 checked, done = VersionVector(), set[str]()
                 for fact in reversed(await self._of_same_owner(newest)):
                     if fact.id not in done:
-                        done |= await self._check(fact, checked)
+                        await self._attempt(fact.id, partial(self._check, fact, checked), done)
 
     async def start_at(self, cursor: Context) -> None:
         """Take the facts within a cursor as checked. The cursor may cover other shards too."""
@@ -133,16 +137,35 @@ class ConcurrentFacts:
         done: set[str] = set()
         for key, dots in written.items():
             self.unsaved_reads += 1
-            if key in done:
-                continue
-            if (fact := await self._facts._without_verdicts(key, cursor)) is None:
-                await self._check_former_relatives(key)
-            # Verdicts and labels write no claim, so a comparison causes no further one.
-            elif fact.evidence and not dots.isdisjoint(fact.observed.dots):
-                owner = repr(self._lessons.owner(fact))
-                done |= await self._check(fact, self._checked.setdefault(owner, self._start.copy()))
+            if key not in done:
+                await self._attempt(key, partial(self._check_change, key, dots, cursor), done)
         if len(self._checked) > _OWNERS_KEPT:
             await self.start_at(cursor)
+
+    async def _attempt(
+        self, fact_id: str, check: Callable[[], Awaitable[set[str]]], done: set[str]
+    ) -> None:
+        async def work() -> None:
+            done.update(await check())
+
+        await self._job.attempt(Item(self.space, fact_id), work)
+
+    async def _check_change(self, key: str, dots: set[int | None], cursor: Context) -> set[str]:
+        if (fact := await self._facts._without_verdicts(key, cursor)) is None:
+            await self._check_former_relatives(key)
+        # Verdicts and labels write no claim, so a comparison causes no further one.
+        elif fact.evidence and not dots.isdisjoint(fact.observed.dots):
+            owner = repr(self._lessons.owner(fact))
+            return await self._check(fact, self._checked.setdefault(owner, self._start.copy()))
+        return set()
+
+    async def check_again(self, fact_id: str) -> None:
+        """Check a fact that was set aside, also against the facts that have arrived since."""
+        if (fact := await self._facts._without_verdicts(fact_id)) is None:
+            await self._check_former_relatives(fact_id)
+        elif fact.evidence:
+            self._call = None
+            await self._check(fact, (await joined_at(self._backend, self.space)).vector.copy())
 
     async def _check_former_relatives(self, deleted_id: str, *further_ids: str) -> None:
         """Report the lessons that only a deleted fact has related to each other.
@@ -223,42 +246,60 @@ class ConcurrentFacts:
         return [one async for one in listed if one.evidence and self._lessons.owner(one) == owner]
 
 
-async def follow(session: Session, finders: Sequence[ConcurrentFacts]) -> None:
-    """Run some finders until cancelled. Without a usable cursor, they check all facts first.
+class FollowingFinders(Follower[ChangeFeed]):
+    """Runs some finders. Without a usable cursor, they check all facts first.
 
     They share one feed, since the groups of a space would take all feeds of a connection.
     """
-    first, *more = spaces = [finder.space for finder in finders]
-    key = f"{_CURSOR} {text_digest(repr(spaces))}" if more else _CURSOR
-    register = session.space(*first, COMPARING).register(key)
-    open_feed = partial(session._backend.changes, None if more else first, redacted=True)
-    for saved in (await register.read()).siblings[:1]:
-        with suppress(HistoryGap, NotCovered, InvalidToken):
-            async with await open_feed(after=awaited_context(Context.of(saved.value))) as feed:
-                await _check_feed(feed, finders, register.set)
-        finders[0].unsaved_reads += _READS_PER_SAVE
-    async with await open_feed() as feed:
-        for finder in finders:
+
+    def __init__(self, job: Job, session: Session, finders: Sequence[ConcurrentFacts]) -> None:
+        first, *more = spaces = [finder.space for finder in finders]
+        key = f"{_CURSOR} {text_digest(repr(spaces))}" if more else _CURSOR
+        self._job, self._backend, self._followed = job, session._backend, None if more else first
+        self._register = session.space(*first, COMPARING).register(key)
+        self._finders = {tuple(map(composed, finder.space)): finder for finder in finders}
+        self._has_cursor = False
+
+    async def run(self) -> None:
+        """Report the concurrent lessons until the call is cancelled."""
+        async with self._job.retrying(self._retry):
+            await self.follow_changes()
+
+    async def _retry(self, item: Item) -> None:
+        if finder := self._finders.get(tuple(map(composed, item.space))):
+            await finder.check_again(item.id)
+
+    async def _saved_cursor(self) -> Context | None:
+        for saved in (await self._register.read()).siblings[:1]:
+            self._has_cursor = True
+            with suppress(InvalidToken):  # Any client may have written the register.
+                return awaited_context(Context.of(saved.value))
+        return None
+
+    async def _open(self, after: Context | None) -> ChangeFeed:
+        return await self._backend.changes(self._followed, after=after, redacted=True)
+
+    async def _visit_state(self, feed: ChangeFeed) -> None:
+        for finder in self._finders.values():
             await finder.check_present()
-        await _check_feed(feed, finders, register.set)
+            if self._has_cursor:
+                finder.unsaved_reads += _READS_PER_SAVE  # The stored cursor has to be replaced.
 
-
-async def _check_feed(
-    feed: ChangeFeed, finders: Sequence[ConcurrentFacts], save: Callable[[str], Any]
-) -> None:
-    by_space = {tuple(map(composed, finder.space)): finder for finder in finders}
-    for finder in finders:
-        await finder.start_at(feed.cursor)
-    while True:
-        if sum(finder.unsaved_reads for finder in finders) >= _READS_PER_SAVE:
-            await save(str(feed.cursor))
-            for finder in finders:
-                finder.unsaved_reads = 0
-        part = await feed.next()
-        changed: dict[SpaceName, list[Change]] = {}
-        for change in () if isinstance(part, Lagging) else part.changes:
-            if change.datatype == "fact":
-                changed.setdefault(tuple(map(composed, change.space)), []).append(change)
-        for space, changes in changed.items():
-            if space in by_space:
-                await by_space[space].check_changes(changes, feed.cursor)
+    async def _read_changes(self, feed: ChangeFeed) -> None:
+        finders = self._finders
+        for finder in finders.values():
+            await finder.start_at(feed.cursor)
+        while True:
+            if sum(finder.unsaved_reads for finder in finders.values()) >= _READS_PER_SAVE:
+                await self._register.set(str(feed.cursor))
+                self._has_cursor = True
+                for finder in finders.values():
+                    finder.unsaved_reads = 0
+            part = await feed.next()
+            changed: dict[SpaceName, list[Change]] = {}
+            for change in () if isinstance(part, Lagging) else part.changes:
+                if change.datatype == "fact":
+                    changed.setdefault(tuple(map(composed, change.space)), []).append(change)
+            for space, changes in changed.items():
+                if space in finders:
+                    await finders[space].check_changes(changes, feed.cursor)

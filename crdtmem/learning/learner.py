@@ -36,6 +36,7 @@ from crdtmem.learning.comparisons import comparing
 from crdtmem.learning.counts import Learned as Learned
 from crdtmem.learning.extractor import MOST_TURNS, Answers, Extractor, NewFact, extract_many_of
 from crdtmem.learning.failed_turns import set_aside
+from crdtmem.learning.jobs import job_of
 from crdtmem.learning.old_turns import FurtherFacts, OldTurnFacts, ShareUsedUp
 from crdtmem.learning.pacing import Pacing
 from crdtmem.learning.sweeping import sweeping
@@ -168,6 +169,12 @@ class Learner:
                 if not worker.cancelling():
                     worker.cancel()
             await asyncio.gather(*workers, return_exceptions=True)
+
+    async def keep_running(self, stop: StopFlag, groups: Sequence[SpaceName] = ()) -> None:
+        """Do as ``run`` for a process that nobody watches, and begin again after any failure."""
+        job = job_of(self._session, "learner", (groups or [self._space])[0], _log)
+        job.on_failure = self._report
+        await job.run(partial(self.run, stop=stop, groups=groups))
 
     async def _work(
         self, space: SpaceName, slots: asyncio.Semaphore, concurrency: int, stop: StopFlag | None

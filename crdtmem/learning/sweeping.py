@@ -17,19 +17,22 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any, Final
 
+from crdtmem.api.backend import ChangeFeed
 from crdtmem.api.facts.orphans import orphans_of
 from crdtmem.api.handles import Register
+from crdtmem.api.jobs.following import Follower
+from crdtmem.api.jobs.job import Job, running
+from crdtmem.api.jobs.problems import Item
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import backend_of
-from crdtmem.common.backoff import Backoff
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.folds import awaited_context
-from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import Closed, CrdtmemError, HistoryGap, InvalidToken
+from crdtmem.errors import CrdtmemError, HistoryGap, InvalidToken
 from crdtmem.learning.authors import PreferredAuthor
 from crdtmem.learning.concurrent_facts import COMPARING
+from crdtmem.learning.jobs import job_of
 from crdtmem.replica.changes import Change, Part
 
 _log = logging.getLogger("crdtmem.learning")
@@ -40,32 +43,15 @@ _LOOK_BACK_US: Final = 3_600_000_000
 _CHANGES_PER_SAVE: Final = 2_000
 """A sweeper of one space saves its cursor this often, so that the next need not read the period."""
 
-_FIRST_PAUSE_S, _LONGEST_PAUSE_S = 1.0, 60.0
-
 
 @asynccontextmanager
 async def sweeping(
     session: Session, spaces: Sequence[SpaceName], author: PreferredAuthor
 ) -> AsyncIterator[None]:
     """Delete the orphans of some spaces in the background, until the block ends."""
-    sweeper = asyncio.create_task(_sweep(session, spaces, author))
-    try:
+    job = job_of(session, "sweeper", spaces[0], _log)
+    async with running(asyncio.create_task(job.run(_Sweeper(job, session, spaces, author).run))):
         yield
-    finally:
-        sweeper.cancel()
-        await asyncio.wait([sweeper])
-
-
-async def _sweep(session: Session, spaces: Sequence[SpaceName], author: PreferredAuthor) -> None:
-    pauses = Backoff(_FIRST_PAUSE_S, _LONGEST_PAUSE_S)
-    while True:
-        try:
-            await _follow(session, spaces, author)
-        except Closed:
-            return
-        except CrdtmemError as error:
-            _log.info("deleting orphaned facts in %s pauses: %s", space_text(spaces[0]), error)
-            await asyncio.sleep(pauses.take_s())
 
 
 def saved_cursor(session: Session, space: SpaceName, replica: int) -> Register[Any]:
@@ -85,45 +71,72 @@ async def _save(register: Register[Any], cursor: Context) -> None:
         _log.info("the next learner looks for orphaned facts a second time: %s", error)
 
 
-async def _follow(session: Session, spaces: Sequence[SpaceName], author: PreferredAuthor) -> None:
-    # The groups of a space share one feed, since they would take all feeds of a connection.
-    followed = spaces[0] if len(spaces) == 1 else None
-    backend = await backend_of(session._backend, followed) if followed else session._backend
-    names = {tuple(map(composed, space)) for space in spaces}
-    after = began = await backend.joined()
-    with suppress(HistoryGap):  # Older deletions have left no trace to visit.
-        after = await backend.moment(at_us=max(backend.now_us() - _LOOK_BACK_US, 0))
-    saved, unsaved = saved_cursor(session, followed, backend.replica_id) if followed else None, 0
-    for sibling in () if saved is None else (await saved.read()).siblings[:1]:
-        with suppress(InvalidToken):  # Any client may have written the register.
-            if after <= (cursor := awaited_context(Context.of(sibling.value))) <= began:
-                # All later changes count as live, since a mark's deletion may lie before them.
-                after = began = cursor
-    while True:
-        try:
-            async with await backend.changes(followed, after=after, redacted=True) as feed:
-                while True:
-                    is_live, part = began <= feed.cursor, await feed.next()
-                    changes = part.changes if isinstance(part, Part) else []
-                    of_facts = [one for one in changes if one.datatype == "fact"]
-                    for one in {(c.space, c.key, c.removed): c for c in of_facts}.values():
-                        if (is_live or one.removed) and tuple(map(composed, one.space)) in names:
-                            await _visit(session, one, author)
-                    unsaved += len(changes)
-                    if saved is not None and unsaved >= _CHANGES_PER_SAVE:
-                        await _save(saved, feed.cursor)
-                        unsaved = 0
-        except HistoryGap as gap:
-            after = Context.of(gap.details.get("resume") or await backend.joined())
+class _Sweeper(Follower[ChangeFeed]):
+    """Visits the deleted turns of some spaces. Those that the history has lost leave no trace."""
 
+    skips_gaps = True
 
-async def _visit(session: Session, change: Change, author: PreferredAuthor) -> None:
-    """Delete the orphans of a key that may have got a deletion, or another replica's late mark."""
-    backend = await backend_of(session._backend, change.space)
-    if not change.removed and change.dot.startswith(f"{backend.replica_id:016x}:"):
-        return
-    if await orphans_of(session.space(*change.space).facts, change.key):
-        await author.write(session, partial(_delete, change.space, change.key))
+    def __init__(
+        self, job: Job, session: Session, spaces: Sequence[SpaceName], author: PreferredAuthor
+    ) -> None:
+        self._job, self._session, self._author = job, session, author
+        # The groups of a space share one feed, since they would take all feeds of a connection.
+        self._followed = spaces[0] if len(spaces) == 1 else None
+        self._names = {tuple(map(composed, space)) for space in spaces}
+        self._backend = session._backend
+        self._saved: Register[Any] | None = None
+        self._live_from = Context()
+
+    async def run(self) -> None:
+        if self._followed:
+            self._backend = await backend_of(self._session._backend, self._followed)
+            self._saved = saved_cursor(self._session, self._followed, self._backend.replica_id)
+        async with self._job.retrying(self._sweep):
+            await self.follow_changes()
+
+    async def _saved_cursor(self) -> Context:
+        backend = self._backend
+        after = self._live_from = await backend.joined()
+        with suppress(HistoryGap):  # Older deletions have left no trace to visit.
+            after = await backend.moment(at_us=max(backend.now_us() - _LOOK_BACK_US, 0))
+        for sibling in () if self._saved is None else (await self._saved.read()).siblings[:1]:
+            with suppress(InvalidToken):  # Any client may have written the register.
+                cursor = awaited_context(Context.of(sibling.value))
+                if after <= cursor <= self._live_from:
+                    # All later changes count as live, since a mark's deletion may lie before them.
+                    after = self._live_from = cursor
+        return after
+
+    async def _open(self, after: Context | None) -> ChangeFeed:
+        return await self._backend.changes(self._followed, after=after, redacted=True)
+
+    async def _visit_state(self, feed: ChangeFeed) -> None:
+        """Do nothing: only the history tells an orphan from the fact of a purged turn."""
+
+    async def _read_changes(self, feed: ChangeFeed) -> None:
+        unsaved = 0
+        while True:
+            is_live, part = self._live_from <= feed.cursor, await feed.next()
+            changes = part.changes if isinstance(part, Part) else []
+            of_facts = [one for one in changes if one.datatype == "fact"]
+            for one in {(c.space, c.key, c.removed): c for c in of_facts}.values():
+                if (is_live or one.removed) and tuple(map(composed, one.space)) in self._names:
+                    await self._visit(one)
+            unsaved += len(changes)
+            if self._saved is not None and unsaved >= _CHANGES_PER_SAVE:
+                await _save(self._saved, feed.cursor)
+                unsaved = 0
+
+    async def _visit(self, change: Change) -> None:
+        """Sweep a key that may have got a deletion, or another replica's late mark."""
+        backend = await backend_of(self._session._backend, change.space)
+        if change.removed or not change.dot.startswith(f"{backend.replica_id:016x}:"):
+            turn = Item(change.space, change.key)
+            await self._job.attempt(turn, partial(self._sweep, turn))
+
+    async def _sweep(self, turn: Item) -> None:
+        if await orphans_of(self._session.space(*turn.space).facts, turn.id):
+            await self._author.write(self._session, partial(_delete, *turn))
 
 
 async def _delete(space: SpaceName, turn_id: str, writer: Session) -> None:

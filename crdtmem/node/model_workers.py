@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from crdtmem.crdt.batch import SpaceName
@@ -16,6 +18,7 @@ from crdtmem.node.settings import JudgeSettings, LearnSettings
 
 if TYPE_CHECKING:
     from crdtmem.api.facts.judging import Judged, Screen
+    from crdtmem.api.jobs.job import Job
     from crdtmem.learning.counts import Learned
     from crdtmem.memory import Memory
 
@@ -28,6 +31,9 @@ _COUNT_S: Final = 5.0
 
 class _SpaceWorkers(ABC):
     """A worker for each of some spaces, and their failures."""
+
+    job_name: str
+    log: logging.Logger
 
     def __init__(self, memory: Memory, spaces: Iterable[SpaceName]) -> None:
         self._memory = memory
@@ -50,20 +56,31 @@ class _SpaceWorkers(ABC):
             await asyncio.wait(tasks)
 
     async def _supervise(self) -> None:
-        """Start each worker once the node may run it, and again after it has ended."""
+        """Let each worker run while the node may run it."""
         while True:
             for space in self.spaces:
                 task = self._running.get(space)
                 if task is not None and task.done():
                     del self._running[space]
-                    if not task.cancelled():
-                        self._failures[space] = repr(task.exception())
                 elif not (self._holds(space) and self._is_ready()):
                     if task is not None:
                         task.cancel()
                 elif task is None:
-                    self._running[space] = asyncio.create_task(self._work(space))
+                    self._running[space] = asyncio.create_task(self._keep_working(space))
             await asyncio.sleep(_CHECK_S)
+
+    async def _keep_working(self, space: SpaceName) -> None:
+        # Imported late, so that a node is ready sooner.
+        from crdtmem.learning.jobs import job_of
+
+        self._failures.pop(space, None)
+        job = job_of(self._memory, self.job_name, self._own_spaces(space)[0], self.log)
+        job.on_failure = partial(self._failures.__setitem__, space)
+        await job.run(partial(self._work, space, job))
+
+    def _own_spaces(self, space: SpaceName) -> list[SpaceName]:
+        """Return the spaces in which the worker of a space works."""
+        return [space]
 
     def _is_ready(self) -> bool:
         """Return whether the node writes, and has caught up."""
@@ -79,12 +96,14 @@ class _SpaceWorkers(ABC):
         """Return whether the node's shard has all that the worker of a space needs."""
 
     @abstractmethod
-    async def _work(self, space: SpaceName) -> None:
+    async def _work(self, space: SpaceName, job: Job) -> None:
         """Run the worker of a space until it is cancelled."""
 
 
 class NodeJudges(_SpaceWorkers):
     """The judges of one node."""
+
+    job_name, log = "judge", logging.getLogger("crdtmem.judge")
 
     def __init__(self, memory: Memory, settings: JudgeSettings) -> None:
         spaces = {parse_space(name) for name in settings.spaces}
@@ -102,7 +121,7 @@ class NodeJudges(_SpaceWorkers):
             self._failures[space] = "its tenants are on several shards: use `crdtmem judge`"
         return owners == {shard.number}
 
-    async def _work(self, space: SpaceName) -> None:
+    async def _work(self, space: SpaceName, job: Job) -> None:
         # Imported late, so that a node is ready sooner.
         from crdtmem.api.facts.judge_lease import takeover_after
 
@@ -111,24 +130,18 @@ class NodeJudges(_SpaceWorkers):
         def note(counts: Judged) -> None:
             self._failures[space] = counts.failure
 
-        self._failures.pop(space, None)
-        session = self._memory.session(author=AUTHOR, trust=settings.trust)
-        await session.space(*space).facts.keep_judging(
-            ModelJudge(
-                settings.url,
-                settings.model,
-                key=self._key,
-                timeout_ms=settings.timeout_ms,
-                headers=self._headers,
-            ),
-            takeover_ms=takeover_after(settings.timeout_ms),
-            nearest=settings.nearest_facts,
-            calls_per_hour=settings.calls_per_hour,
-            screen=await asyncio.to_thread(_new_screen) if settings.screen else None,
-            below=True,
-            everybody=True,
-            progress=note,
+        facts = self._memory.session(author=AUTHOR, trust=settings.trust).space(*space).facts
+        judge = ModelJudge(
+            settings.url,
+            settings.model,
+            key=self._key,
+            timeout_ms=settings.timeout_ms,
+            headers=self._headers,
         )
+        screen = await asyncio.to_thread(_new_screen) if settings.screen else None
+        judging = facts._judging(judge, settings.nearest_facts, screen, below=True, everybody=True)
+        takeover_ms = takeover_after(settings.timeout_ms)
+        await facts._keep_judging(job, judging, settings.calls_per_hour, takeover_ms, note)
 
     def findings(self) -> Iterator[Finding]:
         """Yield a finding if a judge fails."""
@@ -141,6 +154,8 @@ class NodeJudges(_SpaceWorkers):
 
 class NodeLearners(_SpaceWorkers):
     """The learners of one node."""
+
+    job_name, log = "learner", logging.getLogger("crdtmem.learning")
 
     def __init__(self, memory: Memory, settings: LearnSettings) -> None:
         super().__init__(memory, set(map(parse_space, settings.spaces)))
@@ -155,19 +170,21 @@ class NodeLearners(_SpaceWorkers):
             return bool(self._own_groups(space))
         return shard is None or set(shard.map.placement.owners_below(space)) == {shard.number}
 
+    def _own_spaces(self, space: SpaceName) -> list[SpaceName]:
+        return (self._own_groups(space) if self._settings.spread else []) or [space]
+
     def _own_groups(self, space: SpaceName) -> list[SpaceName]:
         """Return the groups on this shard. A worker ends when one leaves, and is started again."""
         shard = self._memory.engine.replica.shard
         return [group for group in groups_of(space) if shard is None or shard.owns(group)]
 
-    async def _work(self, space: SpaceName) -> None:
+    async def _work(self, space: SpaceName, job: Job) -> None:
         # Imported late, so that a node is ready sooner.
         from crdtmem.learning.failed_turns import failed_summary
         from crdtmem.learning.learner import Learner
         from crdtmem.learning.model_extractor import ModelExtractor
 
         settings = self._settings
-        self._failures.pop(space, None)
         learner = Learner(
             self._memory.session(trust=settings.trust),
             space,

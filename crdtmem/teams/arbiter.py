@@ -8,61 +8,55 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
 from crdtmem.api.facts import Fact
+from crdtmem.api.facts.fact_settler import FactSettler
 from crdtmem.api.facts.judging import PairJudge
-from crdtmem.api.lost_writes import goes_on
+from crdtmem.api.jobs.job import ItemFailed, Job
 from crdtmem.api.session import Session
-from crdtmem.common.backoff import Backoff
 from crdtmem.common.callbacks import run_callback
 from crdtmem.crdt.verdicts import COMPATIBLE, CONFLICTS, REPLACES, SAME
-from crdtmem.errors import Closed
 from crdtmem.learning.authors import PreferredAuthor
 from crdtmem.learning.extractor import Extractor
+from crdtmem.learning.jobs import job_of
 from crdtmem.teams.findings import SETTLED, Findings
 from crdtmem.teams.team import Rule, Team
 
 _log = logging.getLogger("crdtmem.team")
 
 _RULE_AUTHOR: Final = "rule"
-_FIRST_PAUSE_S, _LONGEST_PAUSE_S = 1.0, 600.0
+_NEAREST: Final = 3
 
 
-@goes_on
 async def arbitrate(
     session: Session, team: Team, extractor: Extractor | None, calls_per_hour: int
 ) -> None:
     """Judge and settle a team's findings until the call is cancelled or the memory is closed."""
-    jobs: list[Callable[[], Awaitable[object]]] = []
     ask = team.judge
     if ask is None and extractor is not None:
         ask = partial(_ask_extractor, extractor)
-    if ask is not None:
-        judge, facts = _Contesting(ask, team.judge or extractor), Findings(session, team).facts
-        jobs.append(partial(facts.keep_judging, judge, calls_per_hour=calls_per_hour))
-    if team.rule is not None:
-        rule, author = partial(_apply_rule, team.rule), PreferredAuthor(_RULE_AUTHOR)
-        jobs.append(lambda: author.write(session, lambda by: Findings(by, team).facts.settle(rule)))
     async with asyncio.TaskGroup() as group:
-        for job in jobs:
-            group.create_task(_keep_running(job, team))
+        if ask is not None:
+            judge, facts = _Contesting(ask, team.judge or extractor), Findings(session, team).facts
+            judging = facts._judging(judge, _NEAREST, None, below=False, everybody=False)
+            job = job_of(session, "judge", team.space, _log)
+            group.create_task(facts._keep_judging(job, judging, calls_per_hour))
+        if team.rule is not None:
+            job, author = job_of(session, "rule", team.space, _log), PreferredAuthor(_RULE_AUTHOR)
+            settle = partial(_keep_settling, job, team, partial(_apply_rule, team.rule))
+            group.create_task(job.run(partial(author.write, session, settle)))
 
 
-async def _keep_running(job: Callable[[], Awaitable[object]], team: Team) -> None:
-    pauses = Backoff(_FIRST_PAUSE_S, _LONGEST_PAUSE_S)
-    while True:
-        # The program's functions may raise anything.
-        (error,) = await asyncio.gather(job(), return_exceptions=True)
-        if isinstance(error, Closed):
-            return
-        _log.error(
-            "the judge or rule of %s goes on in %.0f s: %r", team.name, pauses.pause_s, error
-        )
-        await pauses.wait()
+async def _keep_settling(job: Job, team: Team, rule: Rule, writer: Session) -> None:
+    facts = Findings(writer, team).facts
+    async with await facts.disagreements() as feed:
+        settler = FactSettler(facts, rule, feed, job)
+        async with job.retrying(settler.retry):
+            await settler.follow_changes()
 
 
 class _Contesting:
@@ -89,5 +83,8 @@ def _with_topic(fact: Fact) -> Fact:
 
 
 async def _apply_rule(rule: Rule, fact: Fact) -> Any:
-    said = await run_callback(rule, fact)
+    try:
+        said = await run_callback(rule, fact)
+    except Exception as error:
+        raise ItemFailed from error
     return {"source": SETTLED, **said} if said and isinstance(said, Mapping) else said

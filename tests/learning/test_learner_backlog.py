@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 from collections import Counter
 from itertools import pairwise
 from types import SimpleNamespace
@@ -14,6 +15,7 @@ from crdtmem import InvalidValue, Memory, ModelExtractor, Unreachable
 from crdtmem.api.facts.messages import Message
 from crdtmem.api.facts.model_calls import CallBudget
 from crdtmem.api.facts.repetitions import same_groups
+from crdtmem.api.jobs.job import Job
 from crdtmem.crdt.turns import NO_TURNS, USER_TURN
 from crdtmem.crdt.verdicts import MOST_VERDICTS
 from crdtmem.learning.authors import PreferredAuthor
@@ -84,7 +86,10 @@ def test_backlog_takes_one_call_and_one_commit_and_needs_no_comparison():
         assert len({one.recorded_at_us for fact in facts for one in (fact, *fact.verdicts)}) == 1
         tasks = await memory.space(*SPACE, "learning").tasks.list()
         assert [task.result for task in tasks] == [{"facts": [fact.id]} for fact in facts]
-        finder = ConcurrentFacts(memory, SPACE, comparer(memory), lambda *_: pytest.fail("report"))
+        job = Job("finder", SPACE, memory, None, logging.getLogger())
+        finder = ConcurrentFacts(
+            memory, SPACE, comparer(memory), lambda *_: pytest.fail("report"), job
+        )
         await finder.check_present()
 
     with_memory(fresh_url(), body)

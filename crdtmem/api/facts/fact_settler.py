@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager, nullcontext
 from copy import deepcopy
 from dataclasses import replace
+from functools import partial
 from typing import Any, Protocol
 
 from crdtmem.api.backend import InternalBackend
 from crdtmem.api.facts.claim_input import Said
 from crdtmem.api.facts.conflicts import Disagreements
 from crdtmem.api.facts.fact import Claim, Fact
+from crdtmem.api.jobs.job import Job
+from crdtmem.api.jobs.problems import Item
 from crdtmem.api.settling import (
     BASIS,
     Contest,
@@ -59,21 +63,42 @@ class _Facts(Protocol):
 class FactSettler(Settler[str, Fact]):
     """Runs ``Facts.settle``. The value of each side is its ``Claim``."""
 
-    def __init__(self, facts: _Facts, rule: Callable[[Fact], Any], feed: Disagreements) -> None:
+    def __init__(
+        self,
+        facts: _Facts,
+        rule: Callable[[Fact], Any],
+        feed: Disagreements,
+        job: Job | None = None,
+    ) -> None:
         super().__init__(facts._backend, facts._space, facts._trust, rule)
-        self._facts, self._feed = facts, feed
+        self._facts, self._feed, self._job = facts, feed, job
+        self._is_feed_new = True
+
+    async def retry(self, item: Item) -> None:
+        """Settle a fact that the job has set aside."""
+        await self._settle(item.id)
+
+    async def _work_on(self, place: str) -> None:
+        settle = partial(self._settle, place)
+        await (
+            settle() if self._job is None else self._job.attempt(Item(self._space, place), settle)
+        )
+
+    async def _open(self, after: Context | None) -> AbstractAsyncContextManager[Disagreements]:
+        """Return the caller's feed, which stays open; after a gap it skips to the present."""
+        if not self._is_feed_new:
+            await self._feed._continue_with(await self._backend.changes(self._space))
+        self._is_feed_new = False
+        return nullcontext(self._feed)
 
     async def _present(self) -> list[str]:
         return [fact.id for fact in await self._facts.conflicts(everybody=not self._facts.scopes)]
 
-    async def _changed(self) -> list[str]:
-        steps = await self._feed.following()
-        for fact in self._feed._replaced_by_several:
+    async def _changed(self, feed: Disagreements) -> list[str]:
+        steps = await feed.following()
+        for fact in feed._replaced_by_several:
             await self._keep_one_successor(fact)
         return [step.id for step in steps]
-
-    async def _reopen_feed(self) -> None:
-        await self._feed._continue_with(await self._backend.changes(self._space))
 
     async def _keep_one_successor(self, replaced: Fact) -> None:
         """Let one of the new facts with which regions have settled a conflict replace the rest."""

@@ -35,7 +35,7 @@ from crdtmem.api.facts.deletion import Deleter
 from crdtmem.api.facts.extraction import MOST_EVIDENCE, Extract, extracted
 from crdtmem.api.facts.fact import Claim, Fact
 from crdtmem.api.facts.fact_settler import FactSettler
-from crdtmem.api.facts.following_judge import FollowingJudge
+from crdtmem.api.facts.following_judge import JUDGE_LOG, FollowingJudge
 from crdtmem.api.facts.hits import Recalled
 from crdtmem.api.facts.instructions import Instructions
 from crdtmem.api.facts.judge_lease import Lease
@@ -52,6 +52,7 @@ from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.facts.turn_step import PromptRequest, Step
 from crdtmem.api.facts.verdicts import Side, VerdictWrites, is_restatement, withdrawal, withdrawals
+from crdtmem.api.jobs.job import Job
 from crdtmem.api.shards.tenants import joined_at
 from crdtmem.api.transaction_calls import TransactionCalls
 from crdtmem.common.older_pickles import reads_older_pickles
@@ -921,7 +922,7 @@ class Facts(FactsRead):
         self._refuse_in_transaction("settle")
         async with await self.disagreements(everybody=everybody) as feed:
             settler = FactSettler(self, rule, feed)
-            return await (settler.follow() if follow else settler.settle_present())
+            return await (settler.follow_changes() if follow else settler.settle_present())
 
     async def _resolve(
         self,
@@ -1166,8 +1167,19 @@ class Facts(FactsRead):
         applies to each ``keep_judging`` call; further facts wait, oldest change first.
         """
         judging = self._judging(judge, nearest, screen, below=below, everybody=everybody)
+        job = Job("judge", self._space, self._backend, None, JUDGE_LOG)
+        await self._keep_judging(job, judging, calls_per_hour, takeover_ms, progress)
+
+    async def _keep_judging(
+        self,
+        job: Job,
+        judging: Judging,
+        calls_per_hour: int,
+        takeover_ms: int = 45_000,
+        progress: Callable[[Judged], object] | None = None,
+    ) -> None:
         lease = Lease(self._backend, self._space, self.scopes, self._apply, takeover_ms)
-        await FollowingJudge(judging, lease, calls_per_hour, progress).run()
+        await FollowingJudge(job, judging, lease, calls_per_hour, progress).run()
 
     def _judging(
         self, judge: PairJudge, nearest: int, screen: Screen | None, *, below: bool, everybody: bool
@@ -1197,7 +1209,7 @@ async def settle(facts: Facts, judge: Judge, disagreements: Disagreements) -> No
     async def on_event_loop(fact: Fact) -> Said | None:
         return await judge(fact)
 
-    await FactSettler(facts, on_event_loop, disagreements).follow()
+    await FactSettler(facts, on_event_loop, disagreements).follow_changes()
 
 
 def _sparing_other_statements(

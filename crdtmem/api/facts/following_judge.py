@@ -22,24 +22,18 @@ from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.judge_lease import Lease
 from crdtmem.api.facts.judging import Judged, Judging
 from crdtmem.api.facts.model_calls import CallBudget
-from crdtmem.api.lost_writes import goes_on
+from crdtmem.api.jobs.following import Follower
+from crdtmem.api.jobs.job import Job
+from crdtmem.api.jobs.problems import Item
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.common.backoff import Backoff
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import parse_dot
-from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import (
-    Closed,
-    CrdtmemError,
-    Forbidden,
-    HistoryGap,
-    NotCovered,
-    Unauthenticated,
-)
+from crdtmem.errors import CrdtmemError, Overloaded
 from crdtmem.replica.changes import Lagging
 
-_log = logging.getLogger("crdtmem.judge")
+JUDGE_LOG: Final = logging.getLogger("crdtmem.judge")
 
 _CHANGES_AT_ONCE: Final = 1_000
 _LONGEST_PAUSES: Final = 40
@@ -50,68 +44,74 @@ _Changes = dict[tuple[SpaceName, str], set[int]]
 """The dots of some changes, by the space and id of their fact."""
 
 
-class _StartAgain(Exception):
-    """The process has waited or lost the lease, so what it has read may be out of date."""
+class _StartAgain(BaseException):
+    """The process has waited or lost the lease, so what it has read may be out of date.
+
+    It is no ``Exception``, since a job would take that for a failure of the fact.
+    """
 
 
-class FollowingJudge:
+class FollowingJudge(Follower[ChangeFeed]):
     """Runs ``Facts.keep_judging``."""
 
     def __init__(
         self,
+        job: Job,
         judging: Judging,
         lease: Lease,
         calls_per_hour: int,
         progress: Callable[[Judged], object] | None,
     ) -> None:
+        self._job = job
         self._judging = judging
         self._lease = lease
         self._budget = CallBudget(calls_per_hour)
         self._progress = progress
-        self._pauses = Backoff(lease.pause_s, _LONGEST_PAUSES * lease.pause_s)
+        self._cursor: Context | None = None
+        self._is_overtaken = False
+        job.pauses = Backoff(lease.pause_s, _LONGEST_PAUSES * lease.pause_s)
+        job.on_failure = self._report
 
-    @goes_on
     async def run(self) -> None:
-        """Judge until cancelled, or until the memory is closed or refuses the caller."""
+        """Judge until the job ends. The lease is not renewed during its pauses."""
         try:
-            while True:
-                try:
-                    await self._follow()
-                except CrdtmemError as error:
-                    await self._pause_after(error)
+            await self._job.run(self._follow)
         finally:
             # A lease that cannot be given up is taken over in time.
             with suppress(CrdtmemError, TimeoutError):
                 async with asyncio.timeout(_RELEASE_S):
                     await self._lease.release()
 
-    async def _pause_after(self, error: CrdtmemError) -> None:
-        """Log a failure and wait, without renewing the lease; raise errors that cannot pass."""
-        if isinstance(error, Closed | Forbidden | Unauthenticated):
-            raise error
-        self._judging.counts.failure = str(error)
-        self._report()
-        space = space_text(self._judging.space)
-        _log.warning("judging %s goes on in %.0f s: %s", space, self._pauses.pause_s, error)
-        await self._pauses.wait()
-
-    def _report(self) -> None:
+    def _report(self, failure: str) -> None:
+        self._judging.counts.failure = failure
         if self._progress is not None:
             self._progress(self._judging.counts)
 
     async def _follow(self) -> None:
-        """Judge the changes since the lease's cursor, and all that follow."""
         await self._judging.prepare()
-        cursor = await self._lease.cursor()
-        if cursor is not None:
-            with suppress(HistoryGap, NotCovered):
-                async with await self._open(cursor) as feed:
-                    await self._judge_changes(feed)
-        async with await self._open(None) as feed:
-            # Another process has visited all facts once the cursor has moved.
-            await self._work(self._present, feed.cursor, lambda now: now != cursor)
-            if await self._lease.cursor() == feed.cursor:
-                await self._judge_changes(feed)
+        async with self._job.retrying(self._retry):
+            await self.follow_changes()
+
+    async def _retry(self, item: Item) -> None:
+        """Judge a fact that was set aside. The lease's cursor has passed it, so any process may."""
+
+        async def ask(earlier: Fact, later: Fact) -> object:
+            if self._budget.wait_s():
+                raise Overloaded("calls_per_hour is used up", hint="the fact is tried later")
+            self._budget.spend()
+            return await self._judging.call(earlier, later)
+
+        await self._judging.judge_fact(*item, ask)
+
+    async def _saved_cursor(self) -> Context | None:
+        self._cursor = await self._lease.cursor()
+        return self._cursor
+
+    async def _visit_state(self, feed: ChangeFeed) -> None:
+        # Another process has visited all facts once the cursor has moved.
+        before = self._cursor
+        await self._work(self._present, feed.cursor, lambda now: now != before)
+        self._is_overtaken = await self._lease.cursor() != feed.cursor
 
     async def _open(self, after: Context | None) -> ChangeFeed:
         judging = self._judging
@@ -122,8 +122,9 @@ class FollowingJudge:
         async for space, fact in self._judging.present_facts():
             yield space, fact.id
 
-    async def _judge_changes(self, feed: ChangeFeed) -> None:
-        while True:
+    async def _read_changes(self, feed: ChangeFeed) -> None:
+        is_overtaken, self._is_overtaken = self._is_overtaken, False
+        while not is_overtaken:
             changes = await self._next_changes(feed)
             dots = [dot for some in changes.values() for dot in some]
             await self._work(
@@ -178,15 +179,15 @@ class FollowingJudge:
         """Judge one fact, however long that takes; return ``False`` if the lease is lost."""
         while await self._lease.renew():
             try:
-                await self._judging.judge_fact(space, key, self._ask)
+                judge = partial(self._judging.judge_fact, space, key, self._ask)
+                await self._job.attempt(Item(space, key), judge)
             except _StartAgain:
                 continue
             except CrdtmemError as error:
-                await self._pause_after(error)
+                await self._job.wait_out(error)
                 continue
-            self._pauses.reset()
-            self._judging.counts.failure = ""
-            self._report()
+            await self._job.note_progress()
+            self._report("")
             return True
         return False
 

@@ -53,7 +53,8 @@ class PromptRequest(NamedTuple):
     @property
     def is_for_node(self) -> bool:
         """Whether the fields that a node gets are all that the request says."""
-        return self == PromptRequest(*self[: self._fields.index("kept") + 1])
+        later = self._fields[self._fields.index("kept") + 1 :]
+        return all(getattr(self, name) == self._field_defaults[name] for name in later)
 
 
 class Step(NamedTuple):

@@ -1,4 +1,4 @@
-"""Finds what needs an operator's attention in the data: tasks, conflicts, groups and events.
+"""Finds what needs an operator's attention in the data: tasks, jobs, conflicts, groups and events.
 
 Invariants: each check returns a bounded amount; what it has not read is named in its result, so
 that the first page calls well only what was checked; a check that fails hides no other.
@@ -13,6 +13,7 @@ from difflib import get_close_matches
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from crdtmem.api.jobs.problems import spaces_with_problems, summaries_of
 from crdtmem.api.streams.rejected import REJECTED_SUFFIX
 from crdtmem.common.wall_clock import now_us
 from crdtmem.coordination.task_workers import RECENT_US
@@ -35,6 +36,7 @@ _STREAMS: Final = 100
 _GROUPS: Final = 20
 _REJECTING_STREAMS: Final = 10
 _EVENTS: Final = 100
+_TROUBLED_SPACES: Final = 20
 _NAME_LETTERS: Final = 60
 
 
@@ -168,10 +170,22 @@ async def _tasks(visit: Visit, check: Check) -> None:
         check.findings += [Finding("warm", text, where, path(state="waiting")) for text in texts]
         if waited_us >= RECENT_US and not (report and report["is_whole"]):
             check.limits.append(f"the workers of {where}")
+    await _jobs(visit, check)
     check.findings.sort(key=lambda one: one.kind != "bad")
     if total > len(queues):
         others = counted(total - len(queues), "queue")
         check.limits.append(f"the workers of {others} with shorter waits")
+
+
+async def _jobs(visit: Visit, check: Check) -> None:
+    troubled = spaces_with_problems(await visit.memory.spaces())
+    for space in troubled[:_TROUBLED_SPACES]:
+        for one in await summaries_of(visit.memory, space):
+            text = cut(one.text[0].upper() + one.text[1:], 300)
+            path = path_to("facts", *one.item) if one.item else path_to("spaces", space)
+            check.findings.append(Finding("bad", text, _named(space), path))
+    if more := len(troubled[_TROUBLED_SPACES:]):
+        check.limits.append(f"the background jobs of {counted(more, 'further space')}")
 
 
 # ------------------------------------------------------------------ conflicts and streams
