@@ -33,6 +33,9 @@ import click
 
 PACKAGES = {"crdtmem", "gossip", "simulations"}
 DOCUMENTED = {
+    "crdtmem.agent": "AnyMemory Message OfferedTool Place adapter_name as_sent check_finish "
+    "ending_with find_turns_by is_broken_off is_in_tool line_of mark_in message_of offered_tools "
+    "openai_mark sync_method time_us unanswered user_texts with_breakpoints with_own_connections",
     "crdtmem.crdt.entries": "Entry",
     "crdtmem.crdt.resolvers.base": "recency",
     "crdtmem.integrations.adk": "CrdtMemory",
@@ -71,12 +74,20 @@ RELEASED = {
 }
 """The names in the lists of the releases."""
 
-ADDED = named("""
+ADDED = named(f"""
+AgentMemory: space
+Conversation: aforget awithdraw forget turn user withdraw
 DeletedFacts: linked linked_left
-Memories: withdrawn
+Memories: index_in tagged withdrawn
+Message Turn
+Message: at_us id role text
 Proposal: weak
 Remembered: linked
+Turn: __aenter__ __enter__ aaccept abandon acall_tool accept afinish anote_tool_result arecall began
+Turn: call_tool finish for_agent memories note_tool_result pending recall reject running_tool state
+Turn: tool_specs tools user
 Verdict: gone
+crdtmem.agent: {DOCUMENTED["crdtmem.agent"]} OfferedTool.works_in
 """)
 """The Python names that the next release offers too. Its list takes their place."""
 
@@ -88,7 +99,7 @@ Call Events Feed Options Transaction UsersMemory VersionVector
 Memory: count_among durable engine export_about is_long listen mentions_among move_reporting
 Memory: of_this_shard put_together reader recall_plain runtime seal seal_in_slices select_among
 Memory: stop_listening submit subscribe unsubscribe written
-AgentMemory: given
+AgentMemory: given parts
 Limits: for_clients
 Client: call events feed_closed
 DayWindows SessionWindows TimeWindows TopicWindows: revised

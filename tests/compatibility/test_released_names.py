@@ -89,7 +89,7 @@ def test_new_method_is_reported_and_not_offered(monkeypatch: pytest.MonkeyPatch)
     assert "submit" not in members(Space)
 
 
-WITH_MODULE = ("simulations.", "crdtmem.integrations.", "crdtmem.testing.")
+WITH_MODULE = ("simulations.", "crdtmem.agent.", "crdtmem.integrations.", "crdtmem.testing.")
 """Names that are not imported from ``crdtmem``; pages of their own show all their members."""
 
 

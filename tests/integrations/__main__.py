@@ -26,7 +26,7 @@ from tests.integrations.environments import ENVIRONMENT_FOLDERS
 
 ROOT = Path(__file__).resolve().parents[2]
 ENVIRONMENTS = ROOT / ".integrations"
-QUIET = {"MEM0_TELEMETRY": "false"}
+QUIET = {"CREWAI_DISABLE_TELEMETRY": "true", "CREWAI_TESTING": "true", "MEM0_TELEMETRY": "false"}
 """Variables that keep frameworks from sending data. pytest imports a package named like the folder
 of its tests before any ``conftest``, which is too early for that to set them."""
 

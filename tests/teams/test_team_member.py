@@ -192,7 +192,7 @@ def test_users_words_stay_out_of_the_team(regions, fleet):
     disagree(regions, eu, us)
     alice = eu.of("alice", "may", author="planner")
     turn = alice.turn("My secret")
-    memories = turn.recall()
+    turn.recall()
     with turn.running_tool():
         for chat in (alice, eu.of(author="planner")):
             assert "share_finding" not in chat.tool_specs
@@ -200,6 +200,7 @@ def test_users_words_stay_out_of_the_team(regions, fleet):
                 assert "failed" in chat.call_tool(tool, {"text": "secret", "topic": "port"})
             chat.note_tool_result("status", {"port": "secret"}, "secret")
             chat.after("Your secret", chat.before("My secret"))
+    turn.finish("Your secret")
     assert {one.space[0] for one in regions.sync("eu").mentions("secret")} == {"memories"}
 
 
@@ -329,3 +330,23 @@ def test_sub_agent_shares_nothing_in_a_turn_that_another_process_began():
         resumed = memory.of("alice").turn("I am ill.", resumes=True).running_tool()
         with resumed, pytest.raises(InvalidValue, match="nothing of a user's conversation"):
             memory.of(author="scout").share("Alice is ill.")
+
+
+def test_token_costs_an_agent_one_wait_in_any_process(regions, fleet):
+    eu, us = fleet()
+    regions.cut("eu")
+    eu.of(author="scout").share("docks on strike", topic="port")
+    token, waits = eu.of(author="scout").handover(), []
+    asked = [f"Plan the route {token}"]
+    later = [*asked, ("assistant", "I see."), "And the price?"]
+    by_tool = [*later, ("tool", token)]
+    with AgentMemory(regions.shared("us"), team="scouts") as other:
+        calls = [(us, asked), (us, [*asked, ("tool", "done")]), (us, later), (other, later)]
+        for memory, messages in (*calls, (other, by_tool), (other, by_tool), (us, asked)):
+            began_ms = regions.elapsed_ms
+            assert memory.of(author="planner").before(messages).lacks_handover
+            waits.append(regions.elapsed_ms - began_ms >= 2_000)
+    assert waits == [True, False, False, False, True, False, True]
+    regions.heal()
+    regions.converge()
+    assert not us.of(author="planner").before(later).lacks_handover

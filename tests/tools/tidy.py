@@ -71,8 +71,9 @@ _ALLOWED_TOP_LEVEL = frozenset({
 
 # The folders of tests that mirror no package: each holds one kind of test, or of helper.
 KINDS_OF_TESTS = frozenset({
-    "bench", "compatibility", "deploy", "end_to_end", "integrations.folder.with_extra",
-    "integrations.hosts", "integrations.integrity", "integrations.mem0", "integrations.semantic",
+    "bench", "compatibility", "deploy", "end_to_end", "integrations.crewai",
+    "integrations.folder.with_extra", "integrations.hosts",
+    "integrations.integrity", "integrations.mem0", "integrations.semantic",
     "product_model", "regressions", "simulations", "specification", "support", "tools",
 })  # fmt: skip
 
@@ -394,8 +395,8 @@ def unmirrored_folders(root: Path) -> list[str]:
         parts = folder.relative_to(root / "tests").parts
         source = root.joinpath(*(() if parts[:1] == ("gossip",) else ("crdtmem",)), *parts)
         # The folder of an integration is named like its extra, which may have a hyphen.
-        module = source.with_name(f"{source.name.replace('-', '_')}.py")
-        is_mirror = source.is_dir() or module.is_file()
+        source = source.with_name(source.name.replace("-", "_"))
+        is_mirror = source.is_dir() or source.with_suffix(".py").is_file()
         if not is_mirror and not _within(".".join(parts), KINDS_OF_TESTS):
             offences.append(f"{folder.relative_to(root)} mirrors no package")
     return offences

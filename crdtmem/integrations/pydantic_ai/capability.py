@@ -61,8 +61,8 @@ class CrdtMemory(AbstractCapability[Any]):
 
     The prompt and the output are stored when the run ends, after validators and other capabilities
     have changed them. A failed run stores nothing, and logs that. A run that is cancelled, or whose
-    stream is left, stores the prompt if that has reached the model. Structured output is stored as
-    JSON; instructions and tool results are not stored as turns.
+    stream is left, stores the prompt, unless a ``prepare_model_request`` hook may have redacted it.
+    Structured output is stored as JSON; instructions and tool results are not stored as turns.
 
     - A run with ``metadata={"message_id": "m1"}`` replaces an earlier turn with that id.
     - The capability places itself outermost. Use ``store_filter`` if an outermost capability that
@@ -98,6 +98,8 @@ class CrdtMemory(AbstractCapability[Any]):
         self._turn: Turn | None = None
         self._said: list[Message] = []
         self._has_reached_model = False
+        self._unguarded: ModelRequestContext | None = None
+        """The latest request, if no other capability can change it on its way to the model."""
 
     def _conversation(self, ctx: RunContext[Any]) -> Conversation:
         if not (user := ctx.user_id or self._user) and self.memory.team is None:
@@ -174,6 +176,8 @@ class CrdtMemory(AbstractCapability[Any]):
     ) -> ModelRequestContext:
         """Put the memories at their place, in this request but not in the history."""
         memories = await self._turn_of(ctx).arecall()
+        if all(map(_leaves_requests, ctx.capabilities.values())):
+            self._unguarded = request_context
         return with_memories(
             request_context, replace(memories, place=self._place or memories.place)
         )
@@ -191,6 +195,13 @@ class CrdtMemory(AbstractCapability[Any]):
             self._turn.pending = as_sent(self._turn.pending, user_texts(self._said), sent)
             self._has_reached_model = True
 
+    async def _store_prompt(self, ctx: RunContext[Any], turn: Turn) -> None:
+        """Store the prompt of a cancelled run, if the form that the model has got is known."""
+        if self._unguarded is not None:
+            self._note_sent(ctx, self._unguarded)
+        if self._has_reached_model:
+            await turn.aaccept()
+
     async def after_run(self, ctx: RunContext[Any], *, result: Any) -> Any:
         """Return the result. A subclass may change it here, since ``wrap_run`` stores it later."""
         return result
@@ -201,8 +212,8 @@ class CrdtMemory(AbstractCapability[Any]):
             result = await handler()
         except BaseException as error:
             if self._turn is not None:
-                if self._has_reached_model and not isinstance(error, Exception):
-                    await self._turn.aaccept()
+                if not isinstance(error, Exception):
+                    await self._store_prompt(ctx, self._turn)
                 self._turn.abandon(f"its run has ended by {type(error).__name__}")
             raise
         if self._turn is not None:
@@ -216,6 +227,12 @@ class CrdtMemory(AbstractCapability[Any]):
 
 def _adapters(ctx: RunContext[Any]) -> list[CrdtMemory]:
     return [one for one in ctx.capabilities.values() if isinstance(one, CrdtMemory)]
+
+
+def _leaves_requests(capability: Any) -> bool:
+    """Return whether a capability has no hook that could redact a request after ours."""
+    harmless = AbstractCapability.prepare_model_request, CrdtMemory.prepare_model_request
+    return type(capability).prepare_model_request in harmless
 
 
 def _answer(result: Any) -> str:

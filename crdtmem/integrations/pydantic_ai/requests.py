@@ -57,7 +57,12 @@ def _with_system_text(
     """Extend the instructions or the system prompt, since some models accept only one of them."""
     messages, given = [*request.messages], request.model_request_parameters
     if given.instruction_parts:
-        parts = [*given.instruction_parts, InstructionPart(content=text, dynamic=True)]
+        *parts, last = given.instruction_parts
+        # Each part may become a message. A provider with a cache of instructions takes several.
+        if any("cache" in name for name in _settings(request)):
+            parts += [last, InstructionPart(content=text, dynamic=True)]
+        else:
+            parts.append(replace(last, content=f"{last.content}\n\n{text}"))
         return replace(request, model_request_parameters=replace(given, instruction_parts=parts))
     if standing := [one for one in _places(messages, SystemPromptPart) if one < first]:
         at, index = standing[-1]
@@ -67,6 +72,10 @@ def _with_system_text(
     else:
         _insert(messages, first, SystemPromptPart(text))
     return replace(request, messages=messages)
+
+
+def _settings(request: ModelRequestContext) -> dict[str, Any]:
+    return {**(request.model.settings or {}), **(request.model_settings or {})}
 
 
 def _places(messages: list[Any], kind: type) -> list[_Place]:
@@ -102,7 +111,7 @@ def _cache_points(request: ModelRequestContext, question: _Place) -> tuple[Cache
     model = request.model
     if isinstance(model, FallbackModel):
         return CachePoint(), 0  # The request is made before its model is known.
-    settings: Any = {**(model.settings or {}), **(request.model_settings or {})}
+    settings = _settings(request)
     is_openai = bool(model.profile.get("openai_supports_prompt_cache_breakpoints"))
     content = request.messages[question[0]].parts[question[1]].content
     if own := [one for one in content if isinstance(one, CachePoint)]:

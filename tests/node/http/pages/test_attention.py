@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import sys
+from asyncio.subprocess import PIPE
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -12,6 +14,7 @@ from typing import Any
 import aiohttp
 import pytest
 
+from crdtmem import AgentMemory, Team
 from crdtmem.api.tasks.tasks import claim_for_person
 from crdtmem.client.client import connect
 from crdtmem.coordination.task_workers import ClaimKeys
@@ -353,3 +356,23 @@ def test_overview_names_a_shard_that_is_closed_to_its_region() -> None:
                 assert attention._closed_shards(visit) == named
 
     run_nodes(play)
+
+
+def test_overview_and_doctor_show_a_topic_that_a_teams_rule_has_set_aside(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        team = Team("scouts", rule=lambda fact: {"text": str(int(fact.claims[0].text))})
+        async with AgentMemory(served.node.memory, team=team) as memory:
+            for scout, text in (("ada", "sold out"), ("bo", "closed")):
+                name = await memory.of(author=scout).ashare(text, topic="hotel in Bern")
+            said = f"rule of teams/scouts has set 1 fact aside ({name}: it raised ValueError)"
+
+            async def link() -> str | None:
+                return (await _overview(served))[0].links.get(f"The {said}")
+
+            assert await eventually_answered(link, "finding") == f"/facts/teams%2Fscouts/{name}"
+            asked = "-m", "crdtmem", "doctor", "--json", "--node", served.node.url
+            doctor = await asyncio.create_subprocess_exec(sys.executable, *asked, stdout=PIPE)
+            printed, _ = await doctor.communicate()
+        assert (doctor.returncode, said in printed.decode()) == (6, True)
+
+    run(tmp_path, scene)
