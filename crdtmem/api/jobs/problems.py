@@ -74,7 +74,7 @@ def removing(space: SpaceName, problem: Problem) -> Operation:
 async def problems_of(backend: InternalBackend, space: SpaceName) -> list[Problem]:
     """Return the stored problems of a space's jobs."""
     memory: Any = backend
-    page = await memory.select((*space, JOBS), limit=MOST_ITEMS)
+    page = await memory.select((*space, JOBS), datatype="register", after=None, limit=MOST_ITEMS)
     found = []
     for stored in page.items:
         match stored.reading.value:  # Any client may have written to the space.
