@@ -369,7 +369,7 @@ def test_overview_and_doctor_show_a_topic_that_a_teams_rule_has_set_aside(tmp_pa
             async def link() -> str | None:
                 return (await _overview(served))[0].links.get(f"The {said}")
 
-            assert await eventually_answered(link, "finding") == f"/facts/teams%2Fscouts/{name}"
+            assert await eventually_answered(link, "finding") == f"/facts/teams,scouts/{name}"
             asked = "-m", "crdtmem", "doctor", "--json", "--node", served.node.url
             doctor = await asyncio.create_subprocess_exec(sys.executable, *asked, stdout=PIPE)
             printed, _ = await doctor.communicate()
