@@ -1,4 +1,4 @@
-"""Measures the branch coverage of the core, and the share of mutants that its tests catch.
+"""Measures the branch coverage of some parts, and the share of mutants that its tests catch.
 
 ``docs/contributing.md`` describes the method. Both commands resume after an interruption.
 """
@@ -19,10 +19,9 @@ import pytest
 from tests.support.capabilities import ROOT
 from tests.tools.mutation.measure import Measurement
 from tests.tools.mutation.mutants import draw
-from tests.tools.mutation.scope import PARTS, PYTEST_OPTIONS, chosen_tests, modules
+from tests.tools.mutation.scope import CORE, PARTS, modules, pytest_arguments
 from tests.tools.mutation.trial import Mutant, Trials
 
-_SOURCES: Final = [path for part in PARTS for path in modules(part)]
 _LATE_IMPORTS: Final = ("crdtmem.memory", "crdtmem.node.node", "numpy", "pycrdt")
 """Every fork would import these again."""
 _BLUNT: Final = ("argument.removal", "assignment")
@@ -32,12 +31,12 @@ _BLUNT: Final = ("argument.removal", "assignment")
 class _Sample:
     """A plugin that tries a sample of mutants in place of pytest's run."""
 
-    def __init__(self, folder: Path, options: argparse.Namespace) -> None:
-        self._options = options
-        self._measured = Measurement(folder)
+    def __init__(self, folder: Path, parts: list[str], options: argparse.Namespace) -> None:
+        self._parts, self._options = parts, options
+        self._measured = Measurement(folder, parts)
         if not self._measured.seconds:
             sys.exit("no tests are recorded for this source: run the command `coverage` first")
-        self._population, self._mutants = draw(folder, options.seed, options.size)
+        self._population, self._mutants = draw(folder, parts, options.seed, options.size)
         self._file = folder / f"sample-{options.seed}.json"
         self._rows: dict[str, Any] = (
             json.loads(self._file.read_text()) if self._file.exists() else {}
@@ -46,7 +45,8 @@ class _Sample:
     def pytest_runtestloop(self, session: pytest.Session) -> bool:
         if session.testsfailed:
             raise session.Interrupted("some tests could not be collected")
-        names = [".".join(path.relative_to(ROOT).with_suffix("").parts) for path in _SOURCES]
+        sources = modules(*self._parts)
+        names = [".".join(path.relative_to(ROOT).with_suffix("").parts) for path in sources]
         for name in (*names, *_LATE_IMPORTS):
             import_module(name)
         trials, items = Trials(self._options.budget), {one.nodeid: one for one in session.items}
@@ -82,7 +82,7 @@ class _Sample:
             if not row["caught_by"]:
                 print(f"{name}, covered by {row['tests']} tests", *row["change"], sep="\n    ")
         rows = list(self._rows.values())
-        groups = {part: [row for row in rows if row["part"] == part] for part in PARTS}
+        groups = {part: [row for row in rows if row["part"] == part] for part in self._parts}
         groups["subtle operators"] = [row for row in rows if row["operator"] not in _BLUNT]
         groups[f"all, of {self._population}"] = rows
         for name, group in groups.items():
@@ -97,23 +97,28 @@ def main() -> int:
     """Run a command, and return pytest's exit status."""
     parser = argparse.ArgumentParser("python -m tests.tools.mutation", description=__doc__)
     parser.add_argument("command", choices=["coverage", "sample"])
+    parser.add_argument(
+        "--part", action="append", choices=PARTS, help="replaces the core; may be repeated"
+    )
     parser.add_argument("--folder", type=Path, default=ROOT / ".mutation", help="keeps results")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--size", type=int, default=300, help="the number of mutants")
     parser.add_argument("--budget", type=float, default=30, help="processor seconds per mutant")
     parser.add_argument("--again", action="store_true", help="try the survivors again")
     options = parser.parse_args()
+    parts = [part for part in PARTS if part in (options.part or CORE)]
     # Results name lines, so they hold for one version of the source.
-    folder = options.folder / sha256(b"".join(map(Path.read_bytes, _SOURCES))).hexdigest()[:12]
+    source = b"".join(map(Path.read_bytes, modules(*parts)))
+    folder = options.folder / sha256(source).hexdigest()[:12]
     folder.mkdir(parents=True, exist_ok=True)
     if options.command == "sample":
-        sample = _Sample(folder, options)
-        status = pytest.main([*PYTEST_OPTIONS, *chosen_tests()], plugins=[sample])
+        sample = _Sample(folder, parts, options)
+        status = pytest.main(pytest_arguments(parts), plugins=[sample])
         sample.report()
         return status
-    measurement = Measurement(folder)
-    status = measurement.record(chosen_tests())
-    branches = {part: measurement.branches(part) for part in PARTS}
+    measurement = Measurement(folder, parts)
+    status = measurement.record()
+    branches = {part: measurement.branches(part) for part in parts}
     for part, counts in branches.items():
         _print_share(part, *counts)
     _print_share("all branches", *map(sum, zip(*branches.values(), strict=True)))

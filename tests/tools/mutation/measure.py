@@ -8,24 +8,24 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from pathlib import Path
 
 import coverage
 import pytest
 
-from tests.support.capabilities import ROOT
-from tests.tools.mutation.scope import PARTS, PYTEST_OPTIONS, modules
+from tests.tools.mutation.scope import modules, pytest_arguments
 
 
 class Measurement:
     """The coverage data in a folder, and the plugin of pytest that adds to it."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, parts: Sequence[str]) -> None:
+        self._parts = parts
         self._times = folder / "seconds.json"
         self._failed: set[str] = set()
         self._coverage = coverage.Coverage(
-            str(folder / "coverage"), branch=True, include=[str(ROOT / p) for p in PARTS.values()]
+            str(folder / "coverage"), branch=True, include=[str(one) for one in modules(*parts)]
         )
         self._coverage.load()
         self.seconds: dict[str, float] = (
@@ -33,10 +33,10 @@ class Measurement:
         )
         """The processor time of each test that passed."""
 
-    def record(self, tests: list[str]) -> int:
+    def record(self) -> int:
         """Run the tests that have not been recorded, and return pytest's exit status."""
         with self._coverage.collect():
-            status = pytest.main([*PYTEST_OPTIONS, "--tb=short", *tests], plugins=[self])
+            status = pytest.main([*pytest_arguments(self._parts), "--tb=short"], plugins=[self])
         self._coverage.save()
         self._times.write_text(json.dumps(self.seconds))
         return 0 if status == pytest.ExitCode.NO_TESTS_COLLECTED else status

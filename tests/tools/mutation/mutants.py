@@ -9,7 +9,7 @@ from __future__ import annotations
 import ast
 import dbm
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from hashlib import sha256
 from pathlib import Path
 from random import Random
@@ -19,7 +19,7 @@ import libcst as cst
 from mutmut.mutation.mutators import mutation_operators
 
 from tests.support.capabilities import ROOT
-from tests.tools.mutation.scope import PARTS, modules
+from tests.tools.mutation.scope import modules
 from tests.tools.mutation.trial import Mutant
 
 # A string gets one mutant, since a test that notices one notices all three.
@@ -65,8 +65,8 @@ class _Changes(cst.CSTVisitor):
         return True
 
 
-def _functions() -> Iterator[_Function]:
-    for part in PARTS:
+def _functions(parts: Sequence[str]) -> Iterator[_Function]:
+    for part in parts:
         for path in modules(part):
             lines = path.read_text().splitlines(keepends=True)
             for outer in ast.parse("".join(lines)).body:
@@ -86,11 +86,11 @@ def _mutant(function: _Function, number: int) -> Mutant:
     return Mutant(name, function.part, operator, function.path, first, "\n".join(lines))
 
 
-def draw(folder: Path, seed: int, size: int) -> tuple[int, Iterator[Mutant]]:
+def draw(folder: Path, parts: Sequence[str], seed: int, size: int) -> tuple[int, Iterator[Mutant]]:
     """Return the number of all mutants, and a sample; a larger sample begins with a smaller one."""
     population: list[tuple[_Function, int]] = []
     with dbm.open(str(folder / "counts"), "c") as counts:
-        for function in _functions():
+        for function in _functions(parts):
             key = sha256(function.text.encode()).hexdigest()
             if key not in counts:
                 counts[key] = str(len(_Changes(function.parsed()).found))

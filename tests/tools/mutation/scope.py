@@ -2,21 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from tests.support.capabilities import ROOT
 
-PARTS: Final = {
-    "datatypes": "crdtmem/crdt/datatypes/*.py",
-    "causal delivery": "crdtmem/replica/causal_delivery.py",
-    "sync": "crdtmem/sync/*.py",
-    "membership": "crdtmem/membership/*.py",
-    "erasure": "crdtmem/*/subjects/*.py",
-    "access": "crdtmem/node/access/*.py",
-}
-
-_TESTS: Final = (
+_CORE_TESTS: Final = (
     "crdt/datatypes", "crdt/streams", "sync", "membership", "replica/subjects", "runtime/subjects",
     "node/access", "replica/test_causal_delivery.py", "replica/test_replica*.py",
     "api/**/test_subjects.py", "api/test_marks.py", "api/test_export_of_person.py",
@@ -35,14 +27,76 @@ _TESTS: Final = (
 )  # fmt: skip
 """Only the default tests among these run. All default tests would catch more, and take longer."""
 
-PYTEST_OPTIONS: Final = ("-n0", "-q", "-pno:cacheprovider", "--tb=no", "--assert=plain")
+
+class Part(NamedTuple):
+    """Patterns of modules below ``crdtmem``, and of their tests below ``tests``."""
+
+    sources: tuple[str, ...]
+    tests: tuple[str, ...] = _CORE_TESTS
 
 
-def modules(part: str) -> list[Path]:
-    """Return the source files of a part."""
-    return sorted(ROOT.glob(PARTS[part]))
+CORE: Final = {
+    "datatypes": Part(("crdt/datatypes/*.py",)),
+    "causal delivery": Part(("replica/causal_delivery.py",)),
+    "sync": Part(("sync/*.py",)),
+    "membership": Part(("membership/*.py",)),
+    "erasure": Part(("*/subjects/*.py",)),
+    "access": Part(("node/access/*.py",)),
+}
+"""The parts of a run without ``--part``, whose score ``docs/benchmarks.md`` publishes."""
+
+PARTS: Final = CORE | {
+    "teams": Part(
+        (
+            "teams/answers.py", "teams/findings.py", "teams/lines.py", "teams/origins.py",
+            "teams/team.py", "agent/team_member.py", "agent/team_state.py",
+        ),
+        ("teams", "node/http/pages/test_teams.py", "integrations/mcp/test_team.py"),
+    ),
+    "forgetting": Part(
+        (
+            "learning/forgetting.py", "learning/forget_requests.py", "learning/matters.py",
+            "learning/edits.py", "api/facts/deletion.py", "api/facts/linked.py",
+            "api/facts/orphans.py",
+        ),
+        (
+            "learning/test_forget*.py", "learning/test_matters.py", "learning/test_edits.py",
+            "learning/test_relearning.py", "learning/test_learner_corrections.py",
+            "api/facts/test_facts_deletion.py", "api/facts/test_linked.py",
+            "api/facts/test_verdicts_endings.py", "api/facts/test_revival.py",
+            "agent/test_memories.py", "agent/test_memory_tools.py",
+        ),
+    ),
+    "folds": Part(
+        (
+            "crdt/folds.py", "crdt/fold_index.py", "membership/folding.py", "api/wire/folds.py",
+            "node/http/shown_contexts.py",
+        ),
+        (
+            "crdt/test_folds.py", "membership/test_folding.py", "sync/test_former_members.py",
+            "client/test_folded_tokens.py", "node/http/test_shown_contexts.py",
+            "api/test_lost_writes.py", "membership/test_eviction_compact.py",
+        ),
+    ),
+    "postgres": Part(("hosting/postgres/*.py",), ("hosting/postgres",)),
+}  # fmt: skip
+
+_OPTIONS: Final = ("-n0", "-q", "-pno:cacheprovider", "--tb=no", "--assert=plain")
 
 
-def chosen_tests() -> list[str]:
-    """Return the files and folders of tests, as arguments for pytest."""
-    return [str(path) for pattern in _TESTS for path in sorted((ROOT / "tests").glob(pattern))]
+def modules(*parts: str) -> list[Path]:
+    """Return the source files of some parts, each once."""
+    patterns = [pattern for part in parts for pattern in PARTS[part].sources]
+    return _matches(ROOT / "crdtmem", patterns)
+
+
+def pytest_arguments(parts: Sequence[str]) -> list[str]:
+    """Return the options, files and folders with which pytest runs the tests of some parts."""
+    # Most tests of the parts outside the core are slow ones.
+    marks = [] if CORE.keys() >= {*parts} else ["-m=not deep and not property"]
+    patterns = [pattern for part in parts for pattern in PARTS[part].tests]
+    return [*_OPTIONS, *marks, *map(str, _matches(ROOT / "tests", patterns))]
+
+
+def _matches(folder: Path, patterns: Sequence[str]) -> list[Path]:
+    return list(dict.fromkeys(path for one in patterns for path in sorted(folder.glob(one))))

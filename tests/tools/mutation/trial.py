@@ -14,6 +14,7 @@ import mmap
 import os
 import re
 import signal
+import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from itertools import zip_longest
@@ -101,11 +102,18 @@ class Trials:
                 return failed.nodeid
 
     def _first_failure(self, tests: Sequence[pytest.Item]) -> pytest.Item | None:
+        # A fork ends without its teardown, which would remove the data of a server.
+        with tempfile.TemporaryDirectory(prefix="", ignore_cleanup_errors=True) as scratch:
+            Path(scratch).chmod(0o755)
+            return self._fork(tests, scratch)
+
+    def _fork(self, tests: Sequence[pytest.Item], scratch: str) -> pytest.Item | None:
         self._running[0] = 0
         if (child := os.fork()) == 0:
             passed = False
             try:
                 os.setpgid(0, 0)
+                tempfile.tempdir = scratch
                 passed = self._run(tests)
             finally:
                 os._exit(0 if passed else 1)
