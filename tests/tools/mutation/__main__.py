@@ -19,11 +19,13 @@ import pytest
 from tests.support.capabilities import ROOT
 from tests.tools.mutation.measure import Measurement
 from tests.tools.mutation.mutants import draw
-from tests.tools.mutation.scope import CORE, PARTS, modules, pytest_arguments
+from tests.tools.mutation.scope import CORE, PARTS, is_core, modules, pytest_arguments
 from tests.tools.mutation.trial import Mutant, Trials
 
 _LATE_IMPORTS: Final = ("crdtmem.memory", "crdtmem.node.node", "numpy", "pycrdt")
 """Every fork would import these again."""
+_RECALL_IMPORTS: Final = ("crdtmem.recall.index_keeper", "sklearn.feature_extraction.text")
+"""Outside the core many tests recall, and these imports would use up a mutant's budget."""
 _BLUNT: Final = ("argument.removal", "assignment")
 """These operators drop a value, which mostly raises an error at once."""
 
@@ -47,7 +49,8 @@ class _Sample:
             raise session.Interrupted("some tests could not be collected")
         sources = modules(*self._parts)
         names = [".".join(path.relative_to(ROOT).with_suffix("").parts) for path in sources]
-        for name in (*names, *_LATE_IMPORTS):
+        recall = () if is_core(self._parts) else _RECALL_IMPORTS
+        for name in (*names, *_LATE_IMPORTS, *recall):
             import_module(name)
         trials, items = Trials(self._options.budget), {one.nodeid: one for one in session.items}
         for mutant in self._mutants:

@@ -84,6 +84,11 @@ PARTS: Final = CORE | {
 _OPTIONS: Final = ("-n0", "-q", "-pno:cacheprovider", "--tb=no", "--assert=plain")
 
 
+def is_core(parts: Sequence[str]) -> bool:
+    """Return whether some parts all belong to the core."""
+    return CORE.keys() >= {*parts}
+
+
 def modules(*parts: str) -> list[Path]:
     """Return the source files of some parts, each once."""
     patterns = [pattern for part in parts for pattern in PARTS[part].sources]
@@ -93,7 +98,7 @@ def modules(*parts: str) -> list[Path]:
 def pytest_arguments(parts: Sequence[str]) -> list[str]:
     """Return the options, files and folders with which pytest runs the tests of some parts."""
     # Most tests of the parts outside the core are slow ones.
-    marks = [] if CORE.keys() >= {*parts} else ["-m=not deep and not property"]
+    marks = [] if is_core(parts) else ["-m=not deep and not property"]
     patterns = [pattern for part in parts for pattern in PARTS[part].tests]
     return [*_OPTIONS, *marks, *map(str, _matches(ROOT / "tests", patterns))]
 
