@@ -84,3 +84,30 @@ def test_log_entry_is_removed_by_its_dot() -> None:
             await log.remove("a secret")
 
     with_memory(fresh_url(), body)
+
+
+def test_delete_all_continues_behind_the_facts_that_it_had_to_keep() -> None:
+    async def body(memory: Memory) -> None:
+        boss, agent = facts_of(memory, "boss", trust=5), facts_of(memory, "agent")
+        for number, writer in enumerate((agent, boss, boss, agent)):
+            await writer.add(f"Visitor {number} came.")
+        first = await agent.delete_all(limit=2)
+        second = await agent.delete_all(limit=2, after=first.after)
+        assert (first.deleted + second.deleted, first.kept + second.kept) == (2, 2)
+        assert await boss.count() == 2
+
+    with_memory(fresh_url(), body)
+
+
+def test_delete_all_counts_no_fact_that_is_gone_or_more_trusted_meanwhile() -> None:
+    async def body(memory: Memory) -> None:
+        boss, agent = facts_of(memory, "boss", trust=5), facts_of(memory, "agent")
+        for name in ("Ada", "Bo", "Cy"):
+            await agent.add(f"{name} came.", key=name)
+        listed = (await agent.get_all()).facts
+        await boss.add("Ada stayed away.", key="Ada")
+        await boss.delete(required(await boss.get(key="Cy")).id)
+        assert [one.text for one in await agent._deleter().delete(listed, [])] == ["Bo came."]
+        assert [one.text for one in await agent.get_all()] == ["Ada stayed away."]
+
+    with_memory(fresh_url(), body)
