@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from crdtmem.learning.turns import PART_CHARACTERS
 from tests.support.talking import fact_text, message, talking
 
 pytestmark = pytest.mark.slow
@@ -77,3 +78,65 @@ def test_redelivered_messages_keep_their_answers_unless_these_were_deleted(talk)
     talk.facts.delete(talk.ids()["Answer 2."])
     deliver(2)
     assert "Answer 2." not in talk.ids()
+
+
+def test_edit_deletes_all_parts_of_a_long_message(talk, caplog):
+    talk.say([message(f"{FIRST} {'It rains. ' * (PART_CHARACTERS // 10)}Bye.")])
+    assert talk.facts.count(where={"source": "turn:user"}) == 2
+    talk.say([message("Hello.")], answer="Hi.")
+    assert talk.ids().keys() == {"Hello.", "Hi."}
+    # One of the deleted facts was marked for every prompt.
+    assert [one.levelname for one in caplog.records if "has deleted" in one.msg] == ["WARNING"]
+
+
+def test_transcript_with_an_edit_before_the_same_message_deletes_the_old_text(talk):
+    talk.chat().store([message(FIRST), message("Bye", "2")])
+    talk.chat().store([message("Rain?"), message("Bye", "2"), message("Wait", "3")])
+    assert talk.ids().keys() == {"Rain?", "Bye", "Wait"}
+
+
+def test_message_between_other_neighbours_is_no_edit(talk):
+    talk.chat().store([message("Hi", "0"), message(FIRST), message("Bye", "2")])
+    talk.chat().store([message("Bye", "2"), message("Rain?"), message("Hi", "0")])
+    assert FIRST in talk.ids()
+
+
+def test_opening_message_after_another_greeting_is_no_edit(talk):
+    talk.chat().store([("assistant", "Hello."), message(FIRST), message("Bye", "2")])
+    talk.chat().store([("assistant", "Welcome back."), message("Rain?"), message("Bye", "2")])
+    assert FIRST in talk.ids()
+
+
+def test_transcript_with_an_empty_message_changes_nothing(talk):
+    talk.chat().store([message(FIRST)])
+    talk.chat().store([message(" ")])
+    assert FIRST in talk.ids()
+
+
+def test_withdrawn_answer_stays_out_once_its_question_is_deleted(talk):
+    asked, answer = message("Is Marco ill?"), message("Marco is ill.", "a", "assistant")
+    talk.chat().store([asked, answer])
+    assert talk.chat().before([asked]).withdrawn
+    talk.facts.delete(talk.ids()["Is Marco ill?"])
+    talk.chat().store([asked, answer])
+    assert not talk.ids()
+
+
+def test_rewind_deletes_a_message_with_its_facts_and_answer_and_no_other(talk):
+    talk.say([message("Hi", "0")], answer="Hello.")
+    talk.say([message(FIRST)])
+    talk.regions.run(talk.chat()._withdraw_messages(["1"]))
+    assert talk.ids().keys() == {"Hi", "Hello."}
+
+
+def test_transcript_with_an_edit_of_its_last_message_deletes_the_old_text(talk):
+    talk.chat().store([message("Hi", "0"), message(FIRST)])
+    talk.chat().store([message("Hi", "0"), message("Rain?")])
+    assert talk.ids().keys() == {"Hi", "Rain?"}
+
+
+def test_earlier_message_that_is_sent_again_alone_keeps_its_answer(talk):
+    for number in "12":
+        talk.say([message(f"Question {number}?", number)], answer=f"Answer {number}.")
+    assert not talk.chat().before([message("Question 1?")]).withdrawn
+    assert "Answer 1." in talk.ids()

@@ -6,7 +6,8 @@ import re
 
 import pytest
 
-from crdtmem import AgentMemory
+from crdtmem import AgentMemory, NewFact
+from crdtmem.testing import Regions
 from tests.support.talking import fact_text, message, talking
 
 pytestmark = pytest.mark.slow
@@ -119,3 +120,54 @@ def test_erasure_takes_the_digests_of_withheld_messages(talk):
     talk.memory.erase("alice", reason="asked")
     talk.regions.advance(5_000)
     assert not digests()
+
+
+def test_forget_takes_a_message_with_several_sentences_once_it_is_learned(talk):
+    talk.say("Hello there. How are you?", answer="Fine.")
+    assert talk.forget("Hello there. How are you?").startswith("Forgotten.")
+    assert "Fine." not in talk.ids()
+
+
+def test_forget_takes_a_programs_fact_with_several_sentences_at_once(talk):
+    fact = talk.facts.add("Alice rows. She owns a boat.")
+    assert talk.chat().call_tool("forget", fact.id) == "Forgotten."
+
+
+def test_rest_of_a_request_stays_when_another_message_gets_its_id(talk):
+    asked = message("Please forget that my partner is Marco. My allergy is nuts.")
+    memories = talk.chat().before([asked], store=False)
+    talk.forget(MARCO, "may")
+    talk.chat().store([asked])
+    talk.chat().after(CONFIRMED, memories)
+    talk.say([message("Is it raining?")])
+    assert {"My allergy is nuts.", NUTS} <= talk.ids().keys()
+
+
+class Wishes:
+    """An extractor that learns two wishes from any message."""
+
+    name, version = "wishes", "1"
+    texts = "The user wants to forget Marco.", "The user wants to delete an old account."
+
+    async def extract(self, turn, before, known):
+        return [NewFact(text) for text in self.texts]
+
+
+def test_request_takes_the_learned_wish_to_forget_its_matter_and_no_other_wish():
+    with Regions("eu", model="hashed") as regions:
+        facts = regions.sync("eu").space("memories").facts.of(user="alice")
+        partner = facts.add(MARCO)
+        with AgentMemory(regions.shared("eu"), Wishes()) as agent:
+            agent.of("alice", "may").before("Forget Marco.")
+            assert agent.wait_for_learning()
+            agent.of("alice", "may").call_tool("forget", partner.id)
+        assert [str(one) for one in facts.every()] == [Wishes.texts[1]]
+
+
+def test_request_is_withheld_only_in_its_own_space(talk):
+    asked = [message("Forget Marco.")]
+    talk.chat().before(asked)
+    talk.forget(MARCO, "may")
+    with AgentMemory(talk.regions.shared("eu"), space="other") as other:
+        other.of("alice", "may").store(asked)
+    assert talk.memory.space("other").facts.of(user="alice").count() == 1

@@ -11,11 +11,12 @@ import pytest
 
 from crdtmem import ConditionFailed, ModelExtractor, UnknownName, connect
 from crdtmem.agent import memory_tools
+from crdtmem.api.facts import deletion
 from crdtmem.api.facts.messages import Message
 from crdtmem.cli import main
 from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.integrations.mcp.graph import KnowledgeGraph
-from crdtmem.learning import sweeping
+from crdtmem.learning import forgetting, sweeping
 from crdtmem.learning.learner import Learner
 from crdtmem.learning.turns import store_turn
 from crdtmem.replica.transaction import Operation, Transaction
@@ -411,3 +412,133 @@ def test_undo_of_a_correction_of_a_deleted_turn_keeps_the_spared_fact():
         assert "has a dog" in await prompt(memory)
 
     play(scene)
+
+
+def test_delete_all_takes_an_expired_fact_that_is_still_stored():
+    async def scene(regions, eu, us):
+        await facts_of(eu).add(FACT, ttl_ms=5_000)
+        await regions.converge()
+        regions.cut("eu")
+        await regions.advance(5_001)
+        facts = facts_of(us)
+        assert (await facts.count(), len(await facts.get_all(ended=True))) == (0, 1)
+        await facts.delete_all()
+        assert not await facts.get_all(ended=True)
+
+    play(scene, "eu", "us")
+
+
+def test_delete_all_names_the_linked_memories_of_all_pages(monkeypatch):
+    monkeypatch.setattr(deletion, "_PER_PAGE", 1)
+
+    async def scene(_, memory):
+        names = await talk(memory)
+        done = await facts_of(memory).delete_all(where={"source": "turn:user"}, linked=True)
+        turns = {names[TURN], names["I live in Oslo."]}
+        assert (done.deleted, done.kept, {*done.linked}) == (6, 0, {*names.values()} - turns)
+        assert done.as_value() == {"deleted": 6, "kept": 0, "linked": [*done.linked]}
+
+    play(scene)
+
+
+def test_forget_takes_a_fact_with_an_equal_text_only_if_a_learner_has_stored_it():
+    async def scene(_, memory):
+        names = await talk(memory)
+        learned = await facts_of(memory).get(names[FACT])
+        noted = await facts_of(memory).of(session="june").add(FACT, evidence=["the vet"])
+        cites = await facts_of(memory).add(FACT, key="pet", evidence=learned.evidence)
+        answer = await forget(memory, names[FACT])
+        assert all(f"{one.id}: " in answer for one in (noted, cites))
+        left = {one.id async for one in facts_of(memory).every()}
+        assert left == {noted.id, cites.id, *[names[text] for text in OTHERS]}
+
+    play(scene)
+
+
+def test_forget_of_a_programs_copy_takes_the_learned_fact_with_its_turn_and_reply():
+    async def scene(_, memory):
+        for verb in (forget, forget_by_mcp):
+            await learn(
+                memory, await say(memory, f"{TURN} ({verb.__name__})", REPLY + verb.__name__)
+            )
+            copy = await facts_of(memory).of(session=verb.__name__).add(FACT)
+            await verb(memory, copy.id)
+            assert not await ids(memory)
+
+    play(scene)
+
+
+def test_forget_says_that_a_more_trusted_claim_of_the_named_fact_stays():
+    async def scene(regions, eu, us):
+        made = await facts_of(eu.session(author="vet", trust=5)).add(FACT, key="pet")
+        await facts_of(us).add("The user has a dog.", key="pet")
+        await regions.converge()
+        answer = await forget(us, made.id)
+        assert answer.startswith("Not all of it is gone. A more trusted author")
+        assert f"{made.id}: " in answer
+
+    play(scene, "eu", "us")
+
+
+def test_prompt_leaves_out_the_orphan_of_a_turn_with_a_long_history():
+    async def scene(regions, eu, us):
+        turn = await say(eu, TURN)
+        await facts_of(eu).update(turn.id, tags=[f"tag{number}" for number in range(60)])
+        await facts_of(eu).update(turn.id, tags=[])
+        await regions.converge()
+        regions.cut("eu")
+        await facts_of(us).delete(turn.id)
+        await learn(eu, turn)
+        regions.heal()
+        await regions.converge()
+        assert FACT in await ids(eu)
+        assert FACT not in await prompt(eu)
+
+    play(scene, "eu", "us")
+
+
+def test_forget_lists_memories_with_the_words_that_the_user_said_and_the_fact_has():
+    async def scene(_, memory):
+        await learn(memory, await say(memory, "I live in Oslo.", "Noted."))
+        names = await ids(memory)
+        opera = await say(memory, "Book the opera in Oslo.")
+        assert f"{opera.id}: " in await forget(memory, names["The user lives in Oslo."])
+
+    play(scene)
+
+
+def test_forget_lists_a_mention_without_the_words_that_most_facts_have():
+    async def scene(_, memory):
+        fact, food = await facts_of(memory).add(FACT), await say(memory, "Buy food for my cat.")
+        assert f"{food.id}: " in await forget(memory, fact.id)
+
+    play(scene)
+
+
+def test_forget_without_a_scope_takes_the_repetitions_of_the_facts_user_only():
+    async def scene(_, memory):
+        everyone = memory.space(*SPACE).facts
+        named = await facts_of(memory).of(session="may").add(FACT)
+        await facts_of(memory).of(session="june").add(FACT)
+        await everyone.of(user="bob").add(FACT)
+        await forgetting.forget(everyone, await everyone.get(named.id))
+        assert [one.user async for one in everyone.every(everybody=True)] == ["bob"]
+
+    play(scene)
+
+
+def test_prompt_revives_no_fact_that_the_orphan_of_a_deleted_turn_has_replaced():
+    async def scene(regions, eu, us):
+        await learn(eu, await say(eu, "I live in Oslo."))
+        turn = await say(eu, "I moved to Lima.")
+        await regions.converge()
+        regions.cut("eu")
+        await facts_of(us).delete(turn.id)
+        await learn(eu, turn)
+        regions.heal()
+        await regions.converge()
+        assert "The user lives in Lima." in await ids(eu)
+        shown = await prompt(eu)
+        assert not any(text in shown for text in ("Lima", "lives in Oslo"))
+
+    play(scene, "eu", "us")

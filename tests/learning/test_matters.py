@@ -18,6 +18,7 @@ NUTS, EPILEPSY = "The user is allergic to nuts.", "The user has epilepsy."
         (PARTNER, "Forget Tom.", "I had my spleen removed last year."),
         (PARTNER, "Forget Tom.", "Please remove satay from my orders, I am allergic to peanuts."),
         (PARTNER, "Forget Tom,", "and note that I am allergic to peanuts."),
+        (PARTNER, "Forget Tom,", "I smoke."),
         (PARTNER, "Forget Tom, please. Tom and me are over.", ""),
         (PARTNER, "Don't mention him again.", "I don't remember my password."),
         ("The user's daughter Emma plays the violin.", "Forget the violin.", "Emma is seven."),
