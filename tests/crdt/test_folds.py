@@ -6,11 +6,13 @@ import pickle
 import random
 from itertools import permutations
 
+import msgpack
 import pytest
 
+from crdtmem.api.wire.folds import encode_fold, known_of_offer, learn_fold, offer_folds
 from crdtmem.crdt.entries import SEQUENCE_BITS
 from crdtmem.crdt.fold_index import KNOWN_FOLDS, FoldIndex, LinkedFold
-from crdtmem.crdt.folds import Fold, Folds, awaited
+from crdtmem.crdt.folds import Fold, Folds, awaited, awaited_context, short_between
 from crdtmem.crdt.placement import id_in_shard, shard_of_replica
 from crdtmem.crdt.version_vector import Context, VersionVector, complete_text
 from crdtmem.errors import NotCovered
@@ -134,3 +136,55 @@ def test_unknown_fold_is_awaited_and_refused_only_in_its_shard() -> None:
 @pytest.mark.parametrize("value", [None, (), "abcd", (0, 0, 1), (0.5, 0), (0, 0, 1, 0)])
 def test_malformed_record_is_no_fold(value: object) -> None:
     assert Fold.from_value(1, value) is None
+
+
+def test_published_context_has_the_text_of_any_equal_context() -> None:
+    folds, cuts = _folds(24)
+    published = VersionVector(cuts | {_WRITER: 50, 7: 1})
+    for name in (7, _WRITER, 9):
+        published[name] = published.get(name, 0) + 1
+        assert str(folds.context_of(published)) == str(Context(published))
+        assert msgpack.unpackb(folds.packed(published)) == [*published.flat()]
+
+
+def test_writer_extends_its_own_largest_fold_or_else_that_of_its_shard() -> None:
+    folds, cuts = _folds(12)
+    largest, other = _WRITER << SEQUENCE_BITS | 9, _WRITER + 2
+    assert (folds.base_for(other), folds.cuts_of(largest)) == (largest, cuts)
+    assert [fold.size for fold in folds.linked] == [4, 8, 12]
+    folds.add(Fold(own := other << SEQUENCE_BITS | 1, 0, VersionVector({3: 1})), 20)
+    assert [*map(folds.base_for, (_WRITER, other, id_in_shard(other, 3)))] == [largest, own, 0]
+
+
+def test_cursor_may_pass_only_folds_that_were_written_before_it() -> None:
+    folds, _ = _folds(12)
+    assert folds.written_before({}, 4) == folds.linked[:1]
+    assert folds.written_before({_WRITER: 5}, 0) == folds.linked[:2]
+
+
+def test_short_cursor_moves_to_the_cuts_of_a_fold_and_no_further() -> None:
+    _, cuts = _folds(24)
+    lowest = dict.fromkeys(cuts, 1) | {7: 1}
+    short = short_between(lowest, cuts | {_WRITER: 50, 7: 9})
+    assert short.vector == cuts | {_WRITER: 21, 7: 1}
+    assert len(short) < 80
+    assert short_between(lowest, lowest).vector == lowest
+
+
+def test_context_with_an_unknown_fold_awaits_its_record(known: dict[int, object]) -> None:
+    _, cuts = _folds(24)
+    text = str(Context(cuts | {_WRITER: 50, 7: 1}))
+    assert awaited_context(Context.parse(text)) == text
+    known.clear()
+    assert awaited_context(Context.parse(text)).vector == {_WRITER: 50, 7: 1}
+
+
+def test_client_asks_for_all_folds_until_it_has_learned_them(known: dict[int, object]) -> None:
+    folds, cuts = _folds(12)
+    text, offer = str(Context(cuts | {_WRITER: 50})), offer_folds(folds.linked)
+    known.clear()
+    for fold in folds.linked:
+        assert known_of_offer(offer) == (0, 3)
+        learn_fold(msgpack.unpackb(msgpack.packb(encode_fold(fold))))
+    assert known_of_offer(offer) == (3, 3)
+    assert Context.parse(text).vector == cuts | {_WRITER: 50}

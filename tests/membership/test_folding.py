@@ -6,9 +6,11 @@ import pytest
 
 from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.features import FEATURES, FOLDED_TOKENS
+from crdtmem.crdt.folds import FOLD_PREFIX, Folds
+from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.streams.fields import GROUP, joined_position
 from crdtmem.crdt.streams.topic import fields_of
-from crdtmem.membership.members import announcement_operation
+from crdtmem.membership.members import REGISTER, announcement_operation
 from tests.support.engines import SPACE, World
 from tests.support.former_members import add_former_members
 
@@ -57,3 +59,24 @@ def test_no_fold_is_written_beside_an_older_member() -> None:
     world.settle()
     add_former_members(nodes, 20)
     assert [node.engine.state.folds.base_for(node.id) for node in nodes] == [0, 0]
+
+
+def test_each_former_member_is_listed_in_one_record_only() -> None:
+    (node,) = World(4).cluster("a")
+    for _ in range(3):
+        add_former_members([node], 8)
+    node.world.spend(15)
+    folds = [*node.engine.state.folds]
+    listed = [name for fold in folds for name in fold.cuts]
+    assert len(listed) == len({*listed}) > 20
+    assert [fold.base for fold in folds] == [0, *[fold.dot for fold in folds[:-1]]]
+
+
+def test_other_record_of_the_system_space_is_never_read_as_a_fold() -> None:
+    (node,) = World(5).cluster("a")
+    add_former_members([node], 12)
+    slots, folds = node.engine.state.find(SYSTEM_SPACE, REGISTER).slots, Folds()
+    renamed = {f"other {key}": slots[key] for key in slots if key.startswith(FOLD_PREFIX)}
+    assert renamed
+    folds.read(renamed, [*renamed, f"{FOLD_PREFIX}absent"])
+    assert not folds.linked

@@ -11,8 +11,8 @@ from urllib.request import urlopen
 import pytest
 
 from crdtmem import Context, connect_sync
-from crdtmem.crdt.version_vector import is_folded
-from crdtmem.node.http.shown_contexts import with_shown_context
+from crdtmem.crdt.version_vector import complete_text, is_folded
+from crdtmem.node.http.shown_contexts import complete_limit, shown_context, with_shown_context
 from tests.compatibility.released_node import unpacked
 from tests.support.capabilities import needs
 from tests.support.engines import World
@@ -68,3 +68,13 @@ def test_context_is_complete_as_long_as_its_readers_bear_it(tmp_path: Path, form
 @pytest.mark.parametrize("answer", [[], {}, {"context": None}, {"context": "A prompt."}])
 def test_answer_without_a_token_stays_as_it_is(answer: object) -> None:
     assert with_shown_context(answer, 300) is answer
+
+
+@pytest.mark.parametrize(("former", "limits"), [(0, [0, 0]), (12, [300, 2_000]), (30, [0, 2_000])])
+def test_older_client_gets_longer_complete_tokens(former: int, limits: list[int]) -> None:
+    (node,) = World(1).cluster("a")
+    add_former_members([node], former)
+    state, token = node.engine.state, node.engine.replica.context
+    assert [complete_limit(state, has_older_client=one) for one in (False, True)] == limits
+    whole = complete_text(token)
+    assert [str(shown_context(token, len(whole) - less)) for less in (0, 1)] == [whole, str(token)]
