@@ -125,7 +125,7 @@ def test_withdrawn_answer_stays_out_once_its_question_is_deleted(talk):
 def test_rewind_deletes_a_message_with_its_facts_and_answer_and_no_other(talk):
     talk.say([message("Hi", "0")], answer="Hello.")
     talk.say([message(FIRST)])
-    talk.regions.run(talk.chat()._withdraw_messages(["1"]))
+    talk.chat().withdraw(["1"])
     assert talk.ids().keys() == {"Hi", "Hello."}
 
 

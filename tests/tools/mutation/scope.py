@@ -47,11 +47,8 @@ CORE: Final = {
 
 PARTS: Final = CORE | {
     "teams": Part(
-        (
-            "teams/answers.py", "teams/findings.py", "teams/lines.py", "teams/origins.py",
-            "teams/team.py", "agent/team_member.py", "agent/team_state.py",
-        ),
-        ("teams", "node/http/pages/test_teams.py", "integrations/mcp/test_team.py"),
+        ("teams/*.py", "agent/team_member.py", "agent/team_state.py"),
+        ("teams", "api/jobs", "node/http/pages/test_teams.py", "integrations/mcp/test_team.py"),
     ),
     "forgetting": Part(
         (
