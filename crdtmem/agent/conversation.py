@@ -81,7 +81,10 @@ class Conversation:
         said = [*said_in(messages), *([TURN_GOES_ON] if resumes else [])]
         course = self._course_of(said, is_users=not is_in_tool() if is_users is None else is_users)
         turn = Turn(self._speaker, course)
-        turn.pending = unanswered(said)
+        # A message that is sent again is judged again. One that only stays in the history is not.
+        asked, scopes = unanswered(said), self._speaker.scopes
+        earlier = [one for one in asked[:-1] if not self._turns.is_rejected(scopes, one)]
+        turn.pending = [*earlier, *asked[-1:]]
         return turn
 
     def _course_of(self, said: list[Message], *, is_users: bool) -> Course:

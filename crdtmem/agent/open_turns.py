@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import hashlib
 import itertools
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final, NamedTuple, Protocol
@@ -76,6 +76,7 @@ class OpenTurns:
         self._edited = BoundedDict[bytes, bool](_MOST_TURNS)
         self._forgetting = BoundedDict[bytes, Forgetting](_MOST_PROMPTS)
         self._deleted = BoundedDict[bytes, bool](_MOST_TURNS)
+        self._rejected = BoundedDict[bytes, bool](_MOST_TURNS)
         self._answered = BoundedDict[int, bool](_MOST_TURNS)
         self._numbers = itertools.count()
 
@@ -114,6 +115,19 @@ class OpenTurns:
     def latest_number(self, scopes: Mapping[str, str]) -> int:
         """Return the number of the ``latest`` turn, or -1."""
         return -1 if (turn := self.latest(scopes)) is None else turn.number
+
+    def note_wording(self, scopes: Mapping[str, str], message: Message, turn: OpenTurn) -> None:
+        """Let a turn be found by its message as a guard has redacted it, too."""
+        self._by_question.put(_digest((scopes, [message])), turn)
+
+    def note_rejected(self, scopes: Mapping[str, str], messages: Iterable[Message]) -> None:
+        """Note messages that a guard has blocked, which may stay in the program's history."""
+        for one in messages:
+            self._rejected.put(_digest((scopes, one.id, one.text)), True)
+
+    def is_rejected(self, scopes: Mapping[str, str], message: Message) -> bool:
+        """Return whether a guard has blocked a message."""
+        return _digest((scopes, message.id, message.text)) in self._rejected
 
     def note_answer(self, number: int) -> None:
         """Note that a turn has its answer."""

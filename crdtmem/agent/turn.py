@@ -51,11 +51,15 @@ class Course:
     """The user's part of the latest memories."""
     memories: dict[str, Memories] = field(default_factory=dict)
     """The latest memories of each agent, in the order of their recalls."""
+    withdrawn: tuple[str, ...] = ()
+    """The memories that the first recall has deleted, for an edit or a regeneration."""
     state: Literal["open", "finished", "rejected", "abandoned"] = "open"
 
     def drop_pending(self, level: int, reason: str) -> None:
         """Give the pending messages up, and log that."""
         dropped, self.pending = [one for one in self.pending if one.text.strip()], []
+        if dropped and self.withdrawn:
+            level, reason = logging.WARNING, f"{reason}; it has already replaced an earlier message"
         if dropped:
             _log.log(level, "a turn drops %s: %s", counted(len(dropped), "message"), reason)
 
@@ -81,8 +85,8 @@ class Turn:
     Each method that reaches the memory blocks, and has a twin whose name begins with ``a``.
 
     The user's new messages are ``pending`` until ``accept`` or ``finish`` stores them. A turn ends
-    by ``finish``, ``reject`` or ``abandon``. If the user is erased during the turn, it stores
-    nothing more. With an API key that may only read, it logs a warning and stores nothing.
+    by ``finish``, ``reject`` or ``abandon``. If the user is erased after its first recall or write,
+    it stores nothing more. With an API key that may only read, it logs that and stores nothing.
     """
 
     def __init__(self, speaker: Participant, course: Course) -> None:
@@ -117,10 +121,10 @@ class Turn:
 
     @pending.setter
     def pending(self, messages: Iterable[Any]) -> None:
-        if self._course.is_users and self.user:
+        if self._course.is_users and self.user and self.state in ("open", "finished"):
             kept = [one for one in said_in(messages) if one.role == USER]
             if len(kept) < len(self._course.pending):
-                _log.info("a turn drops a message: a guard has removed it")
+                _log.info("a turn gives up a pending message, such as one that a guard removed")
             self._course.pending = kept
 
     def for_agent(self, author: str) -> Turn:
@@ -149,6 +153,7 @@ class Turn:
             course.opened = recall.turn
         if is_first and course.is_accepted:
             course.pending = []
+        course.withdrawn += memories.withdrawn
         if self.user:
             course.prompt = memories.prompt or kept
         course.memories.pop(speaker.agent, None)
@@ -175,9 +180,16 @@ class Turn:
         self._course.state = "finished"
 
     def reject(self) -> None:
-        """End an open turn without storing its pending messages, because a guard has blocked it."""
+        """End an open turn without storing its pending messages, because a guard has blocked it.
+
+        Its tools write nothing more. If the messages stay in the history before a later message,
+        this process does not store them then either.
+        """
         if self.state == "open":
             self._course.state = "rejected"
+            self._speaker.parts.turns.note_rejected(
+                self._speaker.scopes, unanswered(self._course.said)
+            )
             self._course.drop_pending(logging.INFO, "a guard has rejected it")
 
     def abandon(self, reason: str = _NEVER_ENDED) -> None:
@@ -192,9 +204,13 @@ class Turn:
             raise InvalidValue(f"this turn was {course.state}", hint="begin another turn")
         said = speaker.storable([*course.pending, answer])
         messages, turns = MessageStore(speaker), speaker.parts.turns
-        number, mark = (course.opened.number, course.opened.mark) if course.opened else (-1, "")
 
         async def store(session: Session) -> None:
+            if course.opened is None and course.said:
+                course.opened = await messages.begin_turn(session, course.said)
+            number, mark = (course.opened.number, course.opened.mark) if course.opened else (-1, "")
+            if course.opened and course.pending:
+                turns.note_wording(speaker.scopes, course.pending[-1], course.opened)
             writer, kept = speaker.fenced(session, self.began), said
             if turns.forgetting(speaker.scopes, number).matters:
                 kept = await messages.without_requests(writer, said, number, range(len(said)))
@@ -224,6 +240,8 @@ class Turn:
     async def acall_tool(self, name: str, argument: object) -> str:
         """Carry out a tool with its first argument or a dict of all; return text for the model."""
         speaker = self._speaker
+        if self.state == "rejected":
+            return "That failed: a guard has rejected this turn."
         with speaker.parts.link.unless_read_only():
             if speaker.parts.team is not None and name in TEAM_TOOLS:
                 return await TeamMember(speaker, self.began).call_tool(name, argument)
@@ -236,7 +254,7 @@ class Turn:
 
     async def anote_tool_result(self, tool: str, arguments: object, result: object) -> None:
         """Share a tool's result as a finding of low trust, if the team's ``learn_from`` has it."""
-        if self._speaker.parts.team is not None:
+        if self._speaker.parts.team is not None and self.state != "rejected":
             with self._speaker.parts.link.unless_read_only():
                 await TeamMember(self._speaker, self.began).note_result(tool, arguments, result)
 

@@ -15,7 +15,6 @@ the application stops writing. The basis is ordinary metadata, which all version
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -24,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from crdtmem.api.jobs.following import Follower
 from crdtmem.api.shards.tenants import concerning
+from crdtmem.common.callbacks import call_in_thread
 from crdtmem.crdt.entries import SUBJECTS, parse_dot
 from crdtmem.crdt.subjects import with_persons
 from crdtmem.errors import ConditionFailed, HistoryGap, InvalidValue, NotCovered, UnknownName
@@ -178,7 +178,7 @@ class Settler(Follower[Any], Generic[P, C]):
     async def _ask(self, conflict: C) -> Any:
         rule = self._rule
         is_async = any(map(inspect.iscoroutinefunction, (rule, type(rule).__call__)))
-        answer = rule(conflict) if is_async else await asyncio.to_thread(rule, conflict)
+        answer = rule(conflict) if is_async else await call_in_thread(rule, conflict)
         return await answer if inspect.isawaitable(answer) else answer
 
     async def _each_write_once(self, place: P, ranked: list[EntryView]) -> list[EntryView]:

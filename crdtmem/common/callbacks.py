@@ -51,11 +51,29 @@ async def run_callback(function: Callable[..., Any], *arguments: Any) -> Any:
         side = _SIDE_LOOPS[loop] = _SIDE_LOOPS[loop] or _SideLoop()
         call = run_callback(function, *arguments)
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(call, side.loop))
-    # A coroutine that a thread makes is never awaited if this call is cancelled meanwhile.
-    if any(map(inspect.iscoroutinefunction, (function, type(function).__call__))):
-        return await function(*arguments)
-    answer = await asyncio.to_thread(function, *arguments)
-    return await answer if inspect.isawaitable(answer) else answer
+    try:
+        # A coroutine that a thread makes is never awaited if this call is cancelled meanwhile.
+        if any(map(inspect.iscoroutinefunction, (function, type(function).__call__))):
+            return await function(*arguments)
+        answer = await call_in_thread(function, *arguments)
+        return await answer if inspect.isawaitable(answer) else answer
+    except asyncio.CancelledError as error:
+        if (task := asyncio.current_task()) is None or task.cancelling():
+            raise
+        # The function has awaited something else that was cancelled. That must not end its caller.
+        raise RuntimeError("a function of the program raised CancelledError") from error
+
+
+async def call_in_thread(function: Callable[..., T], *arguments: Any) -> T:
+    """Call a function in a thread. A future refuses ``StopIteration``, and would never be done."""
+
+    def call() -> T:
+        try:
+            return function(*arguments)
+        except StopIteration as error:
+            raise RuntimeError("a function of the program raised StopIteration") from error
+
+    return await asyncio.to_thread(call)
 
 
 async def await_callback(function: Callable[..., Awaitable[T]], *arguments: Any) -> T:

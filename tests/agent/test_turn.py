@@ -62,6 +62,37 @@ def test_ended_turn_logs_its_message_and_takes_no_answer(shared, memory, caplog,
     assert "lupus" not in caplog.text
 
 
+def test_rejected_turn_writes_nothing_by_a_tool_or_by_the_next_turn(shared, memory):
+    with memory.of("alice").turn(ILL) as turn:
+        turn.reject()
+        assert "rejected" in turn.call_tool("remember", "The user has lupus.")
+    with memory.of("alice").turn(["Hi.", ILL, AGAIN]) as turn:
+        turn.finish("Yes.")
+    assert stored(shared) == ["Hi.", AGAIN, "Yes."]
+    with memory.of("alice").turn(ILL) as turn:
+        turn.accept()
+    assert ILL in stored(shared)
+
+
+def test_rejected_edit_warns_that_the_earlier_message_is_gone(memory, caplog):
+    chat = memory.of("alice", "may")
+    chat.store([{"role": "user", "content": ILL, "id": "1"}])
+    with chat.turn([{"role": "user", "content": AGAIN, "id": "1"}]) as turn:
+        turn.reject()
+    assert "already replaced an earlier message" in caplog.text
+
+
+def test_turn_that_is_accepted_without_a_recall_and_resumed_keeps_its_fence(shared, memory):
+    turn, redacted = memory.of("alice").turn(ILL), "I have [redacted]."
+    turn.pending = [redacted]
+    turn.accept()
+    erase(shared)
+    for going_on in (turn, memory.of("alice").turn(redacted, resumes=True)):
+        going_on.recall()
+        going_on.finish("Rest with your lupus.")
+    assert stored(shared) == []
+
+
 def test_turn_that_is_lost_logs_its_message_and_an_accepted_one_logs_nothing(memory, caplog):
     with memory.of("alice").turn(ILL) as turn:
         turn.accept()

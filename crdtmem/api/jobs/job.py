@@ -24,9 +24,9 @@ from crdtmem.api.jobs.problems import (
     Item,
     Problem,
     problems_of,
-    reason_of,
     removing,
     storing,
+    type_of,
 )
 from crdtmem.api.lost_writes import goes_on
 from crdtmem.common.backoff import Backoff
@@ -125,7 +125,8 @@ class Job:
         if isinstance(error, Closed) or (self._write is None and is_final):
             raise error
         self._failures += 1
-        self.on_failure(reason := reason_of(error))
+        # The messages of other libraries may quote a turn, or a key.
+        self.on_failure(reason := str(error) if is_ours else type_of(error))
         pause_s = self.pauses.take_s()
         self._log.warning(
             "%s goes on in %.0f s: %s", self._title, pause_s, reason,
@@ -133,7 +134,9 @@ class Job:
         )  # fmt: skip
         if self._failures >= _FAILURES_TO_STORE:
             until_us = self._backend.now_us() + int((pause_s + 2 * _RECOVERED_S) * 1_000_000)
-            await self._try_write(storing(self._space, Problem(self._name, reason), until_us))
+            await self._try_write(
+                storing(self._space, Problem(self._name, type_of(error)), until_us)
+            )
         await asyncio.sleep(pause_s)
 
     async def note_progress(self) -> None:
@@ -183,7 +186,7 @@ class Job:
         self, item: Item, error: Exception, write: Callable[[Operation], Awaitable[object]]
     ) -> None:
         cause = error.__cause__ if isinstance(error, ItemFailed) and error.__cause__ else error
-        problem = Problem(self._name, f"it raised {type(cause).__name__}", item)
+        problem = Problem(self._name, type_of(cause), item)
         # The job's cursor must not pass an item that no stored problem names.
         await write(storing(self._space, problem, self._backend.now_us() + _ITEM_TTL_US))
         is_new = item not in self._set_aside

@@ -1,7 +1,7 @@
 """Stores the problems of background jobs beside their space, where any process can list them.
 
-A problem is a register that expires unless its job renews it. It names an error only by its type
-if the message could quote a user's text.
+A problem is a register that expires unless its job renews it. It names an error only by its type,
+since the message could quote a user's text.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.text.counted import counted
 from crdtmem.crdt.turns import text_digest
-from crdtmem.errors import CrdtmemError
 from crdtmem.replica.transaction import Operation, Options
 
 JOBS: Final = "background-jobs"
@@ -53,9 +52,9 @@ class Summary(NamedTuple):
     item: Item | None
 
 
-def reason_of(error: BaseException) -> str:
-    """Return the text of an error; those of other libraries may quote a turn, or a key."""
-    return str(error) if isinstance(error, CrdtmemError) else f"it raised {type(error).__name__}"
+def type_of(error: BaseException) -> str:
+    """Return the words for an error in a problem."""
+    return f"it raised {type(error).__name__}"
 
 
 def storing(space: SpaceName, problem: Problem, until_us: int) -> Operation:

@@ -41,6 +41,8 @@ class AsyncRun(BaseCallbackHandler):
         self._first_texts = {one.id: one.text for one in self._messages()}
         self._last_ids: set[str] = set()
         self._has_reached_model = False
+        self._has_passed = True
+        """False if only a guard can fail the run now: before the model, or after its answer."""
 
     @classmethod
     def current(
@@ -69,6 +71,7 @@ class AsyncRun(BaseCallbackHandler):
         try:
             yield
         except BaseException as error:
+            self._has_passed = bool(call.messages)
             if call.messages and not isinstance(error, Exception):
                 self._note_call(call)  # The caller has left while the model was answering.
             raise
@@ -79,7 +82,7 @@ class AsyncRun(BaseCallbackHandler):
     def _note_call(self, call: ModelCall) -> None:
         if not self._has_reached_model:
             self.turn.pending = [form for one in self.turn.pending for form in call.form_of(one)]
-        self._has_reached_model = True
+        self._has_reached_model, self._has_passed = True, False
         self._last_ids = {one.id for one in self._messages()}
 
     async def anote_response(self, response: Any) -> None:
@@ -111,6 +114,10 @@ class AsyncRun(BaseCallbackHandler):
         if is_answered:
             await self.turn.afinish(answers[-1] if answers else "")
         else:
+            if answers and answers[-1].text and not answers[-1].tool_calls:
+                _log.warning(
+                    "an answer is not stored: its run has ended before its last middleware"
+                )
             await self.turn.aaccept()
             self.turn.abandon()
 
@@ -129,6 +136,8 @@ class AsyncRun(BaseCallbackHandler):
             await self._store_left_run()
         elif has_tools or isinstance(error, GraphBubbleUp):
             await self._store(self._messages(), is_answered=False)
+        elif not self._has_passed:
+            self.turn.reject()
         else:
             self.turn.abandon(f"its run has failed with {type(error).__name__}")
 
@@ -142,10 +151,6 @@ class AsyncRun(BaseCallbackHandler):
         state.update([value for writes in steps for name, value in writes if name == "messages"])
         goes_on = any(name.startswith(_NOT_LAST) for writes in steps for name, _ in writes)
         has_ended = self._loop.status == "done" or (all(steps) and bool(steps) and not goes_on)
-        if not has_ended and any(not one.tool_calls for one in self._answers(state.get())[-1:]):
-            _log.warning(
-                "an answer is not stored: its stream was closed before all middleware had seen it"
-            )
         await self._store(state.get(), is_answered=has_ended)
 
 

@@ -39,8 +39,9 @@ class CrdtMemory:
     ``CrdtMemory`` of one agent apart, and precedes the names of the tools.
 
     The user's message and the last answer are stored once the run has its final output and all
-    guardrails have passed, so a failed run stores nothing, and logs that. A streamed run that is
-    cancelled stores the message if that has passed. Tool results are not stored as turns.
+    guardrails have passed. A failed run stores nothing, which is logged when its ``for_run`` result
+    is dropped. A streamed run that is cancelled at once stores the message if that has passed; with
+    ``"after_turn"`` the resumed run does. Tool results are not stored as turns.
 
     - The message is stored as ``call_model_input_filter`` returned it. With input guardrails, only
       the last of consecutive user messages is stored, because a session keeps blocked messages.

@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 from uuid import uuid4
 from weakref import WeakKeyDictionary
 
@@ -30,6 +31,8 @@ from crdtmem.integrations.openai.requests import with_memories
 from crdtmem.integrations.openai.results import is_failure, last_results, parsed
 
 _log = logging.getLogger("crdtmem.agent")
+
+_MOST_OVERLAPPING: Final = 100
 
 _turns_of_tools = WeakKeyDictionary[Any, Turn]()
 """The turn of each running tool, by its span: hooks cannot set a tool's context variables."""
@@ -93,6 +96,9 @@ class Run(RunHooks):
         self._turn_id = ""
         self._hooks = hooks
         self._usage: object = None
+        self._earlier_usages = deque[object](maxlen=_MOST_OVERLAPPING)
+        self._is_shared = False
+        """Whether runs have overlapped, so that a verdict may be that of another run."""
         self._input: list[Any] = []
         self._answer = ""
         for name in dir(RunHooks()):
@@ -162,6 +168,8 @@ class Run(RunHooks):
         """Store the outcome once the agent has ended and all guardrails have passed."""
         if has_tripped and self._turn is not None:
             self._turn.reject()
+        if self._is_shared:
+            return
         if self._outcome and self.input_guards.have_passed and self.output_guards.have_passed:
             answer, self._outcome = self._outcome, None
             await self.turn_of(self._agent).afinish(answer)
@@ -169,13 +177,17 @@ class Run(RunHooks):
     async def _store_question(self) -> None:
         """Store the message of a cancelled run, unless an input guardrail was still at work."""
         if (turn := self._turn) is not None and turn.state == "open":
-            if self.input_guards.have_passed:
+            if self.input_guards.have_passed and not self._is_shared:
                 await turn.aaccept()
             turn.abandon("its run was cancelled before the guardrails had ended")
 
     def _note_input(self, context: Any, *, is_new: bool = False) -> None:
         """Keep the first input of a run, whose agents share ``usage``; a handoff may rewrite it."""
         if context.usage is not self._usage:
+            if any(one is context.usage for one in self._earlier_usages):
+                self._is_shared = True
+                _log.warning("runs that overlap store no turn unless each has its own for_run()")
+            self._earlier_usages.append(self._usage)
             self._usage, self._input, self._answer = context.usage, context.turn_input, ""
             self._outcome, self._turn_id = None, ""
             if is_new or (self._turn is not None and self._turn.state != "open"):
@@ -192,9 +204,10 @@ class Run(RunHooks):
     async def on_tool_start(self, context: Any, agent: Any, tool: Any) -> None:
         """Let the tool's sub-agents find the user's turn."""
         self._agent = agent
-        if self._user and (self._turn is None or self._turn.began is None):
+        self._note_input(context)
+        self.turn_of(agent).pending = self._questions()
+        if self._user and self.turn_of(agent).began is None:
             # After an approval the tool runs first, and it may erase the user.
-            self._note_input(context)
             await self.turn_of(agent).arecall()
         if self._user and (span := get_current_span()) and span.span_data.type == "function":
             _turns_of_tools[span] = self.turn_of(agent)
@@ -211,6 +224,10 @@ class Run(RunHooks):
         """Keep the model's text, since the run's output may be that of a tool."""
         self._note_input(context)  # A run that goes on after an approval starts no agent.
         self._answer = "".join([ItemHelpers.extract_text(one) or "" for one in response.output])
+        called = {one.name for one in response.output if one.type == "function_call"}
+        if any(getattr(one, "needs_approval", False) for one in agent.tools if one.name in called):
+            # The run may pause. Its state has the message then, and the resumed run stores it.
+            self.turn_of(agent).pending = ()
         await self._hooks.on_llm_end(context, agent, response)
 
     async def on_agent_end(self, context: Any, agent: Any, output: Any) -> None:
@@ -242,7 +259,7 @@ _storing: set[asyncio.Task[None]] = set()
 
 
 def _on_cancellation(store: Callable[[], Any]) -> None:
-    """Run a coroutine function if the calling task is cancelled: the SDK has no hook for that."""
+    """Run a coroutine function if the SDK's task of a run is cancelled, which no hook reports."""
 
     async def attempt() -> None:
         try:
@@ -255,5 +272,7 @@ def _on_cancellation(store: Callable[[], Any]) -> None:
             _storing.add(storing := ended.get_loop().create_task(attempt()))
             storing.add_done_callback(_storing.discard)
 
-    if (task := asyncio.current_task()) is not None:
+    # A task of the program may serve many runs, and would keep all their callbacks.
+    frame = getattr((task := asyncio.current_task()) and task.get_coro(), "cr_frame", None)
+    if task is not None and frame is not None and frame.f_globals["__name__"].startswith("agents."):
         task.add_done_callback(note_end)

@@ -160,7 +160,9 @@ def test_outage_is_waited_out_and_sets_nothing_aside(fleet):
         await fleet.regions.advance(ms=10 * MINUTE)
         problems = await problems_of(fleet.regions["eu"], fleet.kind.space)
         assert not any(one.item for one in problems)
-        assert "is down" in str([*await fleet.reports(), fleet.memory.learned.failure])
+        reports = str(await fleet.reports())
+        assert "Unreachable" in reports or "is down" in fleet.memory.learned.failure
+        assert "is down" not in reports
         fleet.error_of = lambda _: None
         await fleet.regions.advance(ms=4 * MINUTE)
         assert ({*names} <= fleet.done, await fleet.reports()) == (True, [])
@@ -246,7 +248,7 @@ def share_prices(memory: AgentMemory, *prices: str) -> None:
         memory.of(author="scout-2").share(price, topic=f"hotel in {town}")
 
 
-@pytest.mark.parametrize("error", [ValueError, Unreachable])
+@pytest.mark.parametrize("error", [ValueError, Unreachable, StopIteration, asyncio.CancelledError])
 def test_rule_that_raises_for_one_topic_settles_the_others_and_that_one_after_news(error):
     def lower_price(fact):
         if not all(claim.text.isdigit() for claim in fact.claims):

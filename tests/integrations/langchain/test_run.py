@@ -7,8 +7,9 @@ from contextlib import aclosing, closing
 
 import pytest
 from langchain.agents import create_agent
-from langchain.agents.middleware import after_agent, after_model
+from langchain.agents.middleware import after_agent, after_model, wrap_model_call
 from langchain_core.language_models import FakeListChatModel
+from langgraph.checkpoint.memory import InMemorySaver
 
 from crdtmem import Shared
 from crdtmem.integrations.langchain import CrdtMemory
@@ -84,3 +85,31 @@ def test_failed_run_logs_its_dropped_message(caplog):
             )
         assert stored(shared) == []
     assert "a turn drops 1 message: its run has failed with IndexError" in caplog.text
+
+
+@pytest.mark.parametrize("fails", ["guard", "late guard", "model"])
+def test_next_run_stores_the_message_of_a_failed_run_unless_a_guard_blocked_it(fails):
+    failures = [fails]
+
+    def fail(name):
+        if name in failures:
+            raise ConnectionError(failures.pop())
+
+    class Flaky(FakeListChatModel):
+        def _call(self, *_, **__):
+            return fail("model") or ANSWER
+
+    guard = wrap_model_call(lambda request, handler: fail("guard") or handler(request), name="a")
+    late = wrap_model_call(
+        lambda request, handler: [handler(request), fail("late guard")][0], name="b"
+    )
+    with Shared("memory:") as shared:
+        middleware = [late, CrdtMemory(shared, user="alice", tools=False), guard]
+        agent = create_agent(
+            Flaky(responses=[]), middleware=middleware, checkpointer=InMemorySaver()
+        )
+        thread = {"configurable": {"thread_id": "may"}}
+        with pytest.raises(ConnectionError):
+            agent.invoke({"messages": SAID}, thread)
+        agent.invoke({"messages": "Hello?"}, thread)
+        assert stored(shared) == ["Hello?", *[SAID] * (fails == "model"), ANSWER]

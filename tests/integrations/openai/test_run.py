@@ -6,12 +6,12 @@ import asyncio
 import gc
 
 import pytest
-from agents import Agent, GuardrailFunctionOutput, RunConfig, Runner, input_guardrail
-from agents.testing import ScriptedModel
+from agents import Agent, GuardrailFunctionOutput, RunConfig, Runner, function_tool, input_guardrail
+from agents.testing import ScriptedModel, assistant_message, function_call
 
 from crdtmem import Shared
 from crdtmem.integrations.openai import CrdtMemory
-from tests.integrations.remembered import stored
+from tests.integrations.remembered import erase, stored
 from tests.support.waiting import eventually
 
 SAID = "I am allergic to peanuts."
@@ -60,7 +60,50 @@ def test_failed_run_logs_its_dropped_message(caplog):
 
     with Shared("memory:") as shared:
         with pytest.raises(ConnectionError):
-            Runner.run_sync(Agent("clerk", model=Down([])), SAID, **options(shared))
+            asyncio.run(Runner.run(Agent("clerk", model=Down([])), SAID, **options(shared)))
         gc.collect()
         assert stored(shared) == []
     assert "a turn drops 1 message" in caplog.text
+
+
+@pytest.mark.parametrize("is_erased", [False, True])
+@pytest.mark.parametrize("is_reused", [False, True], ids=["new for_run", "same for_run"])
+def test_approved_run_logs_nothing_and_keeps_its_fence(is_reused, is_erased, caplog):
+    @function_tool(needs_approval=True)
+    def pay() -> str:
+        return "Done."
+
+    steps = [[function_call("pay", {}, call_id="1")], [assistant_message("Paid.")]]
+    agent, quiet = (
+        Agent("clerk", model=ScriptedModel(steps), tools=[pay]),
+        RunConfig(tracing_disabled=True),
+    )
+    with Shared("memory:") as shared:
+        memory = CrdtMemory(shared)
+        given = memory.for_run("alice", run_config=quiet)
+        state = asyncio.run(Runner.run(agent, SAID, **given)).to_state()
+        state.approve(state.get_interruptions()[0])
+        if is_erased:
+            erase(shared)
+        given = given if is_reused else memory.for_run("alice", run_config=quiet)
+        asyncio.run(Runner.run(agent, state, **given))
+        gc.collect()
+        assert stored(shared) == ([] if is_erased else [SAID, "Paid."])
+    assert "drops" not in caplog.text
+
+
+def test_overlapping_runs_with_one_for_run_are_reported(caplog):
+    async def overlap(given):
+        both = asyncio.Barrier(2)
+
+        class Waiting(ScriptedModel):
+            async def get_response(self, *arguments, **named):
+                await both.wait()
+                return await super().get_response(*arguments, **named)
+
+        agents = [Agent("clerk", model=Waiting([[assistant_message("Yes.")]])) for _ in "ab"]
+        await asyncio.gather(*[Runner.run(one, SAID, **given) for one in agents])
+
+    with Shared("memory:") as shared:
+        asyncio.run(overlap(options(shared)))
+    assert "its own for_run" in caplog.text
