@@ -13,7 +13,7 @@ import pytest
 from gossip.lean_dataclass import hashable_dataclass, lean_dataclass
 from tests.support.capabilities import ROOT
 
-PACKAGES = ("crdtmem", "gossip")
+PACKAGES = ("crdtmem/common", "gossip")
 
 
 def _fields() -> dict[str, Any]:

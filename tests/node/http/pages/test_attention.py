@@ -370,7 +370,7 @@ def test_overview_and_doctor_show_a_topic_that_a_teams_rule_has_set_aside(tmp_pa
                 return (await _overview(served))[0].links.get(f"The {said}")
 
             assert await eventually_answered(link, "finding") == f"/facts/teams,scouts/{name}"
-            asked = "-m", "crdtmem", "doctor", "--json", "--node", served.node.url
+            asked = "-m", "crdtmem", "doctor", "--json", "--node", str(tmp_path / "node.sock")
             doctor = await asyncio.create_subprocess_exec(sys.executable, *asked, stdout=PIPE)
             printed, _ = await doctor.communicate()
         assert (doctor.returncode, said in printed.decode()) == (6, True)
