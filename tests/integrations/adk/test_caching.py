@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
-from google.adk import Agent, Runner
+from google.adk import Agent, Runner, __version__
 from google.adk.agents.context_cache_config import ContextCacheConfig
 from google.adk.apps import App
 from google.adk.models.anthropic_llm import AnthropicLlm
@@ -42,7 +42,12 @@ def chat(monkeypatch, cache, url, memory):
 
 
 def test_history_is_cached_with_a_cache_config(monkeypatch):
-    assert_history_is_cached(partial(chat, monkeypatch, ContextCacheConfig()))
+    caching = partial(chat, monkeypatch, ContextCacheConfig())
+    if __version__.startswith("2.15."):
+        # That release always marks the system prompt and the end of the request.
+        assert billed(caching).most_marks == 2
+    else:
+        assert_history_is_cached(caching)
 
 
 def test_request_has_no_breakpoint_without_a_cache_config(monkeypatch):
