@@ -19,7 +19,8 @@ from contextlib import asynccontextmanager, suppress
 from typing import Final, Protocol
 
 from crdtmem.api.facts import Fact
-from crdtmem.api.jobs.job import running
+from crdtmem.api.jobs.job import Job, running
+from crdtmem.api.jobs.problems import Item
 from crdtmem.api.session import Session
 from crdtmem.api.tasks.tasks import Task
 from crdtmem.crdt.batch import SpaceName
@@ -69,9 +70,10 @@ async def comparing(
     finding = job_of(session, "search for concurrent facts", next(iter(comparers)), _log)
     finders, tasks = [], []
     for space, comparer in comparers.items():
-        queue = _Queue(session, space, comparer, slots)
+        job = job_of(session, "comparer", space, _log)
+        queue = _Queue(job, session, space, comparer, slots)
         finders.append(ConcurrentFacts(session, space, comparer, queue.add, finding))
-        tasks.append(asyncio.create_task(job_of(session, "comparer", space, _log).run(queue.work)))
+        tasks.append(asyncio.create_task(job.run(queue.work)))
     tasks.append(asyncio.create_task(finding.run(FollowingFinders(finding, session, finders).run)))
     async with running(*tasks):
         yield
@@ -81,8 +83,14 @@ class _Queue:
     """Adds the tasks for the concurrent lessons of a space, and works on them."""
 
     def __init__(
-        self, session: Session, space: SpaceName, comparer: Comparer, slots: asyncio.Semaphore
+        self,
+        job: Job,
+        session: Session,
+        space: SpaceName,
+        comparer: Comparer,
+        slots: asyncio.Semaphore,
     ) -> None:
+        self._job = job
         self._session = session
         self._space = space
         self._comparer = comparer
@@ -135,14 +143,21 @@ class _Queue:
         return bool(counts.waiting or counts.claimed)
 
     async def _work_on(self, task: Task) -> None:
+        source = Item(self._space, task.value["source"])
         try:
-            async with self._slots:
-                await self._comparer.compare(task.value["source"], task.value["facts"], task.claims)
-        except CrdtmemError as error:
-            if not is_refused_as_erased(error):
-                raise
+            async with self._slots, self._job.reporting(source, has_failed=task.claims > 1):
+                await self._compare(task)
+        except CrdtmemError:
+            raise
         except Exception as error:
             # The task stores its error, and those of other libraries may quote a turn or a key.
             raise Unreachable(
                 f"the comparison raised {type(error).__name__}", hint="see the learner's log"
             ) from error
+
+    async def _compare(self, task: Task) -> None:
+        try:
+            await self._comparer.compare(task.value["source"], task.value["facts"], task.claims)
+        except CrdtmemError as error:
+            if not is_refused_as_erased(error):
+                raise

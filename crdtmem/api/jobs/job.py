@@ -52,6 +52,8 @@ _RECOVERED_S: Final = 60.0
 
 _FAILURES_TO_STORE: Final = 3
 _ITEM_TTL_US: Final = 7 * 86_400_000_000
+_TASK_TTL_US: Final = 2 * 86_400_000_000
+"""Twice the longest pause before a task is retried."""
 _STORE_S: Final = 5.0
 
 
@@ -199,6 +201,19 @@ class Job:
             "%s sets the fact %s aside for %.0f s: %r", self._title, item.id, pause_s, cause,
             exc_info=cause if is_new else None,
         )  # fmt: skip
+
+    @asynccontextmanager
+    async def reporting(self, item: Item, *, has_failed: bool) -> AsyncIterator[None]:
+        """Store the failure of a block as a problem, for an item that a task queue retries."""
+        try:
+            yield
+        except Exception as error:
+            problem = Problem(self._name, type_of(error), None if is_outage(error) else item)
+            until_us = self._backend.now_us() + _TASK_TTL_US
+            await self._try_write(storing(self._space, problem, until_us))
+            raise
+        for one in (item, None) if has_failed else ():
+            await self._try_write(removing(self._space, Problem(self._name, "", one)))
 
     @asynccontextmanager
     async def retrying(self, work: Callable[[Item], Awaitable[object]]) -> AsyncIterator[None]:

@@ -15,7 +15,8 @@ from crdtmem.api.facts.judging import Judging
 from crdtmem.api.jobs import job
 from crdtmem.api.jobs.problems import problems_of, spaces_with_problems, summaries_of
 from crdtmem.learning import sweeping
-from crdtmem.learning.concurrent_facts import ConcurrentFacts
+from crdtmem.learning.concurrent_facts import COMPARING, ConcurrentFacts
+from crdtmem.learning.turn_comparer import TurnComparer
 from crdtmem.learning.turn_facts import TurnFacts
 from crdtmem.testing import Regions
 
@@ -45,6 +46,14 @@ async def learn(memory: AgentMemory, region: Any, town: str) -> str:
     source = await facts.add(f"A guide to {town}.")
     await memory.of(town).afind("A first call starts the jobs.")
     return (await facts.add(f"{town} is old.", evidence=[f"fact:{source.id}"])).id
+
+
+async def compare(memory: AgentMemory, region: Any, town: str) -> str:
+    """Add the task that the finder adds for the concurrent facts of a turn."""
+    name, tasks = await tell(memory, region, town), region.space("memories", COMPARING).tasks
+    retries = {"max_claims": 100, "retry_ms": 1_000, "longest_retry_ms": MINUTE}
+    await tasks.add({"source": name, "facts": []}, **retries)
+    return name
 
 
 async def delete(memory: AgentMemory, region: Any, town: str) -> str:
@@ -77,6 +86,7 @@ JOBS = {
     ),
     "learner": Kind(LEARNS, TurnFacts, "learn", lambda name, *_: name, tell),
     "finder": Kind(LEARNS, ConcurrentFacts, "_check", lambda fact, _: fact.id, learn),
+    "comparer": Kind(LEARNS, TurnComparer, "compare", lambda name, *_: name, compare),
     "sweeper": Kind(LEARNS, sweeping._Sweeper, "_sweep", lambda item: item.id, delete),
 }  # fmt: skip
 
