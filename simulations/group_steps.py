@@ -18,6 +18,7 @@ the client's next steps. Each step may be at another machine, with another clock
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Generator, Iterable, Mapping
+from contextlib import suppress
 from types import coroutine
 from typing import Any, Final, NamedTuple, Self
 
@@ -140,7 +141,9 @@ class GroupClient:
                 self._subscription = None
                 return
             if event.kind == "fails":
-                await subscription.fail(event, "it always fails", retry_ms=200)
+                # As in ``stream.work``, the batch goes on: the next commit covers all of it.
+                with suppress(CrdtmemError):
+                    await subscription.fail(event, "it always fails", retry_ms=200)
                 continue
             assert self._call is not None
             self._uncommitted.append(parse_dot(event.dot) or 0)
