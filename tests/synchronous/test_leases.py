@@ -26,7 +26,8 @@ def thread_of(shared):
 def learners(shared):
     tasks = shared.run(lambda _: asyncio.all_tasks())
     # asyncio closes an abandoned asynchronous generator in a task whose coroutine has no name.
-    return sum(getattr(task.get_coro(), "__qualname__", "") == "Learner.run" for task in tasks)
+    names = [getattr(task.get_coro(), "__qualname__", "") for task in tasks]
+    return names.count("Learner.keep_running")
 
 
 def test_leases_share_a_thread_until_the_last_is_closed(tmp_path):
