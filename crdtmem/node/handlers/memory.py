@@ -69,7 +69,7 @@ from crdtmem.crdt.version_vector import (
 )
 from crdtmem.errors import CrdtmemError, LimitExceeded, MalformedFrame, NotCovered
 from crdtmem.history.written_keys import AuthorWrites, Key
-from crdtmem.local.lone_store import refuse_if_lost
+from crdtmem.local.lone_store import explained, refuse_if_lost
 from crdtmem.memory import Memory
 from crdtmem.node.access.covered_parts import CoveredParts
 from crdtmem.node.access.grant import Grant
@@ -306,9 +306,12 @@ class _MemoryVerbs:
         if request.grant is not None:
             cancel_when_key_ends(transaction, request.grant)
         check_task_writes(transaction, memory.engine, request.grant, request.has_left)
+        is_plain = options.durability == "local"
         if self._needs_missing_deltas(transaction, options):
             refuse_if_lost(memory.engine, options.after)
             request.release_admission()
+            # A lone member names the lost writes once the wait has timed out.
+            is_plain = is_plain and len(memory.engine.epoch.members) > 1
         span = None if tracing is None else NodeSpan(tracing, parent, options.durability)
         # The request itself is the engine's ticket, which saves a task and a future.
         ticket = request if span is None else span.answering(request)
@@ -317,7 +320,7 @@ class _MemoryVerbs:
         try:
             if finalized:
                 memory.local_writes.finalize(transaction)
-                if options.durability == "local" and not memory.local_writes.is_long(transaction):
+                if is_plain and not memory.local_writes.is_long(transaction):
                     memory.local_writes.submit(ticket, transaction, options, finalized=True)
                     return
         except CrdtmemError as error:
@@ -349,9 +352,14 @@ class _MemoryVerbs:
         if not finalized and _have_many_steps(transaction.steps):
             await memory.turns.run(memory.local_writes.finalize_in_slices(transaction))
             finalized = True
-        committed, deadline_us = await memory.local_writes.written(
-            transaction, options, until_us=until_us, finalized=finalized
-        )
+        try:
+            committed, deadline_us = await memory.local_writes.written(
+                transaction, options, until_us=until_us, finalized=finalized
+            )
+        except NotCovered as error:
+            if options.after is None:
+                raise
+            raise explained(error, memory.engine, options.after) from None
         if committed.count > _MANY_RESULTS:
             # Encoding this answer takes milliseconds, so let the answers to small writes leave
             # first.

@@ -54,9 +54,10 @@ def test_context_is_complete_as_long_as_its_readers_bear_it(tmp_path: Path, form
     with NodeProcess(tmp_path, "--region=a", "--set=recall.model=", "--http=127.0.0.1:0") as node:
         with connect_sync(node.url) as memory:
             folded = memory.joined()
+            with urlopen(f"{node.ready['http']}/v1/context") as answer:
+                token = answer.headers["X-Context"]
+            memory.wait_for(token)  # The node may have written a further fold meanwhile.
         assert is_folded(folded)
-        with urlopen(f"{node.ready['http']}/v1/context") as answer:
-            token = answer.headers["X-Context"]
         assert len(token) <= 300
         assert folded <= Context.parse(token)
         assert (len(token) > 13 * former) == (former == 12)
