@@ -60,6 +60,7 @@ errors StoreError StoreFailed StoreFull StoreLocked StoreReadOnly StoreVersion U
 errors Undecided UnknownName Unreachable WrongCluster WrongShard
 hosting.attach attach
 teams.answers UndoneAgent
+teams.topic Finding
 teams.team Team
 agent.agent_memory AgentMemory
 agent.conversation Conversation

@@ -156,4 +156,5 @@ from crdtmem.synchronous.handles import SyncStream as SyncStream
 from crdtmem.synchronous.handles import SyncSubscription as SyncSubscription
 from crdtmem.teams.answers import UndoneAgent as UndoneAgent
 from crdtmem.teams.team import Team as Team
+from crdtmem.teams.topic import Finding as Finding
 from crdtmem.version import __version__ as __version__

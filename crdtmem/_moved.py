@@ -153,6 +153,7 @@ crdtmem.node.http crdtmem.node.http.routes routes_values=values
 crdtmem.node.peers crdtmem.node.peers key_streams=key_connections node_key=keyring
 crdtmem.node.peers crdtmem.node.peers streams=connections tcp_stream=connections
 crdtmem.recall crdtmem models=learning
+crdtmem.recall crdtmem.crdt.text scripts
 crdtmem.recall crdtmem.learning chat_model model_extractor model_judge
 crdtmem.recall crdtmem.recall folders=index_state fusion=scoring index_paths=index_state
 crdtmem.recall crdtmem.recall keeper=index_keeper owners=documents scope_filter=documents

@@ -156,6 +156,7 @@ class Engine:
             self.sync.is_excluded = False
         news: list[Effect] = [*self.recovery_alarms]
         self.recovery_alarms = []
+        self.reachability.started_us = now_us
         self._recover_deciders()
         effects = self.membership.start(now_us, found=found)
         self.silence.members_changed(now_us)
@@ -513,6 +514,13 @@ class Engine:
     def disconnected(self, peer: Any, now_us: int) -> list[Effect]:
         """Note that a connection to a peer is closed."""
         return self.sync.disconnected(peer, now_us)
+
+    def silent_regions(self, now_us: int) -> dict[str, int]:
+        """Return the regions that this replica does not reach, with the milliseconds of silence."""
+        sessions, ended = self.sync.by_replica, self.sync.acknowledger.heard_us
+        return self.reachability.silent_regions(
+            lambda one: sessions[one].received_us if one in sessions else ended.get(one, 0), now_us
+        )
 
     def log_read(
         self, request: Any, result: Sequence[StoredBatch] | CrdtmemError, now_us: int

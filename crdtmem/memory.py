@@ -21,7 +21,7 @@ from collections.abc import (
     Iterable,
     Sequence,
 )
-from functools import partial
+from functools import cached_property, partial
 from itertools import islice
 from os import PathLike
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -114,7 +114,9 @@ from crdtmem.store.streams.archive import Archive, open_archive
 if TYPE_CHECKING:
     from crdtmem.api.facts.search_query import JointRecall, RecallPage, RecallQuery
     from crdtmem.api.moved_facts import MovedFacts, MoveProgress
+    from crdtmem.api.team_survey import RecordRow, Survey
     from crdtmem.api.versions import KeyHistory
+    from crdtmem.local.team_reads import TeamReads
     from crdtmem.replica.subjects.mentions import Mention
 
 T = TypeVar("T")
@@ -827,6 +829,20 @@ class Memory(MemoryBase, FormerNames):
 
     async def _member_ids(self, space: SpaceName) -> frozenset[int]:
         return self.engine.epoch.members
+
+    @cached_property
+    def _team_reads(self) -> TeamReads:
+        from crdtmem.local.team_reads import TeamReads
+
+        return TeamReads(self)
+
+    async def _team_survey(self, space: SpaceName, question: str) -> Survey:
+        return await self._team_reads.survey(space, question)
+
+    async def _team_records(
+        self, space: SpaceName, agents: Sequence[tuple[str, str]]
+    ) -> list[RecordRow]:
+        return await self._team_reads.records(space, agents)
 
     async def streams_with_key(self, space: SpaceName, key: str) -> list[str]:
         """Return the streams that may have events with a key. Internal: audits call it."""

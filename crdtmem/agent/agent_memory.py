@@ -234,7 +234,7 @@ class AgentMemory:
         ``since`` is a timezone-aware ``datetime``, ISO 8601 text, or microseconds since 1970; the
         default undoes all of the agent's findings. Findings that the agent had replaced or settled
         return. Prompts attribute them to their original agent as long as the history has that
-        write, unless the session or API key that undoes has an author of its own.
+        write. The name of an API key's author undoes all agents behind that key.
         """
         if (team := self.team) is None:
             raise no_team()

@@ -227,8 +227,9 @@ class Conversation:
     ) -> str | None:
         """Share a finding with the team; return its fact's id, or ``None`` if it was not stored.
 
-        It replaces this agent's earlier finding on the ``topic`` in this region, and contests any
-        other text there. Raises ``InvalidValue`` in a user's turn, unless ``from_users`` is set.
+        It replaces this agent's findings on the ``topic`` that this conversation has shared or was
+        shown, and stands beside all others. Raises ``InvalidValue`` in a user's turn, unless
+        ``from_users`` is set.
         """
         return await self._in_team().share(text, topic, evidence, ttl_ms) or None
 

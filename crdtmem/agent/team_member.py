@@ -11,12 +11,12 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final, TypeVar
 
-from crdtmem.agent.memories import TEAM_HEADING, Memories
+from crdtmem.agent.memories import Memories
 from crdtmem.agent.memory_tools import FILTERED, UNREACHED, ToolSpec
 from crdtmem.agent.message_lists import unanswered
 from crdtmem.agent.open_turns import calling_turn
 from crdtmem.agent.participant import Participant
-from crdtmem.agent.team_state import no_team
+from crdtmem.agent.team_state import UNNAMED, no_team
 from crdtmem.agent.team_tools import SEARCH, SETTLE, SHARE, TEAM_TOOLS
 from crdtmem.api.facts import Assembled
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
@@ -28,17 +28,13 @@ from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, Unknown
 from crdtmem.teams.answers import record_answer
 from crdtmem.teams.findings import Findings, call_text, value_text
 from crdtmem.teams.handover import await_handovers, handover_token, tokens_in
+from crdtmem.teams.paragraph import TEAM_HEADING, paragraph_of
+from crdtmem.teams.prompts import TeamPrompt
 
 T = TypeVar("T")
 
 _FINDING: Final = "finding"
 """The role with which ``store_filter`` gets the texts of a finding."""
-
-_LACKS_HANDOVER: Final = (
-    "Some of what the colleague who handed this work over knew has not arrived here yet, "
-    "so findings may be missing or out of date."
-)
-_MORE: Final = "The team has more findings than fit here."
 
 
 class TeamMember:
@@ -53,6 +49,12 @@ class TeamMember:
         self._began = began
         self._agent = speaker.agent
         self._key = speaker.user, speaker.conversation, speaker.agent
+        self._name = "" if speaker.agent == UNNAMED else speaker.agent
+
+    def _findings(self, session: Session) -> Findings:
+        user, name, _ = self._key
+        run = f"{user}\0{name}" if user and name else name
+        return Findings(session, self._team, self._name, run, self._state.topics)
 
     @property
     def _may_write(self) -> bool:
@@ -78,16 +80,21 @@ class TeamMember:
         asked = Dialogue(sent, ())
         question = " ".join([one.text for one in asked.questions if one.weight >= MAJOR])
         budget = state.shared_tokens if self._speaker.user else state.budget_tokens
-        found = await Findings(session, self._team).prompt(question, budget, state.rerank)
+        found = await self._findings(session).prompt(question, budget, state.rerank)
         state.note_prompt(self._key, found)
-        lines = [*filter(None, (_listed(found), "" if has_all else _LACKS_HANDOVER))]
-        paragraphs = own.text, "\n".join([TEAM_HEADING, *lines]) if lines else ""
+        if found.standing_left_out:
+            self._speaker.parts.link.warn_once(
+                "a prompt lacks %d standing rules of the team: raise budget_tokens, or unmark some",
+                found.standing_left_out,
+            )
+        paragraphs = own.text, paragraph_of(found, lacks_handover=not has_all)
         return replace(
             own,
             text="\n\n".join(filter(None, paragraphs)),
             prompt=own.prompt or found,
             findings=found,
             lacks_handover=not has_all,
+            silent_regions=found.silent_ms,
         )
 
     async def _await_handovers(self, session: Session, said: Sequence[Message]) -> bool:
@@ -143,11 +150,14 @@ class TeamMember:
             return ""
         given = [evidence] if isinstance(evidence, str) else evidence
         cited = [*filter(None, map(self._kept, given))]
-        return await self._write(
-            lambda by: Findings(by, self._team).share(
-                kept, topic=topic, evidence=cited, ttl_ms=ttl_ms
-            )
+        seen = self._state.own_findings(self._key)
+        shared = await self._write(
+            lambda by: self._findings(by).add(kept, topic, cited, ttl_ms, seen)
         )
+        if shared is None:
+            return None
+        self._state.note_own_findings(self._key, [shared.id])
+        return shared.fact_id
 
     async def note_result(self, tool: str, arguments: object, result: object) -> None:
         """Store the result of a tool, if the team learns from that tool here."""
@@ -159,7 +169,7 @@ class TeamMember:
         call, text = self._kept(call_text(tool, arguments)), self._kept(value_text(result))
         if call.strip() and text.strip():
             await self._write_unless_erased(
-                lambda by: Findings(by, self._team).share_result(tool, call, text)
+                lambda by: self._findings(by).share_result(tool, call, text)
             )
 
     async def settle(self, topic: str, text: str) -> bool | None:
@@ -170,15 +180,16 @@ class TeamMember:
                 hint="name it in Team(name, settlers=[…])",
             )
         kept, seen = self._kept(text), self._state.seen_by(self._key)
-        return await self._write(lambda by: Findings(by, self._team).settle(topic, kept, seen=seen))
+        return await self._write(lambda by: self._findings(by).settle(topic, kept, seen=seen))
 
-    async def search(self, question: str) -> Assembled | None:
+    async def search(self, question: str) -> TeamPrompt | None:
         """Return the findings for a question, which then count for the agent's next answer."""
         state = self._state
 
-        async def read(session: Session) -> Assembled | None:
-            findings = Findings(session, self._team)
-            found = await findings.prompt(question, state.budget_tokens, state.rerank)
+        async def read(session: Session) -> TeamPrompt | None:
+            found = await self._findings(session).search(
+                question, state.budget_tokens, state.rerank
+            )
             state.note_search(self._key, found)
             return found
 
@@ -189,7 +200,9 @@ class TeamMember:
         basis = self._state.take_basis(self._key, findings)
         if basis is not None and basis.facts:
             await self._write_unless_erased(
-                lambda by: record_answer(by, self._team, self._speaker.conversation, text, basis)
+                lambda by: record_answer(
+                    by, self._team, self._speaker.conversation, text, basis, self._name
+                )
             )
 
     async def handover(self) -> str:
@@ -219,8 +232,4 @@ class TeamMember:
             return {None: "", True: "Settled.", False: still}[await self.settle(topic, text)]
         if (found := await self.search(text)) is None:
             return ""
-        return f"{TEAM_HEADING}\n{_listed(found) or 'Nothing yet.'}"
-
-
-def _listed(found: Assembled) -> str:
-    return f"{found.text}\n{_MORE}".lstrip() if found.skipped else found.text
+        return paragraph_of(found) or f"{TEAM_HEADING}\nNothing yet."

@@ -1,14 +1,14 @@
 """``TeamState``: holds what the conversations of one ``AgentMemory`` share for their team.
 
-That is the budget, the arbiter's task, and the findings that each agent has seen last. These are
-kept to name them in a settlement or in the record of an answer, and are never shown again.
+That is the budget, the arbiter's task, a cache of topics, and the findings that each agent has seen
+last. The latter are kept to name them in a correction, a settlement or the record of an answer.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
@@ -19,9 +19,14 @@ from crdtmem.api.jobs.job import start_task
 from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.crdt.turns import text_digest
 from crdtmem.errors import InvalidValue
+from crdtmem.teams.prompts import TeamPrompt
 from crdtmem.teams.team import Team
+from crdtmem.teams.topic_reader import TopicCache
 
 _log = logging.getLogger("crdtmem.team")
+
+UNNAMED: Final = "agent"
+"""The default ``author`` of an ``AgentMemory``, which stands for that of a session or API key."""
 
 _MOST_CONVERSATIONS: Final = 1_000
 _MOST_SEARCHED: Final = 400
@@ -51,18 +56,37 @@ class TeamState:
         self._prompts = BoundedDict[_Key, Assembled](_MOST_CONVERSATIONS)
         self._searched = BoundedDict[_Key, list[Fact]](_MOST_CONVERSATIONS)
         self._awaited = BoundedDict[tuple[_Key, str], bool](_MOST_HANDOVERS)
+        self._own = BoundedDict[_Key, tuple[bytes, ...]](_MOST_CONVERSATIONS)
+        self.topics = TopicCache()
         self._has_warned = False
         self._arbiter: asyncio.Task[None] | None = None
         self._arbiter_memory: object = None
 
-    def note_prompt(self, key: _Key, found: Assembled) -> None:
+    def note_prompt(self, key: _Key, found: TeamPrompt) -> None:
         """Keep the findings of an agent's latest prompt."""
         self._prompts.put(key, found)
+        self._note_shown(key, found)
 
-    def note_search(self, key: _Key, found: Assembled) -> None:
+    def _note_shown(self, key: _Key, found: TeamPrompt) -> None:
+        self.note_own_findings(
+            key, [one for agent, one in found.shown if key[2] in (agent, UNNAMED)]
+        )
+
+    def note_own_findings(self, key: _Key, ids: Sequence[bytes]) -> None:
+        """Note that a conversation has shared some findings of its agent, or was shown them."""
+        if ids:
+            known = dict.fromkeys([*ids, *self.own_findings(key)])
+            self._own.put(key, tuple(known)[:_MOST_SEARCHED])
+
+    def own_findings(self, key: _Key) -> tuple[bytes, ...]:
+        """Return the ids of the agent's last 400 findings that a conversation knows."""
+        return self._own.get(key, ())
+
+    def note_search(self, key: _Key, found: TeamPrompt) -> None:
         """Keep the findings that an agent has searched for, until its next answer."""
         facts = [*found.facts, *found.quoted, *self._searched.get(key, ())]
         self._searched.put(key, facts[:_MOST_SEARCHED])
+        self._note_shown(key, found)
         if key not in self._prompts:
             self._prompts.put(key, found)
 

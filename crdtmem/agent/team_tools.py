@@ -18,7 +18,11 @@ TEAM_TOOLS: Final = {
         "another text on its topic disputes it. evidence: where you found it, or empty.",
         schema_of("text", "topic", "evidence"),
     ),
-    SEARCH: ToolSpec("Search what the agents of your team have found out.", schema_of("question")),
+    SEARCH: ToolSpec(
+        "Search what the agents of your team have found out. The answer has their evidence, and "
+        "the sides of the best topic that your prompt has left out.",
+        schema_of("question"),
+    ),
     SETTLE: ToolSpec(
         "Decide a contested finding of your team. text: the statement that holds. topic: as the "
         "finding's line shows it.",

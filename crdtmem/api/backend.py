@@ -26,6 +26,7 @@ from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
 if TYPE_CHECKING:
     from crdtmem.api.facts.search_query import JointRecall, RecallPage, RecallQuery
     from crdtmem.api.facts.turn_step import Step, StepOutcome
+    from crdtmem.api.team_survey import RecordRow, Survey
     from crdtmem.api.versions import KeyHistory
     from crdtmem.crdt.placement import Placement
     from crdtmem.replica.changes import Change, Lagging, Part
@@ -274,8 +275,8 @@ class Backend(Protocol):
     ) -> list[Conflict]:
         """Return the places that hold concurrent values now, in one space or in all.
 
-        Tasks, and files whose concurrent edits were merged, need no decision, and are listed only
-        with ``merged``.
+        Tasks, files whose concurrent edits were merged, and a team's findings that differ only in
+        spelling or as older news need no decision. They are listed only with ``merged``.
         """
 
     async def usage(self, space: AnySpace) -> dict[str, int | None]:
@@ -466,6 +467,16 @@ class InternalBackend(Backend, Protocol):
 
     async def _member_ids(self, space: SpaceName) -> frozenset[int] | None:
         """Return the replica ids of the members that hold a space; ``None`` at an older node."""
+        return None
+
+    async def _team_survey(self, space: SpaceName, question: str) -> Survey | None:
+        """Return the topics of a team for a question; ``None`` at an older node."""
+        return None
+
+    async def _team_records(
+        self, space: SpaceName, agents: Sequence[tuple[str, str]]
+    ) -> Sequence[RecordRow] | None:
+        """Return the records of some agents, or else the longest; ``None`` at an older node."""
         return None
 
     async def _send_step(

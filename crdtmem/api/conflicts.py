@@ -4,7 +4,8 @@ Each change of a file writes its record (see ``api.files.records``), so concurre
 leave several records although the text holds all the edits. These records are no disagreement. A
 file is in conflict only where one content replaced another: a binary file, a large one, or a text
 that became a binary file meanwhile. Records of tasks and of workers' requests are chosen by the
-rules of ``replica.tasks``, and a person's choice among them could hand a task out twice.
+rules of ``replica.tasks``, and a person's choice among them could hand a task out twice. The
+findings of a team need no decision if they differ only in spelling, or as older news.
 """
 
 from __future__ import annotations
@@ -13,17 +14,30 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from crdtmem.crdt.datatypes.fact import CLAIM
+from crdtmem.crdt.findings import FINDING
 from crdtmem.replica.read_results import Conflict
 from crdtmem.replica.tasks import REQUEST_PREFIX, SPACE_LABEL, TASK_PREFIX, current_record
 
 
 def open_conflicts(conflicts: Iterable[Conflict]) -> Iterator[Conflict]:
-    """Yield conflicts without those of tasks, and of files that merged."""
+    """Yield conflicts without those of tasks, of files that merged, and of a team's news."""
     for conflict in conflicts:
+        if conflict.field == CLAIM and conflict.datatype == "fact" and _is_undisputed(conflict):
+            continue
         if conflict.datatype != "register" or not (
             _is_of_queue(conflict) or ("//" in conflict.key and _merged(conflict))
         ):
             yield conflict
+
+
+def _is_undisputed(conflict: Conflict) -> bool:
+    if not any(FINDING in one.get("metadata", ()) for one in conflict.siblings):
+        return False
+    from crdtmem.api.facts.claim_order import entries_of
+    from crdtmem.crdt.sides import are_undisputed_findings
+
+    return are_undisputed_findings(entries_of(conflict.siblings))
 
 
 def _is_of_queue(conflict: Conflict) -> bool:

@@ -48,6 +48,7 @@ from crdtmem.crdt.entries import (
     Slot,
     as_siblings,
 )
+from crdtmem.crdt.findings import for_copy
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.moves import as_if_unmoved, has_copies, without_pending
 from crdtmem.crdt.name_changes import CHANGES, exported_changes
@@ -459,7 +460,7 @@ def _record(space: SpaceName, datatype: str, key: str, made: _ExportedOperation)
         record["trust"] = view.trust
     if view.expires_at_us is not None:
         record["expires_at_us"] = view.expires_at_us
-    metadata = dict(view.metadata)
+    metadata = for_copy(dict(view.metadata), entry[2].recorded_us, view.region)
     # Imported siblings all get new times, and compete by the order of their records.
     metadata.pop(RESCUED, None)
     if metadata:

@@ -106,6 +106,7 @@ _GROUPS: Final = {
     "Agents": {
         "register": CommandEntry("crdtmem.cli.register", "Add crdtmem to an agent's settings."),
         "mcp": CommandEntry("crdtmem.cli.mcp", "Serve a memory to Claude Code, Codex and others."),
+        "team": CommandEntry("crdtmem.cli.team", "Share, show and settle a team's findings."),
         "tasks": CommandEntry("crdtmem.cli.tasks", "Hand out tasks, and claim and finish them."),
         "folder": CommandEntry("crdtmem.cli.folder", "Keep a local folder and a space equal."),
         "sessions": CommandEntry(

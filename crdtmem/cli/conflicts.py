@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -16,6 +16,8 @@ from crdtmem.cli.tables import draw_table
 from crdtmem.cli.terminal import one_line
 from crdtmem.cli.times import local_time
 from crdtmem.crdt.space_names import space_text
+from crdtmem.teams.conflicts import support_text, topic_at
+from crdtmem.teams.topic import Topic
 
 if TYPE_CHECKING:
     from crdtmem.client.client import Client
@@ -33,13 +35,14 @@ def conflicts_command(space: str | None, limit: int, as_json: bool, **where: Any
     """List what agents wrote concurrently, of SPACE or of all spaces.
 
     Readers see the value that is marked: the space's resolver has chosen it. The next write of a
-    place settles its conflict.
+    place settles its conflict. A team's topic has a row for each side, and its leader is marked.
 
     \b
     crdtmem conflicts
     crdtmem conflicts team/plans
     crdtmem set team/plans city '"Rome"'
     """
+    topics: dict[tuple[Any, str], Topic] = {}
 
     async def read(client: Client) -> tuple[list[Conflict], dict[tuple[Any, str], str], int]:
         name = None if space is None else await find_space(client, space, to_read=True)
@@ -52,21 +55,30 @@ def conflicts_command(space: str | None, limit: int, as_json: bool, **where: Any
             for key, file in (await files_of(client, held, keys)).items():
                 if file is not None:
                     paths[held, key] = file.path
+        for one in shown:
+            if one.datatype == _FACT and (topic := await topic_at(client, one.space, one.key)):
+                topics[one.space, one.key] = topic
         return shown, paths, len(found) - len(shown)
 
     shown, paths, more = ask(read, **where)
     if as_json:
         values = [{**conflict.as_value(), "path": conflict.path} for conflict in shown]
+        for value, one in zip(values, shown, strict=True):
+            if one.datatype == _FACT and (topic := topics.get((one.space, one.key))):
+                value["sides"] = topic.as_value()["sides"]
         print_json({"conflicts": values, "more": more})
         return
     if not shown:
         click.echo("there are no conflicts", err=True)
         return
-    rows = [row for conflict in shown for row in _rows(conflict, paths)]
+    rows: list[tuple[str, ...]] = []
+    for one in shown:
+        topic = topics.get((one.space, one.key)) if one.datatype == _FACT else None
+        rows += _rows(one, paths) if topic is None else _rows_of_sides(one, topic)
     click.echo(draw_table(rows, _HEADER))
     if more:
         click.echo(f"there is more: --limit {len(shown) + more}", err=True)
-    click.echo(one_line(_way_out(shown)), err=True)
+    click.echo(one_line(_way_out(shown, topics)), err=True)
 
 
 def _rows(
@@ -90,6 +102,13 @@ def _rows(
         place = ""
 
 
+def _rows_of_sides(conflict: Conflict, topic: Topic) -> Iterator[tuple[str, ...]]:
+    for at, (first, *_) in enumerate(topic.findings):
+        place = ("", "") if at else (f"{space_text(conflict.space)}  {topic.name or topic.id}", "*")
+        time = local_time(first.recorded_at_us)
+        yield *place, support_text(topic, at, 1), first.region, time, str(first)
+
+
 def _text(conflict: Conflict, value: Any) -> str:
     if conflict.datatype == _FACT:
         return str(Claim.of(value))
@@ -98,12 +117,14 @@ def _text(conflict: Conflict, value: Any) -> str:
     return file_version_text(conflict.key, value) or json_text(value)
 
 
-def _way_out(shown: list[Conflict]) -> str:
+def _way_out(shown: list[Conflict], topics: Container[tuple[Any, str]]) -> str:
     """Return how the first conflict is settled."""
     first = shown[0]
     space = space_text(first.space)
     if forked_thread(first):
         return "to compare and accept the branches: open /conflicts of a node in a browser"
+    if (first.space, first.key) in topics:
+        return f"to settle one: crdtmem team settle {first.space[-1]} TEXT --topic {first.key}"
     if first.datatype == _FACT:
         return f"to settle one: crdtmem facts resolve {space} {first.key} --claim DOT"
     return "to settle one: write its value again, or open /conflicts of a node in a browser"

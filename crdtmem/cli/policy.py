@@ -16,6 +16,7 @@ from crdtmem.cli.tables import print_table
 from crdtmem.client.client import Client
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.findings import is_team_space
 from crdtmem.crdt.policy import LIMITS, MEANINGS, OPTIONAL, SYSTEM_SPACE, Policy, policy_key
 from crdtmem.crdt.resolvers import RESOLVERS
 from crdtmem.replica.transaction import Operation, Options
@@ -134,6 +135,8 @@ def policy_command(
         print_json({"space": list(name), "policy": policy.as_shown()})
     else:
         _show(policy)
+    if is_team_space(name) and removed and policy == Policy():
+        click.echo("the team now leads with the last write: --resolver support ends that", err=True)
 
 
 async def _read_or_change(

@@ -7,9 +7,13 @@ Only work that two members may do at once gets a stand-in.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
+from typing import Final
 
 from crdtmem.membership.members import Epoch
+
+_LEAST_SILENCE_US: Final = 5_000_000
+"""A shorter silence may be a reconnection."""
 
 
 class Reachability:
@@ -21,6 +25,30 @@ class Reachability:
         self._peers = peers
         self.doubted: Container[int] = ()
         """The members that the node's failure detector reports as suspect, dead or stopped."""
+        self.started_us = 0
+        self._doubted_us: dict[int, int] = {}
+
+    def doubt(self, members: Iterable[int], now_us: int) -> None:
+        """Set the members that are ``doubted`` now."""
+        self.doubted = self._doubted_us = {
+            one: self._doubted_us.get(one, now_us) for one in members
+        }
+
+    def silent_regions(self, heard_us: Callable[[int], int], now_us: int) -> dict[str, int]:
+        """Return the regions whose members are all down, with their silence in milliseconds.
+
+        ``heard_us`` returns the last time at which a connection brought a sign of a member.
+        """
+        regions: dict[str, list[int]] = {}
+        for member in self._epoch.members:
+            regions.setdefault(self._epoch.records[member].region, []).append(member)
+        silent = {}
+        for region, members in sorted(regions.items()):
+            if all(map(self.is_down, members)):
+                signs_us = [max(heard_us(one), self._doubted_us.get(one, 0)) for one in members]
+                if (silence_us := now_us - max(self.started_us, *signs_us)) >= _LEAST_SILENCE_US:
+                    silent[region] = silence_us // 1_000
+        return silent
 
     def is_down(self, member: int) -> bool:
         """Return whether a member is doubted, away or being evicted, or cannot be reached."""

@@ -52,6 +52,12 @@ ORIGIN: Final = "o"
 RESCUE: Final = "r"
 """The metadata of a rescued transaction: the first dot that its operations had."""
 
+UNDOES: Final = "undoes"
+"""Metadata of an undo's transaction: it names the writes that the undo takes back."""
+
+AUTHOR_KIND: Final = "author_kind"
+"""The metadata of a transaction that was written with an API key: the kind of its author."""
+
 VECTOR: Final = "$v"
 """The metadata name of an entry's embedding: ``(model, scale, components)``."""
 

@@ -292,6 +292,9 @@ FEATURE_TABLE: Final[Mapping[str, Feature]] = {
     ENDINGS: Feature(
         "0.7.0", "shows a replaced fact as outdated after its replacement is gone", _NO_DATA
     ),
+    "resolver-support": Feature(
+        "0.7.0", "has the resolver `support`", _policies("resolver-support")
+    ),
     AWAY_MEMBERS: Feature(
         "0.7.0",
         "keeps a silent short-lived member, decides about its tasks, and evicts without its vote",

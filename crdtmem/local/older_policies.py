@@ -32,12 +32,13 @@ from typing import Any, Final
 
 from crdtmem.coordination.decisions import entries_of
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.entries import UNDOES
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_keys
 from crdtmem.crdt.resolvers.base import recency
 from crdtmem.crdt.table import State
 from crdtmem.errors import ConditionFailed
 from crdtmem.replica.replica import Replica
-from crdtmem.replica.transaction import UNDOES, Operation, Options, Transaction
+from crdtmem.replica.transaction import Operation, Options, Transaction
 
 SETTINGS_SINCE: Final = {
     "history_days": 2,

@@ -42,6 +42,7 @@ from crdtmem.crdt.entries import (
     AUTHOR,
     NO_METADATA,
     TRUST,
+    UNDOES,
     Field,
     Metadata,
     as_siblings,
@@ -63,7 +64,7 @@ from crdtmem.membership.reconstruct_operations import (
 from crdtmem.replica.id_window import IdWindow
 from crdtmem.replica.place_operations import Place, operation_at
 from crdtmem.replica.retried_writes import RETRY_PREFIX
-from crdtmem.replica.transaction import UNDOES, Operation, Options, Transaction
+from crdtmem.replica.transaction import Operation, Options, Transaction
 
 _datatype_of: Final = attrgetter("datatype")
 

@@ -23,11 +23,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crdtmem.crdt.text.look_alikes import unified
+from crdtmem.crdt.text.scripts import is_piece
 from crdtmem.recall.cues import is_past_tense
 from crdtmem.recall.languages import listed_in, table
 from crdtmem.recall.query_terms import meaningful_words, word_count, words
 from crdtmem.recall.recent_questions import kept_for_questions
-from crdtmem.recall.scripts import is_piece
 
 DAY_US: Final = 86_400_000_000
 OUTSIDE, NEAR, WITHIN = 0, 1, 2

@@ -67,7 +67,8 @@ _Embedded = tuple[Rows | None, Traits, bool]
 class Search(NamedTuple):
     """A question to an index, for up to ``wanted`` hits with a score of ``least`` or more.
 
-    ``only`` are the dots of the documents to search, ``None`` for all but ``without``.
+    ``only`` are the dots of the documents to search, ``None`` for all but ``without``. With
+    ``facts``, the hits are the best document of each of so many facts among the candidates.
     """
 
     question: str
@@ -76,6 +77,7 @@ class Search(NamedTuple):
     weights: Weights
     only: Collection[int] | None = None
     without: tuple[int, ...] = ()
+    facts: int = 0
 
 
 def model_name(embedder: Embedder) -> str:
@@ -403,9 +405,15 @@ class IndexKeeper:
         self.degraded = degradation(has_failed, self.is_away)
         return [
             index.ranked(
-                matches[question], masks[id(only), without], count, least, weights, guesses=guesses
+                matches[question],
+                masks[id(only), without],
+                count,
+                least,
+                weights,
+                guesses=guesses,
+                facts=facts,
             )
-            for question, count, least, weights, only, without in searches
+            for question, count, least, weights, only, without, facts in searches
         ]
 
     def _question_vector(self, question: str) -> _Embedded:

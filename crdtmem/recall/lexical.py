@@ -47,12 +47,12 @@ from numpy.typing import NDArray
 from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.text.look_alikes import searchable
+from crdtmem.crdt.text.scripts import as_indexed, in_pieces, is_fragment
 from crdtmem.errors import MalformedFrame, StoreCorrupt, StoreVersion
 from crdtmem.recall.cues import PINNED, marks_of_document
 from crdtmem.recall.documents import ONE, SearchDocument, Slots, grown, room_for
 from crdtmem.recall.postings import Holders, Postings
 from crdtmem.recall.query_terms import words
-from crdtmem.recall.scripts import as_indexed, in_pieces, is_fragment
 from crdtmem.recall.terms import TOKENIZER
 from crdtmem.store.error_translation import translated
 from crdtmem.store.files import create_private

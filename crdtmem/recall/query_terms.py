@@ -24,9 +24,9 @@ from functools import cache
 from typing import Final
 
 from crdtmem.crdt.text.look_alikes import unified
+from crdtmem.crdt.text.scripts import VOWEL_SIGNS, in_pieces, is_piece
 from crdtmem.recall.languages import listed_in, table
 from crdtmem.recall.recent_questions import kept_for_questions
-from crdtmem.recall.scripts import VOWEL_SIGNS, in_pieces, is_piece
 
 QUESTION_WORDS: Final = 32
 """At most so many words of a question are looked up; those in its middle are ignored."""

@@ -24,7 +24,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -209,6 +209,32 @@ class SearchService:
             else page
             for page in pages
         ]
+
+    async def best_facts(
+        self, space: SpaceName, query: RecallQuery, further_claims: int
+    ) -> tuple[dict[str, int], str]:
+        """Return the scores of the best facts by id, and why some may be missing.
+
+        No fact is read, so verdicts do not count, and a fact may have expired. ``further_claims``
+        is the number of claims in the space beyond the first of each fact.
+        """
+        from crdtmem.recall.space_index import MOST_HITS
+
+        indexer = self._indexer
+        if indexer.has_facts(space) and await self._searched_space(space, query) == space:
+            # A failed index is discarded, and the search below builds it again.
+            with suppress(StoreCorrupt, StoreFailed, StoreVersion):
+                async with indexer.holding(space):
+                    index = await indexer.ready(space, whole=True)
+                    wanted = min(MOST_HITS, 2 * query.count + further_claims // 2)
+                    plain = (await self._searches(space, index, [query], _Validity()))[0]
+                    asked = [plain._replace(wanted=wanted, facts=query.count)], query.scopes
+                    async with indexer.locked_index(space) as index:
+                        search = partial(index.keeper.search, *asked, self._now_us(), guesses=False)
+                        (hits,) = await indexer.read(index, search)
+                        return {hit.key: hit.score for hit in hits}, index.keeper.degraded
+        page = await self.search(space, query)
+        return {hit.id: hit.score for hit in page.hits}, page.degraded
 
     async def list_shared(
         self, space: SpaceName, query: FactQuery

@@ -24,10 +24,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crdtmem.crdt.text.look_alikes import searchable
+from crdtmem.crdt.text.scripts import as_indexed
 from crdtmem.recall.documents import SearchDocument, Slots
 from crdtmem.recall.index_folders import SMALL_FACTS
 from crdtmem.recall.lexical import Texts, length_of, summed_at_once
-from crdtmem.recall.scripts import as_indexed
 from crdtmem.recall.terms import spaced_terms, terms_of_words
 
 _MOST_CHARACTERS: Final = 1_000_000

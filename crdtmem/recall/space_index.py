@@ -311,8 +311,12 @@ class SpaceIndex:
         weights: Weights,
         *,
         guesses: bool = True,
+        facts: int = 0,
     ) -> list[Hit]:
-        """Do as ``search`` among the ``live`` slots; only with ``guesses``, set ``instead_of``."""
+        """Do as ``search`` among the ``live`` slots; only with ``guesses``, set ``instead_of``.
+
+        With ``facts``, return the best document of so many facts among the candidates.
+        """
         catalogue, asked, sought = self.catalogue, matches.asked, matches.sought
         _, seeds, found, nearness = matches.pool(live, count, weights)
         periods, now_us, candidates = matches.periods, matches.now_us, found.slots
@@ -339,7 +343,12 @@ class SpaceIndex:
         if weights.lexical or weights.semantic:
             rows[WEAK] = weakness(rows, scores, is_related)
             scores += rows[WEAK]
-        best, answers = self._best(candidates, scores, count, least, asked, seeds)
+        if facts:
+            order = ranked(candidates, scores, catalogue.dots, len(candidates))[::-1]
+            keys, _ = catalogue.names_in(candidates[order].tolist())
+            kept = np.fromiter(dict(zip(keys, order.tolist(), strict=True)).values(), np.int64)
+            candidates, scores, rows = candidates[kept], scores[kept], rows.take(kept, 1)
+        best, answers = self._best(candidates, scores, facts or count, least, asked, seeds)
         return self._hits(candidates[best], rows.take(best, 1), answers, guesses)
 
     def _best(

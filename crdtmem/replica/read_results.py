@@ -30,7 +30,7 @@ from crdtmem.crdt.moves import as_original
 from crdtmem.crdt.name_changes import CHANGES, first_written_us
 from crdtmem.crdt.policy import DEFAULT_POLICY, Policy
 from crdtmem.crdt.prolonging import PROLONGS, Span, prolonged, spans_of_key
-from crdtmem.crdt.resolvers import MERGE, find_resolver
+from crdtmem.crdt.resolvers import MERGE, SUPPORT, find_resolver
 from crdtmem.crdt.slices import finish, sliced, sorted_in_slices
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.text.timestamps import as_text
@@ -155,6 +155,12 @@ class SpaceReader:
             ]
         )
         return entries if live and self.policy.resolver == MERGE else live
+
+    def weighs_claims(self, predicate: str | None) -> bool:
+        """Return whether the resolver for facts is ``support``, which needs whole claims."""
+        policy = self.policy
+        named = policy.resolver_of(predicate or "") or (policy.resolver, policy.resolver_version)
+        return named[0] == SUPPORT and find_resolver(*named) is not None
 
     def resolve(self, entries: tuple[Entry, ...], predicate: str | None = None) -> Any:
         """Return the resolved (frozen) value, or a tuple of all values for an unknown resolver.

@@ -76,9 +76,6 @@ OVERWRITTEN: Final = "overwritten"
 The arguments are the name and the arguments of the operation that wrote it.
 """
 
-UNDOES: Final = "undoes"
-"""Metadata of an undo's transaction: it names the writes that the undo takes back."""
-
 STEPS_AT_ONCE: Final = 100
 """Steps that are decoded or checked in one slice: those of facts take two milliseconds."""
 

@@ -13,9 +13,10 @@ one whose peer never introduces itself, after ``hello_us``.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
+from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.crdt.hybrid_clock import SteadyClock
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import MalformedFrame, RemoteError
@@ -46,6 +47,13 @@ class Acknowledger:
         self.next_us = NEVER_US
         # Cache of the replicas with an open connection; None after a connection opened or closed.
         self._connections: frozenset[int] | None = None
+        self.heard_us = BoundedDict[int, int](_CONNECTIONS_LIMIT)
+        """When each replica was last heard by a connection that has ended, ours or a peer's."""
+
+    def note_heard(self, replicas: Iterable[int], at_us: int) -> None:
+        """Note a time at which some replicas were still heard."""
+        for replica in sorted(replicas):
+            self.heard_us.put(replica, max(at_us, self.heard_us.get(replica, at_us)))
 
     # ------------------------------------------------------------------ our vector
 
@@ -154,8 +162,12 @@ class Acknowledger:
                 session.acknowledge_due_us = due_us
                 self.next_us = min(self.next_us, due_us)
 
-    def update_peer_connections(self, session: PeerSession, message: Hears, _: int) -> list[Effect]:
+    def update_peer_connections(
+        self, session: PeerSession, message: Hears, now_us: int
+    ) -> list[Effect]:
         """Record the replicas that a peer is connected to; raises ``MalformedFrame``."""
+        # A peer closes a dead connection only after that silence.
+        self.note_heard(message.lost, now_us - self.config.silence_us)
         session.peer_connections = (session.peer_connections | message.gained) - message.lost
         if len(session.peer_connections) > _CONNECTIONS_LIMIT:
             raise MalformedFrame(f"a peer with streams to more than {_CONNECTIONS_LIMIT} replicas")

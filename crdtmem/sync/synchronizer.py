@@ -384,6 +384,8 @@ class Sync:
         self.sessions.pop(session.peer, None)
         if self.by_replica.get(session.replica) is session:
             del self.by_replica[session.replica]
+            heard = session.replica, *session.peer_connections
+            self.acknowledger.note_heard(heard, session.received_us)
             self._connections_changed()
         self.broadcast_tree.closed(session)
         self.requests.cancel(session)

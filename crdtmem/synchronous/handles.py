@@ -905,6 +905,7 @@ class SyncFactsRead(Shell):
         """Return the contested facts, whose ``claims`` differ; ``resolve`` settles one.
 
         Facts that conflict by a verdict are listed once: as the later one, with the claims of all.
+        A team's topic is left out if its findings differ only in spelling, or as older news.
 
         The filter ``{"conflict": True}`` selects the same facts, whereas ``{"contested": True}``
         ignores verdicts. Other reads return each fact separately; pass
@@ -2729,8 +2730,8 @@ class SyncMemoryProtocol(Shell):
     def conflicts(self, space: AnySpace | None = None, *, merged: bool = False) -> list[Conflict]:
         """Return the places that hold concurrent values now, in one space or in all.
 
-        Tasks, and files whose concurrent edits were merged, need no decision, and are listed only
-        with ``merged``.
+        Tasks, files whose concurrent edits were merged, and a team's findings that differ only in
+        spelling or as older news need no decision. They are listed only with ``merged``.
         """
 
     def usage(self, space: AnySpace) -> dict[str, int | None]:

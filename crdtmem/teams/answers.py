@@ -19,8 +19,8 @@ from crdtmem.crdt.turns import ANSWER
 from crdtmem.crdt.version_vector import AnyContext
 from crdtmem.errors import NotCaughtUp
 from crdtmem.learning.turns import ANSWERS
-from crdtmem.teams.lines import claims_of, persons_of
 from crdtmem.teams.team import Team
+from crdtmem.teams.topic import Finding, claims_of, persons_of
 
 _ANSWER_CHARACTERS: Final = 1_000
 
@@ -36,15 +36,23 @@ class UndoneAgent:
 
 
 async def record_answer(
-    session: Session, team: Team, conversation: str, text: str, prompt: Assembled
+    session: Session, team: Team, conversation: str, text: str, prompt: Assembled, agent: str = ""
 ) -> None:
-    """Publish that the session's author has answered with the findings of a prompt.
+    """Publish that an agent, by default the session's author, has answered with a prompt.
 
-    ``agents`` in the value has the time of each agent's latest finding there. The text is left out
-    if it may repeat a user's words, so that no erasure has to take the record along.
+    ``agents`` in the value has the time of the latest finding of each agent and author there. The
+    text is left out if it may repeat a user's words, so that no erasure has to take the record.
     """
-    claims = sorted(claims_of([*prompt.facts, *prompt.quoted]), key=lambda claim: claim.order)
-    value: dict[str, object] = {"agents": {one.author: one.recorded_at_us for one in claims}}
+    claims = sorted(
+        claims_of([*prompt.facts, *prompt.quoted]), key=lambda claim: claim.recorded_at_us
+    )
+    agents: dict[str, int] = {}
+    for one in claims:
+        finder = one.finder if isinstance(one, Finding) else one.author
+        agents[one.author] = agents[finder] = one.recorded_at_us
+    value: dict[str, object] = {"agents": agents}
+    if agent not in ("", session.options.author):
+        value["agent"] = agent
     if text and not (session.options.about or persons_of(claims)):
         value["text"] = text[:_ANSWER_CHARACTERS].encode("utf-8", "replace").decode()
     stream = session.space(*team.space).stream(ANSWERS)

@@ -14,16 +14,17 @@ from functools import partial
 from typing import Any, Final
 
 from crdtmem.api.facts import Fact
-from crdtmem.api.facts.fact_settler import FactSettler
 from crdtmem.api.facts.judging import PairJudge
 from crdtmem.api.jobs.job import ItemFailed, Job
 from crdtmem.api.session import Session
 from crdtmem.common.callbacks import run_callback
+from crdtmem.crdt.findings import SETTLED
 from crdtmem.crdt.verdicts import COMPATIBLE, CONFLICTS, REPLACES, SAME
 from crdtmem.learning.authors import PreferredAuthor
 from crdtmem.learning.extractor import Extractor
 from crdtmem.learning.jobs import job_of
-from crdtmem.teams.findings import SETTLED, Findings
+from crdtmem.teams.findings import Findings
+from crdtmem.teams.rules import TeamSettler
 from crdtmem.teams.team import Rule, Team
 
 _log = logging.getLogger("crdtmem.team")
@@ -52,9 +53,9 @@ async def arbitrate(
 
 
 async def _keep_settling(job: Job, team: Team, rule: Rule, writer: Session) -> None:
-    facts = Findings(writer, team).facts
-    async with await facts.disagreements() as feed:
-        settler = FactSettler(facts, rule, feed, job)
+    findings = Findings(writer, team, _RULE_AUTHOR)
+    async with await findings.facts.disagreements() as feed:
+        settler = TeamSettler(findings, rule, feed, job)
         async with job.retrying(settler.retry):
             await settler.follow_changes()
 

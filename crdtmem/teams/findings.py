@@ -1,4 +1,4 @@
-"""``Findings``: shares, reads and settles the findings of a team.
+"""``Findings``: shares, reads and settles the findings of a team, for every interface.
 
 A topic is one fact, and each agent's finding on it is one claim. Unlike ``Facts.add``, a finding
 leaves the claims of colleagues in place, also those that its region has received. Otherwise any
@@ -7,60 +7,165 @@ agent could end a disagreement, or overturn a settlement, by having the last wor
 
 from __future__ import annotations
 
-import asyncio
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, NamedTuple
 
-from crdtmem.api.facts import Assembled, Fact, Facts
+from crdtmem.api.facts import Fact, Facts, Remembered
 from crdtmem.api.facts.claim_input import CheckedStatement, Said
-from crdtmem.api.facts.fact import Claim
-from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS
-from crdtmem.api.facts.prompts.dialogue import as_question
 from crdtmem.api.facts.reranking import Reranker
-from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.session import Session
-from crdtmem.api.shards.tenants import joined_at
-from crdtmem.crdt.datatypes.fact import CLAIM, FactType
-from crdtmem.crdt.entries import parse_dot
+from crdtmem.crdt.codec import check_label
+from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.datatypes.fact import CLAIM, content_of
+from crdtmem.crdt.entries import EVIDENCE, Stamp, parse_dot
 from crdtmem.crdt.fact_ids import normalised
+from crdtmem.crdt.findings import FINDER, FINDING, SETTLED, TOOL, UNMARKED, Mark, id_from
+from crdtmem.crdt.sides import chosen_half_life_ms
 from crdtmem.crdt.turns import text_digest
 from crdtmem.crdt.verdicts import COMPATIBLE, CONFLICTS, REPLACED_BY
 from crdtmem.crdt.version_vector import Observed
-from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, UnknownName
-from crdtmem.replica.transaction import Operation
-from crdtmem.teams.lines import claims_of, persons_of, prompt_of
-from crdtmem.teams.origins import with_origins
+from crdtmem.crdt.votes import Vote, vote_of_claim
+from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, SiblingLimit, UnknownName
+from crdtmem.replica.transaction import Committed, Operation, Options, Transaction, WriteOptions
+from crdtmem.teams.prompts import TeamPrompt, build_prompt
+from crdtmem.teams.replacing import corrected_by, displaced_by
 from crdtmem.teams.team import Team, team_of
-
-TOOL: Final = "tool:"
-"""The beginning of the ``source`` of a tool's result; the tool's name follows."""
-
-SETTLED: Final = "settled"
-"""The ``source`` of a settlement by an agent or a rule."""
+from crdtmem.teams.topic import Claimed, Topic, claims_of, persons_of
+from crdtmem.teams.topic_reader import TopicCache, TopicReader
 
 FINDING_CHARACTERS: Final = 4_000
 _TOPIC_CHARACTERS: Final = 200
+_ATTEMPTS: Final = 64
+"""How often a finding tries to make room in a full topic, while other findings take that room."""
+
+
+class Shared(NamedTuple):
+    """The ids of a new finding's fact and of the finding itself, and its commit."""
+
+    fact_id: str
+    id: bytes
+    committed: Committed
+
+
+class _AgentSession(Session):
+    """A session whose transactions name an agent, if its author is not that agent."""
+
+    def __init__(self, session: Session, agent: str, options: WriteOptions) -> None:
+        super().__init__(session._backend, options)
+        self.metadata = {} if agent in ("", options.author) else {FINDER: agent}
+
+    def _new_transaction(self, operation_id: bytes | None = None) -> Transaction:
+        transaction = super()._new_transaction(operation_id)
+        transaction.metadata = {**self.metadata, **transaction.metadata}
+        return transaction
 
 
 class Findings:
-    """The findings of a team, written with the author, trust and persons of a session."""
+    """The findings of a team, written with the author, trust and persons of a session.
 
-    def __init__(self, session: Session, team: Team | str) -> None:
-        self._session = session
+    ``agent`` is the name of the agent that writes, and ``conversation`` that of its run.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        team: Team | str,
+        agent: str = "",
+        conversation: str = "",
+        cache: TopicCache | None = None,
+    ) -> None:
+        if agent and not session.options.author:
+            # A client knows the author of its API key, also if a session has cleared that.
+            keys = session._backend.options.author if isinstance(session._backend, Session) else ""
+            session = Session(session._backend, replace(session.options, author=keys or agent))
+        self._session, self._backend = session, session._backend
         self._team = team_of(team)
-        self.facts: Facts = session.space(*self._team.space).facts.of(agent=self._team.name)
+        self._agent = agent and check_label(
+            agent, "name of an agent", self._backend.limits.key_bytes
+        )
+        self._run = conversation and text_digest(conversation)
+        self._cache = cache
+        self.facts = self._facts_of(self._writer())
         """The findings as facts, whose ``subject`` is the topic."""
+
+    def _writer(self, **options: Any) -> _AgentSession:
+        return _AgentSession(self._session, self._agent, replace(self._session.options, **options))
+
+    def _facts_of(self, session: Session) -> Facts:
+        return session.space(*self._team.space).facts.of(agent=self._team.name)
+
+    # ------------------------------------------------------------------ reading
+
+    def reader(self) -> TopicReader:
+        """Return a reader of topics for one call."""
+        return TopicReader(self.facts, by_record=self._team.by_record, cache=self._cache)
+
+    async def prompt(
+        self, question: str, budget_tokens: int, rerank: Reranker | None = None
+    ) -> TeamPrompt:
+        """Return the standing rules, the topics that suit a request, and some of the newest."""
+        return await build_prompt(self.reader(), question, budget_tokens, rerank, is_search=False)
+
+    async def search(
+        self, question: str, budget_tokens: int, rerank: Reranker | None = None
+    ) -> TeamPrompt:
+        """Return the topics for a question with evidence, the best with all sides that fit."""
+        return await build_prompt(self.reader(), question, budget_tokens, rerank, is_search=True)
+
+    async def topic(self, name: str) -> Topic:
+        """Return the topic with a name, or with the id of a fact. Raises ``UnknownName``."""
+        if name := _valid(name):
+            keys, reader = map(_bounded, (name, normalised(name))), self.reader()
+            statement = CheckedStatement({}, self.facts.scopes)
+            ids = [one for key in keys for one in statement.identities(key)]
+            for fact_id in dict.fromkeys([*ids, _bounded(name)]):
+                if found := await reader.topic(fact_id):
+                    return found
+        raise UnknownName(
+            f"the team has no finding on the topic {name!r:.60}",
+            hint="pass the topic as the finding's line shows it",
+        )
+
+    async def records(self) -> list[dict[str, Any]]:
+        """Return the longest records of the agents. Raises ``ConditionFailed`` at an older node."""
+        records = await (reader := self.reader()).records()
+        if reader.lacks_records:
+            raise ConditionFailed("a node before 0.7.0 keeps no records", hint="upgrade the node")
+        return [
+            {"agent": name or author, "author": author, **one._asdict(), "weight": one.weight / 1e3}
+            for (author, name), one in records.items()
+        ]
+
+    async def outcome_value(self, fact_id: str, committed: Committed) -> dict[str, Any]:
+        """Return the outcome of a write as HTTP and the command line show it."""
+        commit = {"context": str(committed.context), "repeated": committed.repeated}
+        return {"id": fact_id, "contested": await self.is_contested(fact_id), **commit}
+
+    # ------------------------------------------------------------------ sharing
 
     async def share(
         self, text: str, *, topic: str = "", evidence: Iterable[str] = (), ttl_ms: int | None = None
     ) -> str:
         """Store a finding, and return its fact's id. Case and spacing of a topic do not count."""
+        return (await self.add(text, topic, evidence, ttl_ms)).fact_id
+
+    async def add(
+        self,
+        text: str,
+        topic: str,
+        evidence: Iterable[str],
+        ttl_ms: int | None,
+        seen: Container[bytes] | Observed = (),
+    ) -> Shared:
+        """Do as ``share`` for an agent that has ``seen`` some findings, by ids or by a token."""
         ttl_ms = self._team.ttl_ms if ttl_ms is None else ttl_ms
-        said: Said = {"text": _checked(text), "evidence": evidence, "ttl_ms": ttl_ms}
-        return await self._write(self._session, _bounded(normalised(_valid(topic))), said)
+        cited = evidence if isinstance(evidence, str) else [*evidence]
+        said: Said = {"text": _checked(text), "evidence": cited, "ttl_ms": ttl_ms}
+        return await self._write(self._writer(), _bounded(normalised(_valid(topic))), said, seen)
 
     async def share_result(self, tool: str, call: str, result: str) -> str:
         """Store the beginning of a tool's result with low trust; its ``call_text`` is the topic."""
@@ -71,109 +176,166 @@ class Findings:
             "evidence": [TOOL + topic],
             "ttl_ms": self._team.ttl_ms,
         }
-        writer = self._session.session(trust=min(self._session.options.trust, 0) - 1)
-        return await self._write(writer, topic, said)
+        writer = self._writer(trust=min(self._session.options.trust, 0) - 1)
+        return (await self._write(writer, topic, said, ())).fact_id
 
-    async def _write(self, writer: Session, topic: str, said: Said) -> str:
-        if not topic:
-            return (await self.facts.add(**said)).id
-        statement = CheckedStatement({**said, "subject": topic}, self.facts.scopes)
-        held = await self.facts.get(key=topic)
-        held = held and await with_origins(self.facts, held)
-        name = statement.identity(topic) if held is None else held.id
-        outdated = [one for one in claims_of([held] if held else []) if self._outdates(said, one)]
-        now_us = writer._backend.now_us()
-        changes = {CLAIM: {**statement.claim, "created_at_us": now_us}}
-        options = statement.options(now_us, observed=_observed(outdated).dots)
-        await writer._commit_operation(
-            Operation(self._team.space, FactType.code, name, "write", (changes,), options)
+    async def _write(
+        self, writer: _AgentSession, topic: str, said: Said, seen: Container[bytes] | Observed
+    ) -> Shared:
+        statement = CheckedStatement(
+            {**said, "subject": topic} if topic else said, self.facts.scopes
         )
-        for lost in [one for one in held.verdicts if one.relation == REPLACED_BY] if held else ():
-            # The topic has lost against a finding in other words, which may be gone by now.
-            with suppress(UnknownName):
-                await self.facts.relate(name, COMPATIBLE if lost.gone else CONFLICTS, lost.fact_id)
-        return name
-
-    def _outdates(self, said: Said, claim: Claim) -> bool:
-        """Return whether a new finding takes the place of a claim on its topic."""
-        if claim.source != said.get("source"):
-            return False
-        is_own = claim.author == self._session.options.author
-        if claim.text == said["text"] and not is_own:
-            return True  # The datatype keeps the latest equal claims of other authors.
-        memory: Any = self._session._backend
-        is_result = "source" in said
-        return (is_own or is_result) and claim.region == memory.region
-
-    async def prompt(
-        self, question: str, budget_tokens: int, rerank: Reranker | None = None
-    ) -> Assembled:
-        """Return the findings that suit a question best, and in the remaining room the newest."""
-        context = await joined_at(self._session._backend, self._team.space)
-        hits, degraded = list[Fact](), ""
-        if question := as_question(question):
-            found = await self.facts.recall(
-                question,
-                count=HITS_FOR_PROMPTS,
-                min_score=WITHOUT_FLOOR,
-                at_least=context,
-                fold_turns=False,
-                rerank=rerank,
+        name, expired = await self._fact_id(statement, topic), frozenset[int]()
+        for attempt in range(_ATTEMPTS):
+            held = await self.reader().claimed(name)
+            votes, rules = (held.votes, held.rules) if held else ((), [])
+            if isinstance(seen, Observed):
+                seen = {one.id for one in votes if one.entry[0] in seen.dots}
+            new, open_ = self._vote(writer, statement, votes), [v for v in votes if v not in rules]
+            corrected = _dots(corrected_by(new, open_, seen))
+            limit = self._backend.limits.siblings
+            # Writers that keep taking each other's room make room for several.
+            excess = len(votes) - len(corrected) - limit + min(1 + attempt**2 // 4, 1 + limit // 4)
+            rest = [one for one in open_ if one.entry[0] not in corrected]
+            displaced = _dots(displaced_by(new, rest, 0 if corrected else excess))
+            is_full = bool(displaced) or (len(votes) > 1 and any(one.mark.full for one in votes))
+            observed = corrected | displaced | expired - _dots(votes)
+            options = statement.options(new.at_us, observed=observed)
+            write = Operation(
+                self._team.space, FACT, name, "write", ({CLAIM: new.entry[1]},), options
             )
-            hits, degraded = [hit.fact for hit in found.hits], found.degraded
-        if len(hits) < HITS_FOR_PROMPTS:
-            # A request such as "Go on" has no word in common with the work so far.
-            hits += await self.facts.get_all(limit=HITS_FOR_PROMPTS)
-        groups = await self._grouped(hits)
-        # An audit reads the findings as of this context, so it has to cover all of them.
-        context = await joined_at(self._session._backend, self._team.space)
-        return replace(prompt_of(groups, budget_tokens, context), degraded=degraded)
+            # A write leaves the equal claims of other authors, even if it has observed them.
+            removal = Operation(self._team.space, FACT, name, "delete", (), Options(observed))
+            steps = [_marked(write, new.mark._replace(full=is_full)), *[removal] * bool(observed)]
+            try:
+                committed = await writer._commit_steps(steps)
+            except SiblingLimit as error:
+                if len(votes) >= limit and not observed:
+                    raise _full(topic or name, "all of higher trust than this one") from error
+                expired = _expiring(error.details["siblings"])
+            else:
+                await self._reopen(held)
+                return Shared(name, new.id, committed)
+        raise _full(topic or name, "and other agents keep taking the room")
 
-    async def _grouped(self, hits: Sequence[Fact]) -> list[list[Fact]]:
-        """Return each hit that holds with its rivals, unless it is the rival of a better hit."""
-        groups, placed = [], set[str]()
-        for fact in hits:
-            if fact.id not in placed and not fact.replaced_by:
-                rivals = await asyncio.gather(*map(self.facts.get, sorted(fact.rivals)))
-                group = fact, *filter(None, rivals)
-                groups.append([await with_origins(self.facts, one) for one in group])
-                placed.update([fact.id, *fact.rivals])
-        return groups
+    async def _fact_id(self, statement: CheckedStatement, topic: str) -> str:
+        """Return the id of a topic, or without one the id under which ``Facts.add`` would write."""
+        name = await self.facts._identify(statement, topic or None)
+        if topic:
+            return name
+        reading = await self.facts._read(name, None)
+        cited = statement.options(0).metadata.get(EVIDENCE, ())
+        await self.facts._check_evidence(cited, reading.context)
+        return (await self.facts._place(statement.claim, name, reading, None))[0]
+
+    def _vote(self, by: _AgentSession, statement: CheckedStatement, held: Sequence[Vote]) -> Vote:
+        """Return the vote that a new finding will be."""
+        memory: Any = self._backend
+        now_us, options = memory.now_us(), by.options
+        after = b"".join(sorted({one.id for one in held}))
+        mark = self._mark(Mark(run=self._run, after=after), held)
+        metadata = {**by.metadata, FINDING: mark.as_value()}
+        stamp = Stamp(0, 0, now_us, options.author, memory.region, options.trust, None, metadata)
+        return vote_of_claim((0, {**statement.claim, "created_at_us": now_us}, stamp))
+
+    def _mark(self, mark: Mark, held: Sequence[Vote]) -> Mark:
+        """Return a mark with a new id, and with the half-life of the team or else of the topic."""
+        trusted = [one for one in held if one.trust >= self._session.options.trust]
+        half_life_ms = self._team.half_life_ms or chosen_half_life_ms(trusted)
+        return mark._replace(id=id_from(self._backend.draw_number()), half_life_ms=half_life_ms)
+
+    async def _reopen(self, held: Claimed | None) -> None:
+        """Contest the findings in other words against which a topic has lost."""
+        for lost in held.fact.verdicts if held else ():
+            if held and lost.relation == REPLACED_BY:
+                # With the operation id of the finding, this commit would count as its retry.
+                facts = self._facts_of(self._writer(operation_id=None))
+                with suppress(UnknownName):  # The other finding has gone meanwhile.
+                    relation = COMPATIBLE if lost.gone else CONFLICTS
+                    await facts.relate(held.fact.id, relation, lost.fact_id)
+
+    # ------------------------------------------------------------------ settling
 
     async def settle(self, topic: str, text: str, *, seen: Iterable[Fact] = ()) -> bool:
-        """Let a text replace the contested findings of a topic or id; return whether none is left.
+        """Let a text replace the other sides of a topic or id; return whether no dispute is left.
 
         If the topic is among the facts that the settler has ``seen``, a finding that has arrived
         since stays contested. Raises ``UnknownName``, or ``ConditionFailed`` if all findings agree.
         """
-        text, fact = _checked(text), (await self._named(topic)).as_conflict()
+        held = await self.topic(topic)
+        known = claims_of(one.as_conflict() for one in seen if one.id == held.id)
+        observed = Observed([one.order[1] for one in known]) if known else None
+        return not await self.is_contested((await self.decide(held, text, observed)).id)
+
+    async def decide(self, topic: Topic, text: str, observed: Observed | None) -> Remembered:
+        """Let a text replace the ``observed`` findings of a topic, by default all of them."""
+        text, fact = _checked(text), topic.claimed[0].fact.as_conflict()
+        name = topic.name or topic.id
         if not fact.contested:
             raise ConditionFailed(
-                f"the topic {topic!r:.60} is not contested", hint="share a finding instead"
+                f"the topic {name!r:.60} is not contested", hint="share a finding instead"
             )
-        known = [one.as_conflict() for one in seen if one.id == fact.id] or [fact]
-        done = await self.facts.resolve(
-            fact.id,
-            expect=_observed(claims_of(known)),
-            text=text,
-            source=SETTLED,
-            about=persons_of(claims_of([fact])),
-            ttl_ms=self._team.ttl_ms,
-        )
-        now = await self.facts.get(done.id)
-        return now is None or not now.as_conflict().contested
+        if any(one.text != text for claimed in topic.claimed for one in claimed.rules):
+            raise ConditionFailed(
+                f"the topic {name!r:.60} has a standing rule, which no settlement changes",
+                hint="settle with the text of the rule, or change the rule by facts.update",
+            )
+        said: Said = {"text": text, "ttl_ms": self._team.ttl_ms}
+        return await self.resolve(topic, None, observed or fact.observed, said)
 
-    async def _named(self, topic: str) -> Fact:
-        if topic := _valid(topic):
-            for key in (topic, normalised(topic)):
-                if fact := await self.facts.get(key=_bounded(key)):
-                    return fact
-            if fact := await self.facts.get(_bounded(topic)):
-                return fact
-        raise UnknownName(
-            f"the team has no finding on the topic {topic!r:.60}",
-            hint="pass the topic as the finding's line shows it",
-        )
+    async def resolve(
+        self, topic: Topic, dot: str | None, observed: Observed, said: Said
+    ) -> Remembered:
+        """Do as ``Facts.resolve``, but keep all findings that agree with the settlement."""
+        listed = topic.claimed[0].fact.as_conflict().observed.dots
+        for one in topic.votes:
+            # ``Facts.resolve`` knows only one claim of each rival.
+            if one.entry[0] == parse_dot(dot) and one.entry[0] not in listed:
+                dot, said = None, {"text": one.text}
+        if said:
+            # The text may repeat any side, so the erasure of each side's user has to take it along.
+            said = {**said, "about": persons_of(claims_of(topic.facts))}
+        if said or not topic.claimed[1:]:
+            said = {**said, "source": SETTLED}
+        prepare = partial(self.as_settlement, topic)
+        return await self.facts._resolve(topic.id, dot, observed, said, prepare)
+
+    def as_settlement(self, topic: Topic, step: Operation, mark: Mark = UNMARKED) -> Operation:
+        """Return a step of ``Facts.resolve``; a claim gets a mark, and leaves equal findings."""
+        if (claim := step.arguments[0].get(CLAIM)) is None or (options := step.options) is None:
+            return step
+        if options.observed is not None:
+            found, said = [one for one in topic.votes if not one.is_settlement], content_of(claim)
+            agreeing = _dots(one for one in found if content_of(one.entry[1]) == said)
+            step = replace(step, options=replace(options, observed=options.observed - agreeing))
+        return _marked(step, self._mark(mark._replace(full=topic.is_partial), topic.votes))
+
+    async def is_contested(self, fact_id: str) -> bool:
+        """Return whether the topic of a fact is a dispute now."""
+        topic = await self.reader().topic(fact_id)
+        return topic is not None and topic.is_contested
+
+
+def _marked(step: Operation, mark: Mark) -> Operation:
+    options = step.options or Options()
+    metadata = {FINDING: mark.as_value(), **options.metadata}
+    return replace(step, options=replace(options, metadata=metadata))
+
+
+def _dots(votes: Iterable[Vote]) -> frozenset[int]:
+    return frozenset([one.entry[0] for one in votes])
+
+
+def _expiring(siblings: Iterable[dict[str, Any]]) -> frozenset[int]:
+    """Return the dots of the claims with an expiry: they take room even when expired."""
+    return frozenset([parse_dot(one["dot"]) or 0 for one in siblings if "expires_at_us" in one])
+
+
+def _full(topic: str, reason: str) -> SiblingLimit:
+    return SiblingLimit(
+        f"the topic {topic!r:.60} is full of findings, {reason}",
+        hint="settle the topic, or raise the node's limits.siblings",
+    )
 
 
 def call_text(tool: str, arguments: object) -> str:
@@ -193,10 +355,6 @@ def value_text(value: object) -> str:
         with suppress(TypeError, ValueError):  # JSON lacks its keys, or it contains itself.
             return json.dumps(value, ensure_ascii=False, sort_keys=True, default=str)
     return "" if value is None else str(value)
-
-
-def _observed(claims: Iterable[Claim]) -> Observed:
-    return Observed([dot for claim in claims if (dot := parse_dot(claim.dot)) is not None])
 
 
 def _valid(text: object) -> str:

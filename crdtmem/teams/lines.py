@@ -1,99 +1,124 @@
-"""Words findings for a prompt: one line for each topic, with agents, regions and times.
+"""Words a topic for a prompt: one line with its sides, and their agents, regions and times.
 
 Invariant: a line never shows one side of a disagreement alone, whatever the trust of the sides and
-the budget. Long texts are shortened evenly, and a line that still does not fit is left out whole.
+the budget. Long texts are shortened evenly, around the places at which they differ.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
+from os.path import commonprefix
 from typing import Final
 
-from crdtmem.api.facts.fact import Claim, Fact
-from crdtmem.api.facts.prompt import BUDGET, Assembled, LeftOut
 from crdtmem.api.facts.quoting import quoted_name, quoted_note, quoted_text
-from crdtmem.api.facts.tokens import about_tokens
+from crdtmem.crdt.findings import SETTLED
+from crdtmem.crdt.sides import FIRST_SIDES
+from crdtmem.crdt.text.counted import counted
 from crdtmem.crdt.text.timestamps import as_text
-from crdtmem.crdt.version_vector import Context
+from crdtmem.teams.paragraph import STANDING_RULE
+from crdtmem.teams.topic import Finding, Topic, count_agents
 
-_MOST_SIDES: Final = 4
-_MOST_AGENTS: Final = 3
-_TEXT_CHARACTERS: Final = (4_000, 1_000, 300, 80)
+TEXT_CHARACTERS: Final = (4_001, 1_000, 300, 80)
 """The lengths that are tried for the texts of a line."""
 
-
-def claims_of(facts: Iterable[Fact]) -> list[Claim]:
-    """Return the claims of some facts: each is the finding of one agent."""
-    return [claim for fact in facts for claim in fact.claims or (fact,)]
-
-
-def persons_of(claims: Iterable[Claim]) -> list[str]:
-    """Return the users from whose conversations some findings come."""
-    return sorted({person for claim in claims for person in claim.about})
+_MOST_AGENTS: Final = 3
+_MOST_SPELLINGS: Final = 3
+_MOST_EVIDENCE: Final = 3
+_EVIDENCE_CHARACTERS: Final = 300
 
 
-def prompt_of(
-    groups: Sequence[Sequence[Fact]], budget_tokens: int, context: Context | None
-) -> Assembled:
-    """Return the lines that fit into a budget. Each group is a fact, followed by its rivals."""
-    lines: list[str] = []
-    shown: list[Sequence[Fact]] = []
-    left_out: list[LeftOut] = []
-    room, is_cut = budget_tokens, False
-    for group in groups:
-        # A long result of a tool must not hide the findings behind it.
-        fair = room if group is groups[-1] else room // 2
-        forms = [_line(group, length) for length in _TEXT_CHARACTERS]
-        line = next((one for one in forms if about_tokens(f"{one}\n") <= fair), forms[-1])
-        if (size := about_tokens(f"{line}\n")) > room:
-            left_out += [LeftOut(fact.id, str(fact), BUDGET) for fact in group]
-            continue
-        is_cut = is_cut if lines else line != forms[0]
-        lines.append(line)
-        shown.append(group)
-        room -= size
-    text = "\n".join(lines)
-    return Assembled(
-        text,
-        about_tokens(text),
-        [group[0] for group in shown],
-        context,
-        skipped=len(left_out),
-        cut=is_cut,
-        quoted=[rival for group in shown for rival in group[1:]],
-        left_out=left_out,
-    )
+def first_sides(topic: Topic) -> range:
+    """Return the positions of the sides that a prompt shows."""
+    return range(min(len(topic.sides), FIRST_SIDES))
 
 
-def _line(group: Sequence[Fact], length: int) -> str:
-    head = group[0]
-    sides: dict[tuple[str | None, str], list[Claim]] = {}
-    for fact in group:
-        for claim in sorted(claims_of([fact]), key=lambda one: (one.trust, one.order))[::-1]:
-            sides.setdefault((claim.subject, str(claim)), []).append(claim)
-    first, *others = sides.values()
-    notes = [_origin(first) + (", contested" if others else "")]
-    for side in others[: _MOST_SIDES - 1]:
-        said = _statement(side[0], length, with_topic=side[0].subject != head.subject)
-        notes.append(f"contradicted by: {quoted_note(said)}, {_origin(side)}")
-    if len(sides) > _MOST_SIDES:
-        notes.append(f"and by {len(sides) - _MOST_SIDES} more")
-    if others and not head.subject:
-        notes.append(f"topic: {head.id}")
-    return f"- {quoted_text(_statement(first[0], length, with_topic=True))} ({'; '.join(notes)})"
+def line_of(topic: Topic, length: int = TEXT_CHARACTERS[0]) -> str:
+    """Return the line of a topic in a prompt, with texts of at most a length."""
+    if length not in topic.lines:
+        topic.lines[length] = worded(topic, length, first_sides(topic))
+    return topic.lines[length]
 
 
-def _statement(claim: Claim, length: int, *, with_topic: bool) -> str:
-    text = str(claim) if len(str(claim)) <= length else f"{str(claim)[:length]}…"
-    return f"{claim.subject}: {text}" if with_topic and claim.subject else text
+def worded(topic: Topic, length: int, shown: Sequence[int], *, cites: bool = False) -> str:
+    """Return a line with some sides, beginning with the leader; ``cites`` adds their evidence."""
+    findings = {at: topic.findings[at] for at in shown}
+    if topic.rule is not None:
+        findings[0] = [one for one in findings[0] if one.order[1] == topic.rule.entry[0]]
+    subject, texts = findings[0][0].subject, [str(side[0]) for side in findings.values()]
+    statements, notes = [], []
+    for at, side in findings.items():
+        # Half of a rule may say the opposite of the whole.
+        is_whole = topic.rule is not None and not at
+        text = str(side[0]) if is_whole else _cut(str(side[0]), texts, length)
+        has_topic = side[0].subject and (not at or side[0].subject != subject)
+        statements.append(f"{side[0].subject}: {text}" if has_topic else text)
+        origin = _origin(topic, side) + (", contested" if not at and topic.is_contested else "")
+        notes.append(
+            f"{_label(topic, side[0])}: {quoted_note(statements[-1])}, {origin}" if at else origin
+        )
+        notes += _details(side, length, cites=cites)
+    if rest := [side for at, side in enumerate(topic.sides) if at not in findings]:
+        age = "earlier" if all(side.is_earlier for side in rest) else "more"
+        found = counted(sum(len(side.votes) for side in rest), "finding")
+        notes.append(f"and {counted(len(rest), f'{age} side')} with {found}")
+    if topic.is_contested and not topic.name:
+        notes.append(f"topic: {topic.id}")
+    start = "- " if topic.rule is None else STANDING_RULE
+    return f"{start}{quoted_text(statements[0])} ({'; '.join(notes)})"
 
 
-def _origin(agreeing: Sequence[Claim]) -> str:
-    """Return the agents and regions of equal findings, and the time and source of the first."""
-    names = [" in ".join(filter(None, (one.author, one.region))) for one in agreeing]
-    agents = [*map(quoted_name, dict.fromkeys(names))]
-    if len(agents) > _MOST_AGENTS:
-        agents[_MOST_AGENTS:] = [f"{len(agents) - _MOST_AGENTS} more"]
-    first = agreeing[0]
-    parts = *agents, as_text(first.recorded_at_us)[:16], quoted_name(first.source or "")
+def _label(topic: Topic, finding: Finding) -> str:
+    """Return the relation of a side to the leader. Of many sides, some may agree in other words."""
+    if finding.earlier:
+        return "earlier"
+    is_pair = sum(not side.is_earlier for side in topic.sides) == 2
+    return "contradicted by" if is_pair or topic.claimed[1:] else "also said"
+
+
+def _cut(text: str, others: Sequence[str], length: int) -> str:
+    """Return a text, or its parts around the first and last place where another text leaves it."""
+    if len(text) <= length:
+        return text
+    forks = [len(commonprefix([text, one])) for one in others if one != text] or [0]  # noqa: RUF071
+    places = [min(forks)] if max(forks) - min(forks) < length // 3 else [min(forks), max(forks)]
+    size, cut, end = length // len(places), "", 0
+    for place in places:
+        start = max(end, min(place - size // 2, len(text) - size))
+        cut += "…" * (start > end) + text[start : start + size]
+        end = start + size
+    return cut + "…" * (end < len(text))
+
+
+def _origin(topic: Topic, side: Sequence[Finding]) -> str:
+    """Return the count and the names of a side's agents, and the time and source of the first."""
+    first, counted_side = side[0], topic.sides[side[0].side]
+    names = [*dict.fromkeys(map(agent_text, side))]
+    parts, agents = [*map(quoted_name, names[:_MOST_AGENTS])], count_agents(counted_side)
+    least = "at least " if topic.is_partial else ""
+    if names[_MOST_AGENTS:]:
+        parts[1:] = [f"{least}{counted(agents, 'agent')} in all"]
+    found = len({(one.voter, one.id) for one in counted_side.votes if not one.is_settlement})
+    if found > len(names) and len(side) > 1:
+        parts.append(least + counted(found, "finding"))
+    parts += as_text(first.recorded_at_us)[:16], quoted_name(first.source or "")
     return ", ".join(filter(None, parts))
+
+
+def agent_text(finding: Finding) -> str:
+    """Return the agent and the region of a finding, and the author if that has another name."""
+    text = " in ".join(filter(None, (finding.finder, finding.region)))
+    return text if finding.author in ("", finding.finder) else f"{text} via {finding.author}"
+
+
+def _details(side: Sequence[Finding], length: int, *, cites: bool) -> list[str]:
+    """Return the notes on a side's other spellings, since case may matter, and on its evidence."""
+    first, *others = dict.fromkeys([str(one).rstrip(". ") for one in side])
+    notes = [
+        f"also written: {quoted_note(_cut(one, [first], length))}"
+        for one in others[: _MOST_SPELLINGS - 1]
+    ]
+    # The evidence of a settlement is the dots of its findings, which tell a model nothing.
+    sources = [one for one in side if cites and one.source != SETTLED]
+    evidence = [*dict.fromkeys(cited for one in sources for cited in one.evidence)]
+    shown = [_cut(one, (), max(length, _EVIDENCE_CHARACTERS)) for one in evidence[:_MOST_EVIDENCE]]
+    return notes + [f"evidence: {quoted_note(one)}" for one in shown]

@@ -4,22 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import KW_ONLY, dataclass
-from typing import Final
 
 from crdtmem.api.facts import Fact
 from crdtmem.api.facts.claim_input import Said
 from crdtmem.api.facts.judging import PairJudge
 from crdtmem.api.places import space_name
+from crdtmem.common.older_pickles import reads_older_pickles
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.findings import TEAMS, is_team_name
 from crdtmem.errors import InvalidValue
-
-TEAMS: Final = "teams"
-"""The first label of each team's space; the second is the team's name."""
 
 Rule = Callable[[Fact], Awaitable[Said | None] | Said | None]
 """Returns the fields that hold in place of a contested finding, or ``None`` to leave it open."""
 
 
+@reads_older_pickles
 @dataclass(frozen=True, slots=True)
 class Team:
     """A team whose agents share their findings: pass it as ``team`` to ``AgentMemory``.
@@ -55,15 +54,21 @@ class Team:
     from_users: bool = False
     """Whether a conversation with a user may add findings, which other users' agents then read."""
     rule: Rule | None = None
-    """Settles contested findings in the background, as the rule of ``Facts.settle`` does."""
+    """Settles contested findings in the background, with a ``Finding`` for each vote."""
     judge: PairJudge | None = None
     """Compares findings of different topics in place of the extractor, such as a ``ModelJudge``."""
     handover_ms: int = 2_000
     """How long a prompt waits for the writes that a hand-over's token names."""
+    half_life_ms: int | None = None
+    """The age at which a finding weighs half as much as the newest; by default an hour.
+
+    It is stored with this program's findings, and so counts for every reader of their topics.
+    """
+    by_record: bool = False
+    """Whether to weigh each agent by how often it has agreed with the others on other topics."""
 
     def __post_init__(self) -> None:
-        is_name = isinstance(self.name, str) and self.name.strip() and "/" not in self.name
-        self._require("name", bool(is_name), "a non-empty text without a slash")
+        self._require("name", is_team_name(self.name), "a non-empty text without a slash")
         space_name(self.space)
         for field in ("learn_from", "settlers"):
             names = getattr(self, field)
@@ -71,12 +76,14 @@ class Team:
             are_names = is_list and all(isinstance(one, str) for one in names)
             self._require(field, are_names, "a list of names")
             object.__setattr__(self, field, tuple(names))
-        for field in ("handover_ms",) if self.ttl_ms is None else ("handover_ms", "ttl_ms"):
+        given = [one for one in ("ttl_ms", "half_life_ms") if getattr(self, one) is not None]
+        for field in ("handover_ms", *given):
             value = getattr(self, field)
             self._require(field, type(value) is int and value > 0, "a whole number above 0")
         is_share = isinstance(self.share, float) and 0 < self.share < 1
         self._require("share", is_share, "a number above 0 and below 1")
-        self._require("from_users", isinstance(self.from_users, bool), "True or False")
+        for field in ("from_users", "by_record"):
+            self._require(field, isinstance(getattr(self, field), bool), "True or False")
         for field in ("rule", "judge"):
             value = getattr(self, field)
             self._require(field, value is None or callable(value), "a function")

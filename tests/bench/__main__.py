@@ -25,6 +25,7 @@ SUITES = (
     "facts",
     "recall",
     "prompts",
+    "conflicts",
     "simulator",
     "gossip",
     "fleet",

@@ -93,6 +93,14 @@ def _found(run: str, name: str, field: str = "value") -> str:
     return f"{1 - row_of(run, name)[field]:.2f}"
 
 
+def _disagreements() -> Lines:
+    yield "crdtmem", "last write wins", "most frequent text"
+    rows = [
+        row_of("conflicts", f"first value is wrong @ {one}") for one in ("last write", "majority")
+    ]
+    yield figure(rows[0]["value"], "%"), *(figure(one["peer_value"], "%") for one in rows)
+
+
 def _locomo() -> Lines:
     tops = 1, 5, 10, 20
     yield "search by", *(f"top {top}" for top in tops)
@@ -261,6 +269,7 @@ def growth_picture() -> str:
 FIGURES: Final[dict[str, Callable[[], Lines]]] = {
     **{name: partial(_chosen, name) for name in _CHOSEN},
     "suites": _suites,
+    "disagreements": _disagreements,
     "locomo": _locomo,
     "changing": _changing,
     "languages": partial(_languages, "recall", "static"),

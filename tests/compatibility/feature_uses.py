@@ -88,6 +88,11 @@ USES = {
         lambda _, space: space.policy().resolver,
         "merge",
     ),
+    "resolver-support": Use(
+        lambda _, space: space.set_policy(_policy(resolver="support")),
+        lambda _, space: space.policy().resolver,
+        "support",
+    ),
     "resolvers-by-trust": Use(
         lambda _, space: space.set_policy(_policy(trust_ordered=True)),
         lambda _, space: space.policy().resolver_version,

@@ -78,7 +78,10 @@ ADDED = named(f"""
 AgentMemory: space
 Conversation: aforget awithdraw forget turn user withdraw
 DeletedFacts: linked linked_left
-Memories: index_in tagged withdrawn
+Finding
+Finding: earlier finder side {" ".join(one[6:] for one in RELEASED if one.startswith("Claim."))}
+Team: by_record half_life_ms
+Memories: index_in silent_regions tagged withdrawn
 Message Turn
 Message: at_us id role text
 Proposal: weak

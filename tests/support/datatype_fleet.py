@@ -66,6 +66,9 @@ class HarnessReader:
             if entry[2].expires_at_us is None or entry[2].expires_at_us > self.now_us
         )
 
+    def weighs_claims(self, predicate: str | None) -> bool:
+        return False
+
     def resolve(self, entries: tuple[Entry, ...], predicate: str | None = None) -> Any:
         """Return the latest value."""
         return DEFAULT_RESOLVER.resolve(entries)

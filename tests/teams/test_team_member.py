@@ -6,7 +6,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from crdtmem import AgentMemory, InvalidValue, NewFact, SiblingLimit, Team, connect_sync
+from crdtmem import AgentMemory, InvalidValue, NewFact, Team, connect_sync
 from crdtmem.testing import Regions
 from tests.support.processes import NodeProcess
 
@@ -165,16 +165,6 @@ def test_topic_takes_any_number_of_confirmations(fleet):
         eu.of(author=f"scout {number}").share("open", topic="port")
     (line,) = lines(eu)
     assert "scout 69" in line
-
-
-@pytest.mark.slow
-def test_full_topic_refuses_a_finding_and_drops_none(fleet):
-    eu, _ = fleet()
-    for number in range(64):
-        eu.of(author=f"scout {number}").share(f"has {number} cranes", topic="port")
-    with pytest.raises(SiblingLimit):
-        eu.of().share("has no cranes", topic="port")
-    assert "and by 60 more" in lines(eu)[0]
 
 
 def test_agents_of_one_name_in_two_regions_keep_their_findings(regions, fleet):

@@ -35,7 +35,7 @@ _MARKED: Final = re.compile(r"(<!-- table (\w+) -->\n).*?(<!-- end -->)", re.DOT
 _LIMITS: Final = ("limits.", "admission.")
 _TOPICS: Final = {
     **dict.fromkeys(("many", "blob", "files", "spaces"), "Values and spaces"),
-    **dict.fromkeys(("facts", "instructions", "index"), "Facts and recall"),
+    **dict.fromkeys(("facts", "teams", "instructions", "index"), "Facts and recall"),
     **dict.fromkeys(("tasks", "groups", "feeds", "durable streams"), "Tasks, groups and feeds"),
     **dict.fromkeys(("node", "admin"), "Status and administration"),
     **dict.fromkeys(("pages", "about"), "Pages and descriptions"),

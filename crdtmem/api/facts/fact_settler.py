@@ -153,18 +153,27 @@ class FactSettler(Settler[str, Fact]):
         claims = tuple(deepcopy(side.value) for side in shown)
         return replace(contest.conflict, contested=True, claims=claims)
 
+    def _sources(self, contest: Contest[Fact], shown: list[EntryView]) -> list[EntryView]:
+        """Return the entries whose claims the rule gets."""
+        return shown
+
+    def _finished(self, contest: Contest[Fact], step: Operation) -> Operation:
+        """Return the write of a settlement's claim as it is committed."""
+        return step
+
     async def _write(self, contest: Contest[Fact], shown: list[EntryView], answer: Said) -> None:
         if not isinstance(answer, Mapping):
             raise InvalidValue(
                 f"a rule for facts must return a dict or None, not {answer!r:.60}",
                 hint='return the fields that hold, such as {"text": …} or {"object": …}',
             )
+        sources = self._sources(contest, shown)
 
         def as_settlement(step: Operation) -> Operation:
             options = replace(step.options or Options(), made_from=contest.context)
             if (claim := step.arguments[0].get(CLAIM)) is None:
                 return replace(step, options=options)
-            chosen = [side for side in shown if _content(side) == content_of(claim)]
+            chosen = [side for side in sources if _content(side) == content_of(claim)] or sources
             # ``resolve`` has taken the persons of the claim that readers saw, which may have lost.
             metadata = {name: one for name, one in options.metadata.items() if name != SUBJECTS}
             if "about" in answer:
@@ -172,13 +181,13 @@ class FactSettler(Settler[str, Fact]):
             marked = settlement_options(replace(options, metadata=metadata), shown, chosen)
             if "ttl_ms" in answer:
                 marked = replace(marked, expires_at_us=options.expires_at_us)
-            return replace(step, options=marked)
+            return self._finished(contest, replace(step, options=marked))
 
         fact = contest.conflict.as_conflict()
         fields: Any = dict(answer)
         dot = fields.pop("dot", None)
         if dot is not None and parse_dot(dot) not in fact.observed.dots:
-            fields = {**_statement_of(dot, shown), **fields}
+            fields = {**_statement_of(dot, sources), **fields}
             dot = None
         await self._facts._resolve(fact.id, dot, fact.observed, fields, as_settlement)
 

@@ -18,10 +18,10 @@ from crdtmem.api.facts.linked import SPARED, WITHDRAWN, cited_ids, highest_trust
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.versions import Version
 from crdtmem.crdt.datatypes.fact import CLAIM, DECISION, FactType
+from crdtmem.crdt.entries import UNDOES
 from crdtmem.crdt.turns import LEARNED_FIELD, listed_in
 from crdtmem.crdt.verdicts import REPLACED_BY
 from crdtmem.errors import HistoryGap, UnknownName
-from crdtmem.replica.transaction import UNDOES
 
 _MOST_VERSIONS: Final = 1_000
 

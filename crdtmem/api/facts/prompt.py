@@ -353,8 +353,13 @@ def shortened(fact: Fact, tokens: int) -> Fact:
 
 def _other_claims(fact: Fact) -> tuple[Claim, ...]:
     """Return the claims that a resolver has passed over, although they have as much trust."""
-    other = {str(one): one for one in fact.claims if fact.contested and one.trust >= fact.trust}
-    return tuple([one for said, one in other.items() if said != str(fact)][:_MOST_QUOTED])
+    claims = [one for one in fact.claims if fact.contested and one.trust >= fact.trust]
+    other = {str(one): one for one in claims if str(one) != str(fact)}
+    if len(other) > _MOST_QUOTED:
+        from crdtmem.api.facts.claim_order import by_support
+
+        other = {said: other[said] for said in map(str, by_support(claims)) if said in other}
+    return tuple(other.values())[:_MOST_QUOTED]
 
 
 class _Draft:

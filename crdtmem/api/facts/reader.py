@@ -557,6 +557,7 @@ class FactsRead:
         """Return the contested facts, whose ``claims`` differ; ``resolve`` settles one.
 
         Facts that conflict by a verdict are listed once: as the later one, with the claims of all.
+        A team's topic is left out if its findings differ only in spelling, or as older news.
 
         The filter ``{"conflict": True}`` selects the same facts, whereas ``{"contested": True}``
         ignores verdicts. Other reads return each fact separately; pass

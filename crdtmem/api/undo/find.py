@@ -5,6 +5,9 @@ the change feed does. If a part of the period came in a snapshot, the undo is re
 another member can do all of it. Where the history has expired, a search finds the author's live
 entries, and a warning says that the rest is unknown.
 
+Neither index nor feed knows the agents behind an API key. So an undo that names a team's space
+visits every topic that has changed in the period.
+
 A node that is catching up gets writes of the period while the undo runs. So an undo begins at the
 context of ``caught_up``, and is complete only if ``has_late_writes`` is false at its end.
 """
@@ -21,12 +24,13 @@ from crdtmem.api.holders import members_hint
 from crdtmem.api.undo.writes import AuthorWrites
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
-from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.datatypes.codes import FACT, REGISTER
+from crdtmem.crdt.findings import is_team_space
 from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, Policy, policy_key, policy_space
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Forbidden, HistoryGap, LimitExceeded
-from crdtmem.replica.changes import Part
+from crdtmem.replica.changes import Change, Part
 
 Progress = Callable[[int, int | None], None]
 """Takes the number of keys that are done, and of all keys, ``None`` while they are counted."""
@@ -78,7 +82,7 @@ async def has_late_writes(
     author, since_us = writes.author, writes.since_us
     keys, reached = await memory.written_keys(space, author, since_us, writes.until, 1)
     end = await memory.joined()
-    after = writes.until if keys or reached is None else reached
+    after = writes.until if keys or reached is None or is_team_space(space) else reached
     if end <= after:
         return False
     try:
@@ -86,11 +90,23 @@ async def has_late_writes(
             while not end <= feed.cursor:
                 part = await feed.next()
                 for one in part.changes if isinstance(part, Part) else ():
-                    if one.author == author and since_us <= one.time_us < began_us:
+                    is_late = since_us <= one.time_us < began_us
+                    if is_late and await _is_by_author(memory, writes, one):
                         return True
     except HistoryGap:
         return True
     return False
+
+
+async def _is_by_author(memory: InternalBackend, writes: AuthorWrites, change: Change) -> bool:
+    if change.author == writes.author or not _is_of_topic(change, change.space):
+        return change.author == writes.author
+    entries = (await memory.read(change.space, FACT, change.key)).siblings
+    return any(one.dot == change.dot and writes.is_writer_of(one) for one in entries)
+
+
+def _is_of_topic(change: Change, space: SpaceName | None) -> bool:
+    return change.datatype == "fact" and is_team_space(space)
 
 
 async def find_keys(
@@ -115,14 +131,14 @@ async def find_keys(
         keys, reached = await memory.written_keys(*asked)
         _add(keys, writes, found.keys)
         report(len(found.keys), None)
-        if reached is not None and writes.until <= reached:
+        if reached is not None and writes.until <= reached and not is_team_space(space):
             break
         try:
             async with await memory.changes(space, after=after, redacted=True) as feed:
                 while not writes.until <= feed.cursor:
                     part = await feed.next()
                     if isinstance(part, Part):
-                        _add_keys_from_feed(part, writes, found.keys)
+                        _add_keys_from_feed(part, writes, space, found.keys)
                         report(len(found.keys), None)
                     after = feed.cursor
         except HistoryGap as gap:
@@ -186,11 +202,14 @@ async def _find_policies(
                 found.cut[governed] = None
 
 
-def _add_keys_from_feed(part: Part, writes: AuthorWrites, found: dict[Key, None]) -> None:
+def _add_keys_from_feed(
+    part: Part, writes: AuthorWrites, space: SpaceName | None, found: dict[Key, None]
+) -> None:
     keys = [
         (change.space, change.key, DATATYPES[change.datatype].code)
         for change in part.changes
-        if change.author == writes.author and change.time_us >= writes.since_us
+        if change.author == writes.author or _is_of_topic(change, space)
+        if change.time_us >= writes.since_us
     ]
     _add(keys, writes, found)
 
@@ -217,5 +236,7 @@ async def _add_live_keys(
     """
     for one in await memory.mentions(author=writes.author, since=writes.since_us, space=space):
         found.keys[one.space, one.key, DATATYPES[one.datatype].code] = None
+    if space and is_team_space(space):
+        _add([(space, key, FACT) for key in await memory.keys(space, FACT)], writes, found.keys)
     found.cut[space or ()] = None
     return Context.of(gap.details["resume"])

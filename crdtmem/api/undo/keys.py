@@ -32,11 +32,10 @@ from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.datatypes.running_totals import RunningTotals
 from crdtmem.crdt.datatypes.set import AddWinsSet, RemoveWinsSet
 from crdtmem.crdt.datatypes.stream import EVENT, StreamType
-from crdtmem.crdt.entries import Field, pack_dot, parse_dot
+from crdtmem.crdt.entries import UNDOES, Field, pack_dot, parse_dot
 from crdtmem.errors import HistoryGap, LimitExceeded
 from crdtmem.replica.log_page import cursor_text
 from crdtmem.replica.place_operations import Place
-from crdtmem.replica.transaction import UNDOES
 
 if TYPE_CHECKING:
     from crdtmem.api.undo.documents import DocumentHistory

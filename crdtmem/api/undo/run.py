@@ -41,6 +41,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, pack
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.entries import UNDOES
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_space
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.space_names import space_text
@@ -62,7 +63,7 @@ from crdtmem.replica.tasks import (
     latest_request,
     latest_task,
 )
-from crdtmem.replica.transaction import UNDOES, Committed, Transaction, WriteOptions
+from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
 
 CUT: Final = "the history begins later: what the author deleted or counted before it may stay"
 """The warning for a space whose history is cut within the period."""

@@ -14,19 +14,23 @@ from typing import Any, Final, NamedTuple
 from crdtmem.api.versions import Version
 from crdtmem.crdt.codec import freeze, pack
 from crdtmem.crdt.entries import (
+    AUTHOR_KIND,
     OPERATION_ID,
     ORIGIN,
     RESCUE,
     RESCUED,
     SUBJECTS,
+    UNDOES,
     parse_dot,
     unpack_dot,
 )
+from crdtmem.crdt.findings import finder_in, for_copy
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidToken
-from crdtmem.replica.transaction import UNDOES, Operation, Options
+from crdtmem.replica.read_results import EntryView
+from crdtmem.replica.transaction import Operation, Options
 
-_NOT_RESTORED: Final = frozenset({UNDOES, ORIGIN, RESCUED, OPERATION_ID, RESCUE})
+_NOT_RESTORED: Final = frozenset({UNDOES, ORIGIN, RESCUED, OPERATION_ID, RESCUE, AUTHOR_KIND})
 """Metadata that a value does not keep when it is written again."""
 
 
@@ -43,10 +47,15 @@ class AuthorWrites:
     def include(self, version: Version) -> bool:
         """Return whether a version is one of these writes."""
         return (
-            version.author == self.author
+            self.is_writer_of(version)
             and version.physical_us >= self.since_us
             and self.until.vector.covers(dot_of(version))
         )
+
+    def is_writer_of(self, entry: EntryView) -> bool:
+        """Return whether an entry names the author as its author, or as the agent behind that."""
+        is_found_by = finder_in(entry.metadata) == self.author and UNDOES not in entry.metadata
+        return is_found_by or entry.author == self.author
 
     def unknown(self, missing: Iterable[Sequence[int]]) -> list[Sequence[int]]:
         """Return those of some missing ranges of deltas that may be later than the moment."""
@@ -195,7 +204,10 @@ def restore_options(version: Version, observed: frozenset[int] | None, *, exactl
         observed=observed,
         conditional=exactly,
         expires_at_us=version.expires_at_us,
-        metadata={**kept, ORIGIN: origin_of(version)},
+        metadata={
+            **for_copy(kept, version.physical_us, version.region),
+            ORIGIN: origin_of(version),
+        },
     )
 
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import abstractmethod
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
@@ -37,6 +37,7 @@ from crdtmem.replica.read_results import Conflict, Reading, late_updates
 # Imported by the methods that need them, so that programs which only read and write start faster.
 if TYPE_CHECKING:
     from crdtmem.api.facts.search_query import RecallPage, RecallQuery
+    from crdtmem.api.team_survey import RecordRow, Survey
     from crdtmem.api.versions import KeyHistory
     from crdtmem.crdt.streams.event import EventsRead
     from crdtmem.replica.facts.index import FactPage, FactQuery
@@ -382,6 +383,21 @@ class VerbReads(InternalBackend):
     async def _member_ids(self, space: SpaceName) -> frozenset[int] | None:
         with UNLESS_UNKNOWN:
             return frozenset(await self._answer("member_ids", space))
+        return None
+
+    async def _team_survey(self, space: SpaceName, question: str) -> Survey | None:
+        from crdtmem.api.wire.surveys import decode_survey
+
+        with UNLESS_UNKNOWN:
+            _, (survey, _) = await self._items("team_survey", space, question)
+            return decode_survey(survey)
+        return None
+
+    async def _team_records(
+        self, space: SpaceName, agents: Sequence[tuple[str, str]]
+    ) -> Sequence[RecordRow] | None:
+        with UNLESS_UNKNOWN:
+            return (await self._items("team_records", space, tuple(agents)))[0]
         return None
 
     async def streams_with_key(self, space: SpaceName, key: str) -> list[str]:

@@ -208,6 +208,13 @@ def _dots(dots: Any) -> Any:
     return dots
 
 
+def _pairs(listed: Any) -> Any:
+    fits = type(listed) is tuple and len(listed) <= MOST_NAMES
+    fits = fits and all(type(one) is tuple and [*map(type, one)] == [str, str] for one in listed)
+    require(fits, "a list of pairs of names")
+    return listed
+
+
 def _names(listed: Any) -> frozenset[str]:
     fits = type(listed) in (list, tuple) and len(listed) <= MOST_NAMES
     require(fits and all(type(one) is str for one in listed), "a list of names")
@@ -540,6 +547,13 @@ _DECLARED: Final = (
          answer="[[whether the message is new, the turn's first context, prompt or nil, whether "
          "the earlier prompt holds], outcome or nil, context]; `commit` is nil or the body of that "
          "verb, and needs its rights", no_route="it only saves a client round trips"),
+    Verb("team_survey", Access.SPACE, Routing.SPACE, _SPACE, Arg("question", TEXT), context_at=1,
+         answer="[[standing rules, related topics, other topics, the number of further rules, "
+         "resolver, degraded, a map from silent regions to milliseconds], context]; a topic is "
+         "[id, version, excerpt]", asked_by="findings_prompt"),
+    Verb("team_records", Access.SPACE, Routing.SPACE, _SPACE, Arg("agents", Form(_pairs)),
+         answer="events [[author, agent, agreed, disagreed], …] of these pairs of author and "
+         "agent, or without any of the longest records", asked_by="findings_records"),
     Verb("index", Access.INDEX, Routing.SPACE_OR_NODE, _ALL, Arg("action", TEXT),
          answer="events [done, total], then reports; the action is `status`, `verify`, `repair` or "
          "`rebuild`; with `languages`, a `space` and a `model` for each sampled space whose "

@@ -189,6 +189,9 @@ class Reader(Protocol):
     def live(self, slot: Slot | None) -> tuple[Entry, ...]:
         """Return the slot's entries that have not expired, in dot order."""
 
+    def weighs_claims(self, predicate: str | None) -> bool:
+        """Return whether the resolver for facts is ``support``, which needs whole claims."""
+
     def resolve(self, entries: tuple[Entry, ...], predicate: str | None = None) -> Any:
         """Return the (frozen) value that the space's resolver gives for one or more siblings.
 

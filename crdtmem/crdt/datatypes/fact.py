@@ -41,6 +41,7 @@ from crdtmem.crdt.entries import (
 from crdtmem.crdt.fact_ids import is_id_of_statement, is_same_statement, normalised
 from crdtmem.crdt.moves import first_dot, first_position, is_of_move, without_pending
 from crdtmem.crdt.resolvers.base import recency
+from crdtmem.crdt.resolvers.support import best_supported_claim
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.text.spelling import held_form, same_text
 from crdtmem.crdt.turns import MESSAGE
@@ -90,9 +91,11 @@ CLAIM_NAMES: Final = frozenset(CONTENT) | _ORIGIN
 _NAMED: Final = frozenset({"subject", "predicate", *SCOPES})
 """The names whose values are looked up in any Unicode form: see ``FactType.in_held_forms``."""
 
+MOST_SUPPORTERS: Final = 16
+"""The equal claims of other authors that a write leaves of those that it has observed."""
+
 _PARTS: Final = frozenset({CLAIM, "tags", "metadata", VERDICTS, DECISION})
 _LABEL_BYTES: Final = 512
-_SUPPORTERS: Final = 16
 _TIME_RANGE: Final = range(-(1 << 62), 1 << 62)
 
 
@@ -245,8 +248,8 @@ class FactType(NestedType):
         agreeing = [
             e for e in held if content_of(e[1]) == said and not same_text(e[2].author, view.author)
         ]
-        # At most ``_SUPPORTERS`` equal claims stay, so that they never fill the limit on siblings.
-        kept = {entry[0] for entry in sorted(agreeing, key=recency)[-_SUPPORTERS:]}
+        # Only some equal claims stay, so that they never fill the limit on siblings.
+        kept = {entry[0] for entry in sorted(agreeing, key=recency)[-MOST_SUPPORTERS:]}
         if _is_add_without_key(view, claim, changes.get(DECISION)):
             kept.update([entry[0] for entry in held if not is_same_statement(claim, entry[1])])
         return view.supersede([entry for entry in held if entry[0] not in kept])
@@ -326,7 +329,7 @@ class FactType(NestedType):
         if place is None or not entries:
             return None
         claim, entry = shown_claim(entries, reader)
-        shown = _with_provenance(claim, entry)
+        shown = with_provenance(claim, entry)
         if len(entries) == 1:
             author = entry[2].author
             shown["authors"], shown["contested"] = [author] if author else [], False
@@ -335,7 +338,7 @@ class FactType(NestedType):
             agreeing = [e for e in entries if content_of(e[1]) == said]
             shown["authors"] = sorted({e[2].author for e in agreeing if e[2].author})
             shown["contested"] = len(agreeing) < len(entries)
-            shown["claims"] = [_with_provenance(e[1], e) for e in sorted(entries, key=first_dot)]
+            shown["claims"] = [with_provenance(e[1], e) for e in sorted(entries, key=first_dot)]
         shown["tags"], shown["metadata"] = [], {}
         if len(place) > 1:
             _add_labels(shown, place, reader)
@@ -509,6 +512,9 @@ def shown_claim(entries: tuple[Entry, ...], reader: Reader) -> tuple[dict[str, A
     newest = max(competing, key=recency)
     if not _differ(competing):
         return newest[1], newest
+    if reader.weighs_claims(newest[1].get("predicate")):
+        chosen = best_supported_claim(competing)
+        return chosen[1], chosen
     values = tuple([(dot, _value_of(claim), stamp) for dot, claim, stamp in competing])
     resolved = reader.resolve(values, newest[1].get("predicate"))
     packed = pack(resolved)
@@ -529,10 +535,13 @@ def _value_of(claim: Mapping[str, Any]) -> Any:
 
 
 def _differ(entries: tuple[Entry, ...]) -> bool:
-    return len(entries) > 1 and len({content_of(entry[1]) for entry in entries}) > 1
+    if len(entries) < 2:
+        return False
+    first = content_of(entries[0][1])
+    return any(content_of(entry[1]) != first for entry in entries[1:])
 
 
-def _with_provenance(claim: Mapping[str, Any], entry: Entry) -> dict[str, Any]:
+def with_provenance(claim: Mapping[str, Any], entry: Entry) -> dict[str, Any]:
     """Return a copy of a claim with the author, origin, time and certainty of its entry."""
     stamp = entry[2]
     said = {

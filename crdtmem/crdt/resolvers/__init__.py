@@ -22,6 +22,7 @@ from crdtmem.crdt.resolvers.pick_one import (
     most_confident,
     most_trusted,
 )
+from crdtmem.crdt.resolvers.support import best_supported
 from crdtmem.errors import UnknownName
 
 __all__ = [
@@ -29,6 +30,7 @@ __all__ = [
     "DEFAULT_RESOLVER",
     "MERGE",
     "RESOLVERS",
+    "SUPPORT",
     "Resolve",
     "Resolver",
     "find_resolver",
@@ -38,6 +40,9 @@ __all__ = [
 
 MERGE: Final = "merge"
 """The resolver for which a node records the changes of names: see ``crdt.name_changes``."""
+
+SUPPORT: Final = "support"
+"""The resolver that orders claims as a team does: see ``crdt.sides``."""
 
 _ORDER: Final = "in the order None, bool, number, text, bytes, list, dict"
 _THEN_LATEST: Final = "; the latest wins a tie"
@@ -51,6 +56,13 @@ _TABLE: Final = (
     Resolver("most_trusted", 1, most_trusted, f"the value of the highest trust{_THEN_LATEST}"),
     Resolver("most_confident", 1, most_confident, f"that of the highest confidence{_THEN_LATEST}"),
     Resolver("majority", 1, majority, f"the value that most authors gave{_THEN_LATEST}"),
+    Resolver(
+        SUPPORT,
+        1,
+        best_supported,
+        "the value with the best support by trust, authors, words and age",
+        "resolver-support",
+    ),
     Resolver(MERGE, 1, merge, "each name of a dict as it was changed last", "resolver-merge"),
     Resolver("manual", 1, manual, "nothing until an author decides, unless all values are equal"),
 )

@@ -30,6 +30,18 @@ def span_text(microseconds: int) -> str:
     return f"{seconds} s" if seconds < 120 else f"{seconds // 60} min"
 
 
+def duration_text(microseconds: float) -> str:
+    """Return a duration as a short text in a suitable unit; a negative one counts as none."""
+    if microseconds < 1_000_000:
+        milliseconds = max(0, microseconds) / 1_000
+        return f"{milliseconds:.0f} ms" if milliseconds >= 9.5 else f"{milliseconds:.1f} ms"
+    seconds = int(microseconds // 1_000_000)
+    for unit, length in (("d", 86_400), ("h", 3_600), ("min", 60)):
+        if seconds >= 2 * length:
+            return f"{seconds // length} {unit}"
+    return f"{seconds} s"
+
+
 def receiving_text(progress: Mapping[str, int]) -> str:
     """Return the field ``receiving`` of a node's health in words."""
     return (

@@ -27,16 +27,13 @@ from crdtmem.api.wire.values import decode_space, require
 from crdtmem.api.wire.verbs import VERBS, Access
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.stream import StreamType
-from crdtmem.crdt.entries import WRITTEN
+from crdtmem.crdt.entries import AUTHOR_KIND, WRITTEN
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.streams.rules import RULE
 from crdtmem.crdt.subjects import CHANGED_AT_SOURCE
 from crdtmem.errors import Forbidden
 from crdtmem.node.access.grant import KINDS, Grant, Role, forbidden_space
 from crdtmem.replica.transaction import Operation, Transaction
-
-KIND: Final = "author_kind"
-"""Metadata of a transaction that was written with a key: the kind of its author, if no agent."""
 
 _OPERATION_PARTS: Final = 7
 """Number of parts of an encoded operation; a run of writes has ``_RUN_PARTS``."""
@@ -174,7 +171,7 @@ def _commit(grant: Grant, body: Any) -> Any:
     if type(operation_id) is bytes:
         operation_id = salted_operation_id(grant, operation_id)
     if metadata or grant.kind != KINDS[0]:
-        metadata = {**(metadata or {}), KIND: grant.kind}
+        metadata = {**(metadata or {}), AUTHOR_KIND: grant.kind}
     trust = min(trust, grant.trust)
     stamped = (grant.author, trust, operation_id, metadata, steps)
     return (body[0], stamped) if len(body) == 2 else (body[0], stamped, body[2])
@@ -229,7 +226,7 @@ def _check_transaction(grant: Grant, transaction: Transaction) -> None:
     if transaction.operation_id is not None:
         transaction.operation_id = salted_operation_id(grant, transaction.operation_id)
     if transaction.metadata or grant.kind != KINDS[0]:
-        transaction.metadata = {**transaction.metadata, KIND: grant.kind}
+        transaction.metadata = {**transaction.metadata, AUTHOR_KIND: grant.kind}
 
 
 def _check_step(grant: Grant, step: Any) -> None:
@@ -264,8 +261,8 @@ def _check_metadata(grant: Grant, metadata: Mapping[str, Any]) -> None:
     That is a kind of author other than the key's own, or, unless the key is an admin's, the time of
     writing.
     """
-    if metadata.get(KIND, grant.kind) != grant.kind:
-        raise Forbidden(f"the node writes {KIND} from the API key", hint="leave it out")
+    if metadata.get(AUTHOR_KIND, grant.kind) != grant.kind:
+        raise Forbidden(f"the node writes {AUTHOR_KIND} from the API key", hint="leave it out")
     _check_supplied_write_time(grant, metadata)
 
 

@@ -158,6 +158,23 @@ class _FactVerbs:
             self._note_question(request, space, as_question(asked[-1]))
         return await self._while_indexing(request, self._prompts.run(answer))
 
+    async def team_survey(
+        self, request: VerbRequest, space: SpaceName, question: str
+    ) -> tuple[Any, ...]:
+        from crdtmem.api.wire.surveys import encode_survey
+
+        if question:
+            self._note_question(request, space, question)
+        survey = await self._while_indexing(request, self._memory._team_survey(space, question))
+        return encode_survey(survey), encode_context(self._memory.engine.replica.context)
+
+    async def team_records(
+        self, request: VerbRequest, space: SpaceName, agents: Sequence[tuple[str, str]]
+    ) -> None:
+        rows = await kept_alive(request, self._memory._team_records(space, agents))
+        for part in sliced(rows, _FACTS_PER_EVENT):
+            await request.emit(part)
+
     def _has_joined(self, context: Context) -> bool:
         joined: bool = self._memory.engine.replica.state.vector.dominates(context.vector)
         return joined

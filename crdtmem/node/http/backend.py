@@ -59,6 +59,11 @@ class RequestBackend(VerbReads):
         return self._memory.replica_id
 
     @property
+    def region(self) -> str:
+        """The node's region."""
+        return self._memory.region
+
+    @property
     def _placement(self) -> Placement | None:
         return self._memory._placement
 

@@ -27,6 +27,7 @@ from crdtmem.node.http.routes import (
     streams,
     subjects,
     tasks,
+    teams,
     undo,
     values,
     views,
@@ -67,6 +68,7 @@ async def _docs(_: HttpExchange) -> web.StreamResponse:
 ROUTES: Final[tuple[Route, ...]] = (
     *facts.ROUTES,
     *recall.ROUTES,
+    *teams.ROUTES,
     *values.ROUTES,
     *blobs.ROUTES,
     *files.ROUTES,

@@ -22,10 +22,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crdtmem.common.bounded_dict import BoundedDict
+from crdtmem.crdt.text.scripts import is_piece
 from crdtmem.recall.documents import ONE
 from crdtmem.recall.embedders.base import Attempt, Embedder, attempted
 from crdtmem.recall.query_terms import focused, is_english, question_words
-from crdtmem.recall.scripts import is_piece
 from crdtmem.recall.vectors import Rows, cosines, inverse_lengths
 
 _DEVIATIONS: Final = 4

@@ -64,7 +64,8 @@ def position_of(claims: tuple[Entry, ...], reader: SpaceReader) -> Position:
     return first_position(shown_claim(claims, reader)[1])
 
 
-def _is_judged(place: Mapping[Any, Slot]) -> bool:
+def is_judged(place: Mapping[Any, Slot]) -> bool:
+    """Return whether a fact stores a verdict other than ``compatible``."""
     for field, slot in place.items():
         if field != CLAIM and other_of(field):
             if any(entry[1]["relation"] != COMPATIBLE for entry in as_siblings(slot)):
@@ -103,7 +104,7 @@ class FactView:
     @property
     def is_judged(self) -> bool:
         """Whether the fact stores a verdict other than ``compatible``."""
-        return _is_judged(self._place)
+        return is_judged(self._place)
 
     @property
     def position(self) -> Position:
@@ -129,8 +130,11 @@ class FactView:
         if name == "contested":
             return any(True for _ in _FACT.conflicts(self._shown(), self._reader))
         if name == "conflict":
-            is_judged = may_conflict(self._place)
-            return self.look("contested") or (is_judged and "heads_conflict" in self.value())
+            from crdtmem.crdt.sides import are_undisputed_findings
+
+            if self.look("contested") and not are_undisputed_findings(self._entries):
+                return True
+            return may_conflict(self._place) and "heads_conflict" in self.value()
         place, reader = self._place, self._reader
         return nested_value(
             lambda label: metadata_of(place, label, reader), name[len("metadata.") :]
@@ -172,7 +176,7 @@ class FactViews:
     def is_judged(self, key: str) -> bool:
         """Return ``FactView.is_judged`` without the cost of a view."""
         place = self._find(key)
-        return place is not None and _is_judged(without_pending(place))
+        return place is not None and is_judged(without_pending(place))
 
     @property
     def rulings(self) -> Rulings:

@@ -55,6 +55,7 @@ from crdtmem.crdt.entries import (
     ascending,
 )
 from crdtmem.crdt.field_order import begins_with
+from crdtmem.crdt.findings import FINDING, mark_in
 from crdtmem.crdt.folds import Folds
 from crdtmem.crdt.join import is_fresh
 from crdtmem.crdt.limits import Limits
@@ -707,6 +708,8 @@ def carry_out(
         kind.conflicting
         and operation.space != SYSTEM_SPACE
         and stage.overlay.contested(table, (operation.key,))
+        # An undo, a rescue or an import repeats findings that a join would have kept too.
+        and not (FINDING in metadata and (repeats or mark_in(metadata).at_us))
     ):
         for name, held in kind.contests(view, operation.name, operation.arguments):
             if len(held) >= limits.siblings and _has_seen_none(held, options):

@@ -20,14 +20,14 @@ from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.datatypes.document import visible
 from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.member import MemberView, Path, check_path
-from crdtmem.crdt.entries import Entry, as_siblings
+from crdtmem.crdt.entries import UNDOES, Entry, as_siblings
 from crdtmem.crdt.file_keys import file_of
 from crdtmem.crdt.streams.event import UNDO, UNDONE
 from crdtmem.crdt.streams.fields import ATTRIBUTE, EVENT, GROUP, PROGRESS, STREAM
 from crdtmem.crdt.streams.topic import GONE
 from crdtmem.errors import Forbidden
 from crdtmem.replica.staging.stage import TransactionStage
-from crdtmem.replica.transaction import UNDOES, Operation
+from crdtmem.replica.transaction import Operation
 
 _Arguments = tuple[Any, ...]
 

@@ -14,13 +14,13 @@ from collections.abc import Iterable
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
-from crdtmem.crdt.entries import ORIGIN, SUBJECTS, Entry, as_siblings
+from crdtmem.crdt.entries import ORIGIN, SUBJECTS, UNDOES, Entry, as_siblings
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.table import Overlay, State
 from crdtmem.errors import ConditionFailed
 from crdtmem.replica.subjects.erased import ErasedSubjects
 from crdtmem.replica.tasks import REQUEST_PREFIX, SPACE_LABEL, latest_request, latest_task
-from crdtmem.replica.transaction import UNDOES, Operation, Transaction, with_added_subjects
+from crdtmem.replica.transaction import Operation, Transaction, with_added_subjects
 
 Source = tuple[SpaceName, str, Entry]
 """An entry of a register or fact, with its space and key."""

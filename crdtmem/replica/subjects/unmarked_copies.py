@@ -26,12 +26,11 @@ from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.datatypes.set import RemoveWinsSet
 from crdtmem.crdt.datatypes.stream import EVENT, StreamType
 from crdtmem.crdt.dot_bitmap import DotBitmap
-from crdtmem.crdt.entries import ERASES, SUBJECTS, Field, parse_dot
+from crdtmem.crdt.entries import ERASES, SUBJECTS, UNDOES, Field, parse_dot
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.streams.event import UNDO
 from crdtmem.crdt.streams.summary import MARKED, is_summary, stream_of
 from crdtmem.replica.tasks import SPACE_LABEL, TASK_PREFIX, latest_request
-from crdtmem.replica.transaction import UNDOES
 
 _COPIED_IN_PLACE: Final = frozenset(
     {DocumentType.code, MapType.code, RemoveWinsSet.code, StreamType.code}

@@ -87,6 +87,7 @@ def test_table_has_every_resolver() -> None:
         "most_trusted",
         "most_confident",
         "majority",
+        "support",
         "manual",
         "merge",
     }

@@ -91,6 +91,7 @@ _QUERIES: Final = {
          "facts_disagreements"),
         "everybody=true",
     ),
+    "findings_topic": "topic=k",
     "facts_verdict": "other=" + "1" * 26,
     **dict.fromkeys(("page_of_reclaim", "reclaim_on_page"), "key=k"),
     **dict.fromkeys(("page_of_erasure", "page_of_a_user"), "name=alice"),

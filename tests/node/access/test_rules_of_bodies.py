@@ -8,12 +8,12 @@ import pytest
 
 from crdtmem.api.wire.verbs import VERBS, Access
 from crdtmem.crdt.datatypes.stream import RULE
-from crdtmem.crdt.entries import WRITTEN
+from crdtmem.crdt.entries import AUTHOR_KIND, WRITTEN
 from crdtmem.crdt.policy import AUDIT_SPACE, SYSTEM_SPACE, policy_key
 from crdtmem.crdt.subjects import CHANGED_AT_SOURCE
 from crdtmem.errors import Forbidden, MalformedFrame
 from crdtmem.node.access.grant import Grant, Role
-from crdtmem.node.access.rules import KIND, admit, check_of
+from crdtmem.node.access.rules import admit, check_of
 from tests.support.kernel_node import operation, puts, transaction_of
 
 OWN, OTHER = ("team", "notes"), ("other",)
@@ -90,8 +90,8 @@ def put(key="k", space=OWN, **options):
         (put(), {"author": "bo"}, NO_KEY),
         (put(), {"metadata": {WRITTEN: 1}}, ADMIN),
         (put(space=OTHER), {}, OPERATOR),
-        (put(metadata={KIND: "agent"}), {}, WRITER),
-        (put(metadata={KIND: "person"}), {}, NO_KEY),
+        (put(metadata={AUTHOR_KIND: "agent"}), {}, WRITER),
+        (put(metadata={AUTHOR_KIND: "person"}), {}, NO_KEY),
         (put(metadata={CHANGED_AT_SOURCE: 1}), {}, ADMIN),
         (put(policy_key(OWN), SYSTEM_SPACE), {}, ADMIN),
         (put(policy_key(OWN[:1]), SYSTEM_SPACE), {}, OPERATOR),
@@ -115,8 +115,8 @@ def test_run_of_writes_is_checked(space, least):
     ("kind", "trust", "given", "stored"),
     [
         ("agent", 2, {}, None),
-        ("tool", 4, {}, {KIND: "tool"}),
-        ("agent", 3, {KIND: "person", "c": 1}, {KIND: "agent", "c": 1}),
+        ("tool", 4, {}, {AUTHOR_KIND: "tool"}),
+        ("agent", 3, {AUTHOR_KIND: "person", "c": 1}, {AUTHOR_KIND: "agent", "c": 1}),
     ],
 )
 def test_write_gets_author_kind_and_at_most_the_trust_of_its_key(kind, trust, given, stored):

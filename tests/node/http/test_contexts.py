@@ -62,6 +62,9 @@ def _requests(space: list[str], folder: Path) -> dict[str, tuple[str, Any]]:
         "facts_add": {"text": "Tea.", "user": "ann"},
         "facts_search": {"user": "ann"},
         "facts_relate": {"relation": "same", "other": "other"},
+        **{
+            key: {"text": "Tea.", "topic": "drink"} for key in ("findings_share", "findings_settle")
+        },
         "facts_recall": asked,
         "facts_prompt": {"messages": "Tea?", "user": "ann"},
         "facts_assemble": {**asked, "budget_tokens": 50},
@@ -94,6 +97,7 @@ def _requests(space: list[str], folder: Path) -> dict[str, tuple[str, Any]]:
     queries = {
         **{f"facts_{name}": user for name in of_user.split()},
         "facts_verdict": "?other=other",
+        "findings_topic": "?topic=drink",
         "find_moment": "?at=0s",
         "mem0_delete_all": "?user_id=ann",
     }

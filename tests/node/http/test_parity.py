@@ -137,6 +137,7 @@ _WITHOUT_FIELD: Final = {
     "the operation `change` takes the names that differ from it": "Register.set.base",
     "only the console's page of a user does without events": "mentions.with_events",
     "only the console's page of a user does without older entries": "mentions.newest",
+    "a prompt fills it with the agents of its topics": "team_records.agents",
     "the route always lists them": "MemoryProtocol.conflicts.merged",
     "other groups read pages of events, and commit a cursor": "Stream.subscribe.shared",
     "the node chooses the buckets of its consumers": "MemoryProtocol.read_events.buckets",

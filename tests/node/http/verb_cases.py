@@ -547,6 +547,8 @@ def _cases_of_tasks() -> list[Case]:
 def _cases_of_console() -> list[Case]:
     return [
         Case("contents", (_TEAM,), None),
+        Case("team_survey", (_TEAM, ""), None, _without_context),
+        Case("team_records", (_TEAM, ()), None),
         Case("fact_scopes", (_TEAM, 100), None),
         Case("stream_attributes", (_TEAM, "run", ("content",), True), None),
         Case("queues", (_TEAM,), None),

@@ -18,11 +18,11 @@ from crdtmem.api.streams.rejected import REJECTED_SUFFIX
 from crdtmem.common.wall_clock import now_us
 from crdtmem.coordination.task_workers import RECENT_US
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.text.counted import counted
+from crdtmem.crdt.text.counted import counted, duration_text
 from crdtmem.errors import CrdtmemError
 from crdtmem.node.http.pages.backlogs import StreamGroups, groups_of_streams, stream_of
 from crdtmem.node.http.pages.conflicts import listed_conflicts
-from crdtmem.node.http.pages.parts import cut, duration_text, path_to
+from crdtmem.node.http.pages.parts import cut, path_to
 from crdtmem.node.http.pages.slow_reads import Unfinished
 from crdtmem.node.http.pages.visit import Visit
 from crdtmem.node.task_counts import most_urgent

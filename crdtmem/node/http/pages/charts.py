@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from crdtmem.crdt.text.counted import size_text
+from crdtmem.crdt.text.counted import duration_text, size_text
 from crdtmem.node.health.load import SPAN_US, Sample
-from crdtmem.node.http.pages.parts import duration_text
 
 _HEADROOM: Final = 1.25
 _SHORTEST_US: Final = 120_000_000

@@ -11,8 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from crdtmem.crdt.text.counted import counted
-from crdtmem.node.http.pages.parts import duration_text
+from crdtmem.crdt.text.counted import counted, duration_text
 from gossip.lean_dataclass import hashable_dataclass
 from gossip.messages import Coordinate
 from gossip.pool.coordinates import distance_s

@@ -17,13 +17,17 @@ from pydantic import Field
 
 from crdtmem.api.conflicts import file_version_text, forked_thread, one_per_fork
 from crdtmem.api.export import from_json, from_text, to_json
+from crdtmem.api.facts.claim_order import entries_of
+from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.entries import Entry, parse_dot, unpack_dot
+from crdtmem.crdt.sides import sides_of
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.version_vector import Observed
+from crdtmem.crdt.votes import vote_of_claim
 from crdtmem.errors import InvalidValue, LimitExceeded
 from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.parts import path_to, value_text
@@ -31,6 +35,7 @@ from crdtmem.node.http.pages.visit import OfSpaceQuery, Visit, form, page, redir
 from crdtmem.node.http.routes.values import cursor_of, position_of
 from crdtmem.replica.read_results import Conflict, Reading
 from crdtmem.replica.transaction import Operation, Options, WriteOptions, with_added_subjects
+from crdtmem.teams.conflicts import support_text, topic_at
 
 if TYPE_CHECKING:
     from crdtmem.api.files import Files
@@ -142,18 +147,32 @@ async def listed_conflicts(
     """Return a page of conflicts, and the position of the next page or ``None``."""
     found, position = await visit.items("conflicts", space, after, limit)
     forks = set[tuple[str, str]]()
-    listed = [*map(_listed, one_per_fork(found, forks))]
+    listed = [await _with_sides(visit, one) for one in one_per_fork(found, forks)]
     for _ in range(_FURTHER_READS):
         if not (forks and position):
             break
         found, end = await visit.items("conflicts", space, position, _PER_READ)
         for one in found:
-            listed += map(_listed, one_per_fork([one], forks))
+            listed += [await _with_sides(visit, new) for new in one_per_fork([one], forks)]
             if len(listed) > limit:
                 return listed[:limit], position
             position = one.space, DATATYPES[one.datatype].code, one.key, one.field
         position = end
     return listed, position
+
+
+async def _with_sides(visit: Visit, conflict: Conflict) -> ListedConflict:
+    """Return a conflict for the list; a team's topic has the sides of its prompts."""
+    listed, session = _listed(conflict), Session(visit.memory, WriteOptions())
+    topic = conflict.datatype == "fact" and await topic_at(session, conflict.space, conflict.key)
+    if not topic:
+        return listed
+    sides = {}
+    for at, (first, *_) in enumerate(topic.findings):
+        text = str(first) if first.subject in (None, topic.name) else f"{first.subject}: {first}"
+        support = support_text(topic, at)
+        sides[text] = {"support": support, "time_us": first.recorded_at_us, "trust": first.trust}
+    return listed._replace(name=topic.name or "finding", sides=sides)
 
 
 def _listed(conflict: Conflict) -> ListedConflict:
@@ -163,7 +182,10 @@ def _listed(conflict: Conflict) -> ListedConflict:
         path = path_to("threads", space[:1], thread[1])
         return ListedConflict(space[:1], f"fork of thread {thread[1]}", path, sides, is_fork=True)
     if datatype == "fact":
-        sides = {_claim_text(one["value"]): one for one in conflict.siblings}
+        held = {_claim_text(one["value"]): one for one in conflict.siblings}
+        ordered = sides_of(map(vote_of_claim, entries_of(conflict.siblings)))
+        texts = [_claim_text(thaw(vote.entry[1])) for side in ordered for vote in side.votes]
+        sides = {text: held[text] for text in texts}
         first = conflict.siblings[0]["value"]
         user = first.get("user") if isinstance(first, dict) else None
         name = f"fact of user {user}" if user else "fact"

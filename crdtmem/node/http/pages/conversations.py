@@ -23,6 +23,7 @@ from crdtmem.learning.turns import ANSWERS
 from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.parts import path_to
 from crdtmem.node.http.pages.slow_reads import Unfinished
+from crdtmem.node.http.pages.teams import as_told_to_team
 from crdtmem.node.http.pages.threads import listed_threads, thread_of
 from crdtmem.node.http.pages.visit import ROWS, Visit, page, redirect
 from crdtmem.node.http.routes.facts import cursor_after, position_after
@@ -180,7 +181,7 @@ async def _answer(visit: Visit, query: PromptQuery) -> _Answer:
         before = await facts.get_all(where=where | {"source": USER_TURN}, after=after, limit=1)
         question = next(iter(before), None)
     prompt = await rebuilt_prompt(memory, visit.space, query.stream, event) if event else None
-    return _Answer(turn, question, event, prompt)
+    return _Answer(turn, question, event, prompt and await as_told_to_team(visit, prompt))
 
 
 async def _prompt(visit: Visit) -> web.StreamResponse:

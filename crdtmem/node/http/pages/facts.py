@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from aiohttp import web
 from pydantic import Field
 
 from crdtmem.api.export import from_text
-from crdtmem.api.facts import Claim, Facts, Remembered, Verdict, missing
+from crdtmem.api.facts import Claim, Facts, Remembered, Said, Verdict, missing
+from crdtmem.api.facts.claim_order import by_support
 from crdtmem.api.facts.kinds import of_kind, without_kind
 from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS, REASONS, assembled, places_in
 from crdtmem.api.facts.reader import IN_CONFLICT
 from crdtmem.api.facts.search_query import PARTS_EXPLAINED
+from crdtmem.api.session import Session
 from crdtmem.crdt.datatypes.fact import SCOPES, content_of
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.verdicts import COMPATIBLE, JUDGED, REPLACED_BY, REPLACES
@@ -22,9 +24,11 @@ from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.conflicts import STILL_OPEN, SettledQuery, SettlingForm
 from crdtmem.node.http.pages.conversations import is_turn, turns_behind
 from crdtmem.node.http.pages.parts import path_to
-from crdtmem.node.http.pages.teams import settlement_fields
 from crdtmem.node.http.pages.visit import ROWS, Visit, form, page, redirect
 from crdtmem.node.http.routes.facts import cursor_after, position_after, remember
+from crdtmem.replica.transaction import WriteOptions
+from crdtmem.teams.conflicts import topic_at
+from crdtmem.teams.findings import Findings
 
 _HITS: Final = 10
 
@@ -133,10 +137,14 @@ async def _fact(visit: Visit) -> web.StreamResponse:
     if held is None:
         raise missing(visit.key)
     fact, groups = held.as_conflict(), dict[bytes, list[Claim]]()
-    for claim in fact.claims or (fact,):
-        groups.setdefault(content_of(claim.as_value()), []).append(claim)
+    claims: list[Claim] = by_support(fact.claims) or [fact]
     verdicts = *fact.verdicts, *await _compatible(visit)
     pairs = [(one, map(parse_dot, (fact.dot, one.claim.dot))) for one in verdicts]
+    if topic := await topic_at(Session(visit.memory, WriteOptions()), visit.space, visit.key):
+        claims = [one for side in topic.findings for one in side]
+        fact = topic.facts[0].as_conflict()
+    for claim in claims:
+        groups.setdefault(content_of(claim.as_value()), []).append(claim)
     return await visit.reply(
         "fact", tab="facts", fact=fact, groups=groups, query=visit.query(),
         # A resolver may choose a value that equals no claim, or none at all.
@@ -185,12 +193,14 @@ async def _settle(visit: Visit, sent: Settle) -> None:
         )
     if "object" in said:
         said["object"] = from_text(said["object"])
-    if said:
-        said |= await settlement_fields(visit)
-    options = sent.options(visit)
-    work = visit.opened(options).facts.resolve(
-        visit.key, dot=sent.claim or None, expect=Observed.parse(sent.observed), **said
-    )
+    options, dot, seen = sent.options(visit), sent.claim or None, Observed.parse(sent.observed)
+    session = Session(visit.memory, options)
+    topic = await topic_at(session, visit.space, visit.key)
+    # A standing rule stays a rule, whichever text a person chooses for it.
+    if topic is None or any(one.rules for one in topic.claimed):
+        work = visit.opened(options).facts.resolve(visit.key, dot=dot, expect=seen, **said)
+    else:
+        work = Findings(session, visit.space[-1]).resolve(topic, dot, seen, cast("Said", said))
     await remember(visit.memory, work, options, Remembered(visit.key, "update", "settled"))
 
 

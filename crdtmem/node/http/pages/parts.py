@@ -23,7 +23,7 @@ from crdtmem.api.export import to_json
 from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.fact_ids import CITATION_PREFIX
-from crdtmem.crdt.text.counted import counted, size_text
+from crdtmem.crdt.text.counted import counted, duration_text, size_text
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.node.http.routing import DOT_SEGMENTS
@@ -117,18 +117,6 @@ def path_to(name: str, labels: SpaceName | None = None, item: str = "", /, **que
 def cut(text: str, letters: int) -> str:
     """Return the beginning of a text, with an ellipsis if there is more."""
     return text if len(text) <= letters else f"{text[:letters]}…"
-
-
-def duration_text(microseconds: float) -> str:
-    """Return a duration as a short text in a suitable unit; a negative one counts as none."""
-    if microseconds < 1_000_000:
-        milliseconds = max(0, microseconds) / 1_000
-        return f"{milliseconds:.0f} ms" if milliseconds >= 9.5 else f"{milliseconds:.1f} ms"
-    seconds = int(microseconds // 1_000_000)
-    for unit, length in (("d", 86_400), ("h", 3_600), ("min", 60)):
-        if seconds >= 2 * length:
-            return f"{seconds // length} {unit}"
-    return f"{seconds} s"
 
 
 def value_text(value: Any, indent: int | None = None) -> str:

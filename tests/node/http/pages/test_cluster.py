@@ -12,10 +12,11 @@ from typing import Any
 import pytest
 
 from crdtmem.api.space import Space
+from crdtmem.crdt.text.counted import duration_text
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.node.http.pages.cluster import cluster_state
 from crdtmem.node.http.pages.cluster_map import answers, cluster_map, regions_of
-from crdtmem.node.http.pages.parts import duration_text, render
+from crdtmem.node.http.pages.parts import render
 from tests.node.http.pages.page_reader import Page, look, press
 from tests.support.serving import Served, run
 from tests.support.waiting import eventually_answered

@@ -11,10 +11,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from crdtmem.crdt.text.scripts import as_indexed
 from crdtmem.recall.documents import SearchDocument
 from crdtmem.recall.lexical import LexicalIndex
 from crdtmem.recall.query_terms import QUESTION_PIECES, question_words
-from crdtmem.recall.scripts import as_indexed
 from crdtmem.recall.small_texts import SmallTexts
 
 # Written by a model; no native speaker has checked them.

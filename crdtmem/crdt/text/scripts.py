@@ -7,7 +7,7 @@ since many of those are a word: 喝咖啡 becomes 喝, 喝咖, 咖, 咖啡 and �
 scripts, because in Japanese a word usually ends where the script changes.
 
 Invariant: all functions are pure. The lexical index stores pieces, so a change here needs a new
-format of it: see ``lexical``.
+format of it (see ``recall.lexical``), and a new version of the resolver ``support``.
 
 Source: McNamee & Mayfield, "Character N-Gram Tokenization"; Lucene's CJK bigram filter.
 """

@@ -1,0 +1,239 @@
+"""Orders the sides of a disagreement by trust, support and age.
+
+1. Votes whose texts differ only in case, spacing or a final stop form one *side*.
+2. A vote's weight halves with each half-life that it is older than the newest vote. The votes of
+   one agent share the weight of its newest, so an agent gains nothing by repeating itself.
+3. A side is *earlier* if another side outweighs it, and each of its votes has a successor: a vote
+   of at least its trust, over three half-lives newer, whose node held it. Votes from two ends of a
+   partition have not met, so they stay a dispute however long it was.
+4. Each side backs the others by the words that they share. The best backed side of the highest
+   trust leads. The newest side follows, and then the sides that add most to those before them.
+
+Votes are weighed only against votes of equal trust. Words and records only order sides: they never
+merge two sides, or make one earlier.
+
+Invariant: the result is a function of the set of votes, in whole numbers and without a clock. The
+resolver ``support`` reads with it, so a change of the leader needs a new version of that resolver.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import chain
+from operator import attrgetter, mul
+from typing import Any, Final, NamedTuple
+
+from crdtmem.crdt.entries import Entry
+from crdtmem.crdt.findings import FINDING, ids_in
+from crdtmem.crdt.text.wording import stated_words, words_of
+from crdtmem.crdt.votes import Vote, Voter, is_named, vote_of_claim
+
+HALF_LIFE_MS: Final = 3_600_000
+FIRST_SIDES: Final = 4
+"""The number of sides that are chosen for their variety; the others follow by their backing."""
+
+_HALF_LIVES_TO_EARLIER: Final = 3
+_NEW_VOTE: Final = 1 << 32
+_WHOLE: Final = 1_000
+_AGREEING: Final = 700
+"""A vote that backs the leader by more thousandths counts as an agreement in its agent's record."""
+_MOST_FACTOR: Final = 4
+
+_rank: Final = attrgetter("rank")
+
+
+class Side(NamedTuple):
+    """The votes for one value, the most trusted and then the newest first."""
+
+    votes: tuple[Vote, ...]
+    is_earlier: bool = False
+
+
+class Record(NamedTuple):
+    """The numbers of topics on which an agent has agreed and disagreed with the leading side."""
+
+    agreed: int = 0
+    disagreed: int = 0
+
+    @property
+    def weight(self) -> int:
+        """The factor for the agent's votes in thousandths, from a quarter to four."""
+        odds = _WHOLE * (1 + self.agreed) // (1 + self.disagreed)
+        return min(max(odds, _WHOLE // _MOST_FACTOR), _WHOLE * _MOST_FACTOR)
+
+    def plus(self, has_agreed: bool, topics: int) -> Record:
+        """Return the record with more topics of one kind, or with fewer."""
+        if has_agreed:
+            return Record(max(0, self.agreed + topics), self.disagreed)
+        return Record(self.agreed, max(0, self.disagreed + topics))
+
+
+def sides_of(
+    votes: Iterable[Vote], records: Mapping[Voter, Record] | None = None, leader: Vote | None = None
+) -> list[Side]:
+    """Return all sides in order. ``records`` weigh the agents, and a ``leader``'s side is first."""
+    sides = grouped(votes)
+    if len(sides) < 2:
+        return sides
+    weights, backs = _weights(sides, records or {}), _backings(sides)
+    places, covered = range(len(sides)), [0] * len(sides)
+    levels = [(not side.is_earlier, side.votes[0].trust) for side in sides]
+    ties = [*zip(weights, map(_tie_break, sides), strict=True)]
+
+    def standing(at: int, backing: Iterable[int]) -> tuple[Any, ...]:
+        return levels[at], sum(map(mul, weights, backing)), ties[at]
+
+    def addition(at: int) -> tuple[Any, ...]:
+        pairs = zip(backs[at], covered, strict=True)
+        return standing(at, [max(had, back) for back, had in pairs])
+
+    rest = sorted(places, key=lambda at: standing(at, backs[at]), reverse=True)
+    newest = max(places, key=lambda at: max(one.rank[1:] for one in sides[at].votes))
+    chosen = [at for at in places if leader and sides[at].votes[0].ballot == leader.ballot]
+    due, order = [*dict.fromkeys([*chosen, rest[0], newest])], list[int]()
+    while rest and len(order) < FIRST_SIDES:
+        order.append(due.pop(0) if due else max(rest, key=addition))
+        rest.remove(order[-1])
+        covered = [*map(max, covered, backs[order[-1]])]
+    return [Side(sides[order[0]].votes), *[sides[at] for at in (*order[1:], *rest)]]
+
+
+def _tie_break(side: Side) -> tuple[Any, ...]:
+    """Return what decides between sides of equal weight: a settlement, more votes, the newest."""
+    trusted = [one for one in side.votes if one.trust == side.votes[0].trust]
+    return any(one.is_settlement for one in trusted), len(trusted), trusted[0].rank
+
+
+def grouped(votes: Iterable[Vote]) -> list[Side]:
+    """Return the sides of some votes without comparing their words, and so not in their order."""
+    groups: dict[tuple[Any, ...], list[Vote]] = {}
+    for vote in (ranked := sorted(votes, key=_rank, reverse=True)):
+        groups.setdefault(vote.ballot, []).append(vote)
+    sides = [Side(tuple(group)) for group in groups.values()]
+    if len(sides) < 2 or not (old := succeeded(ranked)):
+        return sides
+    weighed = zip(sides, _weights(sides, {}), strict=True)
+    forces = [(side.votes[0].trust, weight) for side, weight in weighed]
+    most = max(forces)
+    return [
+        Side(side.votes, force < most and all(one.rank in old for one in side.votes))
+        for side, force in zip(sides, forces, strict=True)
+    ]
+
+
+def is_dispute(sides: Iterable[Side]) -> bool:
+    """Return whether more than one side is current."""
+    return sum(not side.is_earlier for side in sides) > 1
+
+
+def are_undisputed_findings(claims: Sequence[Entry]) -> bool:
+    """Return whether claims are a team's findings, and differ only in spelling or as older news."""
+    is_topic = any(FINDING in entry[2].metadata for entry in claims)
+    return is_topic and not is_dispute(grouped(map(vote_of_claim, claims)))
+
+
+def succeeded(votes: Sequence[Vote]) -> set[tuple[int, ...]]:
+    """Return the ranks of the votes that have a successor."""
+    gap_us = _HALF_LIVES_TO_EARLIER * _half_life_us(votes)
+    first_us, found = min(one.at_us for one in votes), set[tuple[int, ...]]()
+    for new in votes:
+        if new.mark.after and (end_us := new.at_us - gap_us) > first_us:
+            held = ids_in(new.mark.after)
+            older = [one for one in votes if one.at_us < end_us and one.id in held]
+            found.update([one.rank for one in older if one.trust <= new.trust])
+    return found
+
+
+def agreements(votes: Sequence[Vote]) -> dict[Voter, bool]:
+    """Return a topic's share of the records: whether each agent's last vote agrees with the leader.
+
+    A vote that is a half-life older than the newest does not count, since it may have been true at
+    its time. Neither does a topic whose other votes are all equal, or all of one agent.
+    """
+    if len(votes) < 2:
+        return {}
+    since_us = max(one.at_us for one in votes) - _half_life_us(votes)
+    sides = sides_of(one for one in votes if one.at_us > since_us)
+    words = _word_sets(sides)
+    backed = [
+        (vote.rank, vote.voter, not at or _backing(words[0], words[at]) > _AGREEING)
+        for at, side in enumerate(sides)
+        for vote in side.votes
+        if not vote.is_settlement and is_named(vote.voter)
+    ]
+    found = {voter: has_agreed for _, voter, has_agreed in sorted(backed)}
+    return found if len(sides) > 1 and len(found) > 1 else {}
+
+
+def chosen_half_life_ms(votes: Sequence[Vote]) -> int:
+    """Return the half-life that was last named with the highest trust of some votes, or 0."""
+    trust = max([one.trust for one in votes], default=0)
+    naming = [one for one in votes if one.mark.half_life_ms > 0 and one.trust == trust]
+    return max(naming, key=_rank).mark.half_life_ms if naming else 0
+
+
+def _half_life_us(votes: Sequence[Vote]) -> int:
+    return 1_000 * (chosen_half_life_ms(votes) or HALF_LIFE_MS)
+
+
+def _weights(sides: Sequence[Side], records: Mapping[Voter, Record]) -> list[int]:
+    """Return the weight of each side's most trusted votes."""
+    votes = sorted([one for side in sides for one in side.votes], key=_rank)
+    half_life_us, newest_us = _half_life_us(votes), {one.trust: one.at_us for one in votes}
+    cast: dict[tuple[Voter, int], list[tuple[int, int]]] = {}
+    for at, side in enumerate(sides):
+        # A retry at another node leaves two entries with one id.
+        for vote in {(one.voter, one.id): one for one in reversed(side.votes)}.values():
+            if vote.trust == side.votes[0].trust:
+                weight = _NEW_VOTE >> (newest_us[vote.trust] - vote.at_us) // half_life_us
+                cast.setdefault((vote.voter, vote.trust), []).append((at, max(1, weight)))
+    weights = [0] * len(sides)
+    for (voter, _), own in cast.items():
+        whole = max(weight for _, weight in own)
+        whole *= records[voter].weight if voter in records else _WHOLE
+        shares, total = dict[int, int](), 0
+        for at, weight in own:
+            shares[at], total = shares.get(at, 0) + weight, total + weight
+        for at, share in shares.items():
+            weights[at] += whole * share // total
+    return weights
+
+
+class _Words(NamedTuple):
+    """A side's words without those of its topic: their number, and a bit for each shared word."""
+
+    size: int
+    shared: int
+
+
+def _word_sets(sides: Sequence[Side]) -> list[_Words]:
+    topics = {name: words_of(name or "") for name in {side.votes[0].ballot[1] for side in sides}}
+    said = [stated_words(side.votes[0].text, topics[side.votes[0].ballot[1]]) for side in sides]
+    shared = [word for word, count in Counter(chain.from_iterable(said)).items() if count > 1]
+    bits = {word: 1 << at for at, word in enumerate(shared)}
+    return [_Words(len(words), sum([bits.get(word, 0) for word in words])) for words in said]
+
+
+def _backings(sides: Sequence[Side]) -> list[list[int]]:
+    """Return a row for each side, with its backing by each side of equal trust."""
+    said = [*zip(_word_sets(sides), [side.votes[0].trust for side in sides], strict=True)]
+    # Many sides are usually one sentence with different numbers, and so have equal rows.
+    distinct = {
+        (mine, trust): [_backing(mine, theirs) if trust == other else 0 for theirs, other in said]
+        for mine, trust in dict.fromkeys(said)
+    }
+    rows = [distinct[one].copy() for one in said]
+    for at, row in enumerate(rows):
+        row[at] = _WHOLE
+    return rows
+
+
+def _backing(mine: _Words, theirs: _Words) -> int:
+    """Return in thousandths how far their words back mine: the mean of containment and overlap.
+
+    So "Ann" backs "Ann and Bo" more than the reverse, and the more complete statement leads.
+    """
+    common = (mine.shared & theirs.shared).bit_count()
+    half = _WHOLE // 2 * common
+    return half and half // theirs.size + half // (mine.size + theirs.size - common)

@@ -1,0 +1,79 @@
+"""Reads a claim, or any other sibling, as a *vote*: the input of ``crdt.sides``."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from crdtmem.crdt.codec import pack
+from crdtmem.crdt.entries import UNDOES, Entry, Stamp
+from crdtmem.crdt.findings import SETTLED, Mark, finder_in, id_from, mark_in
+from crdtmem.crdt.moves import first_position
+from crdtmem.crdt.text.wording import spelling_of
+
+Voter = tuple[str, str]
+"""An author, and the name of its agent or an empty text. The same name under two keys is two."""
+
+
+class Vote(NamedTuple):
+    """One entry, with the properties by which sides are formed and weighed."""
+
+    entry: Entry
+    text: str
+    """The value if it is a text, else empty."""
+    ballot: tuple[Any, ...]
+    """Equal for the votes of one side."""
+    voter: Voter
+    trust: int
+    at_us: int
+    rank: tuple[int, ...]
+    """Orders by trust and then by time; no two votes have the same."""
+    mark: Mark
+    id: bytes
+    """The name by which the marks of other findings refer to it."""
+    is_settlement: bool
+
+    @property
+    def agent(self) -> str:
+        """The name of the agent; by default that of the author."""
+        return finder_in(self.entry[2].metadata) or self.entry[2].author
+
+    @property
+    def region(self) -> str:
+        """The region in which the vote was first written."""
+        return self.mark.region or self.entry[2].region
+
+
+def vote_of_claim(entry: Entry) -> Vote:
+    """Return the vote of a claim for its object, or for its text if it has none."""
+    claim = entry[1]
+    return _vote(entry, claim["object"] if "object" in claim else claim.get("text"), claim)
+
+
+def vote_of_value(entry: Entry) -> Vote:
+    """Return the vote of a sibling that is no claim."""
+    return _vote(entry, entry[1], {})
+
+
+def _vote(entry: Entry, value: Any, claim: dict[str, Any]) -> Vote:
+    stamp, get, position = entry[2], claim.get, first_position(entry)
+    mark, is_text = mark_in(stamp.metadata), type(value) is str
+    said = spelling_of(value) if is_text else pack(value)
+    ballot = said, get("subject"), get("predicate"), get("valid_at_us"), get("invalid_at_us")
+    at_us = mark.at_us if 0 < mark.at_us < stamp.recorded_us else stamp.recorded_us
+    return Vote(
+        entry, value if is_text else "", ballot, _voter(stamp, position[1]), stamp.trust, at_us,
+        (stamp.trust, at_us, *position), mark, mark.id or id_from(position[0] + position[1]),
+        get("source") == SETTLED,
+    )  # fmt: skip
+
+
+def _voter(stamp: Stamp, dot: int) -> Voter:
+    """Return an entry's voter; its dot if it names none, or has only the author of an undo."""
+    finder = finder_in(stamp.metadata)
+    is_named = finder or (stamp.author and UNDOES not in stamp.metadata)
+    return (stamp.author, finder) if is_named else ("", f"\0{dot}")
+
+
+def is_named(voter: Voter) -> bool:
+    """Return whether a voter is an agent or an author, and does not stand for a single entry."""
+    return not voter[1].startswith("\0")

@@ -1,0 +1,197 @@
+"""Defines ``Topic``: the findings on one question, in the sides that ``crdt.sides`` has ordered."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from copy import copy
+from dataclasses import dataclass, fields, replace
+from functools import cached_property
+from typing import Any, Final, NamedTuple
+
+from crdtmem.api.facts.fact import Claim, Fact
+from crdtmem.api.facts.kinds import ALWAYS
+from crdtmem.crdt.datatypes.fact import MOST_SUPPORTERS, shown_claim, with_provenance
+from crdtmem.crdt.entries import Entry
+from crdtmem.crdt.findings import TOOL, UNMARKED
+from crdtmem.crdt.policy import Policy
+from crdtmem.crdt.sides import Record, Side, agreements, is_dispute, sides_of
+from crdtmem.crdt.version_vector import Observed
+from crdtmem.crdt.votes import Vote, Voter
+from crdtmem.replica.read_results import SpaceReader
+
+_OF_CLAIM: Final = [one.name for one in fields(Claim)]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True, repr=False)
+class Finding(Claim):
+    """A claim of a team's topic, as a prompt's facts and a team's rule have it."""
+
+    finder: str = ""
+    """The name of the agent. It differs from ``author`` if an API key or a session has set that."""
+    side: int = 0
+    """The position of its side among those of the topic; the leader has 0."""
+    earlier: bool = False
+    """Whether its side is older news, and so takes no part in the dispute."""
+
+
+class Claimed(NamedTuple):
+    """A fact as it was read, with a vote for each of its claims."""
+
+    fact: Fact
+    votes: Sequence[Vote]
+
+    @property
+    def rules(self) -> list[Vote]:
+        """The claims that a program has stored as a standing rule; no finding is one of them."""
+        if self.fact.kind != ALWAYS:
+            return []
+        stated = [one for one in self.votes if one.mark is UNMARKED and not one.is_settlement]
+        return [one for one in stated if not one.entry[1].get("source", "").startswith(TOOL)]
+
+
+class Topic:
+    """A fact with the facts that a judge has found to contradict it. Never changed.
+
+    ``resolver`` picks the leader if it is not empty, and ``records`` weigh the agents.
+    """
+
+    def __init__(
+        self,
+        claimed: Sequence[Claimed],
+        resolver: str = "",
+        records: Mapping[Voter, Record] | None = None,
+    ) -> None:
+        self.claimed = claimed
+        self.resolver = resolver
+        self.id, self.name = claimed[0].fact.id, claimed[0].fact.subject or ""
+        self.votes = [vote for one in claimed for vote in one.votes]
+        self.rule = max(claimed[0].rules, key=lambda one: one.rank, default=None)
+        """The standing rule of the topic, which always leads."""
+        self.lines: dict[int, str] = {}
+        """The lines that were worded so far, by the length of their texts."""
+        self._records = records
+        self._weighed: Topic | None = None
+
+    @cached_property
+    def sides(self) -> list[Side]:
+        """The sides, the leader first."""
+        return sides_of(self.votes, self._records, self.rule or self._resolved())
+
+    def _resolved(self) -> Vote | None:
+        """Return the resolver's choice; ``None`` if it chooses no claim, as ``manual`` does."""
+        if not self.resolver:
+            return None
+        reader = SpaceReader(0, Policy(self.resolver))
+        claim, entry = shown_claim(tuple(map(_as_cast, self.votes)), reader)
+        chosen = (one for one in self.votes if one.entry[0] == entry[0] and claim is entry[1])
+        return next(chosen, None)
+
+    @property
+    def is_contested(self) -> bool:
+        """Whether a side disputes the leader, and is not just older news."""
+        return is_dispute(self.sides)
+
+    @cached_property
+    def is_partial(self) -> bool:
+        """Whether the counts are lower bounds, because a limit may have displaced findings."""
+        unmarked = Counter(one.ballot for one in self.votes if one.mark is UNMARKED)
+        is_capped = max(unmarked.values(), default=0) > MOST_SUPPORTERS
+        return is_capped or any(one.mark.full for one in self.votes)
+
+    @property
+    def observed(self) -> Observed:
+        """A token for all findings."""
+        return Observed([one.entry[0] for one in self.votes])
+
+    @cached_property
+    def _agreed(self) -> dict[Voter, bool]:
+        return agreements(self.claimed[0].votes)
+
+    def weighed_by(self, records: Mapping[Voter, Record]) -> Topic:
+        """Return the topic with each agent weighed by its record on the other topics."""
+        others = {one.voter: records[one.voter] for one in self.votes if one.voter in records}
+        for voter in others.keys() & self._agreed.keys():
+            others[voter] = others[voter].plus(self._agreed[voter], -1)
+        weighed = self._weighed
+        if weighed is None or weighed._records != others:
+            weighed = self._weighed = Topic(self.claimed, self.resolver, others)
+        return weighed
+
+    @cached_property
+    def findings(self) -> list[list[Finding]]:
+        """The findings of each side."""
+        return [
+            [_finding(vote, at, side) for vote in side.votes] for at, side in enumerate(self.sides)
+        ]
+
+    @cached_property
+    def facts(self) -> list[Fact]:
+        """The facts, each of which shows its leading claim, and has its findings in order."""
+        by_dot = {
+            vote.entry[0]: finding
+            for side, findings in zip(self.sides, self.findings, strict=True)
+            for vote, finding in zip(side.votes, findings, strict=True)
+        }
+        facts = []
+        for fact, votes in self.claimed:
+            dots = {one.entry[0] for one in votes}
+            facts.append(led_by(fact, [one for dot, one in by_dot.items() if dot in dots]))
+        return facts
+
+    def as_value(self) -> dict[str, Any]:
+        """Return the topic as HTTP and the command line show it."""
+        sides = [
+            {
+                "text": str(findings[0]),
+                "agents": count_agents(side),
+                "earlier": side.is_earlier,
+                "findings": [one.as_value() for one in findings],
+            }
+            for side, findings in zip(self.sides, self.findings, strict=True)
+        ]
+        return {
+            "id": self.id, "topic": self.name, "contested": self.is_contested,
+            "at_least": self.is_partial, "observed": str(self.observed), "sides": sides,
+        }  # fmt: skip
+
+
+def led_by(fact: Fact, findings: Sequence[Finding]) -> Fact:
+    """Return a fact that shows the first of some findings, and has all of them as its claims."""
+    first = findings[0]
+    return replace(
+        fact,
+        **{name: getattr(first, name) for name in _OF_CLAIM},
+        authors=tuple(sorted({one.author for one in findings if one.side == first.side} - {""})),
+        contested=len({one.side for one in findings if not one.earlier}) > 1,
+        claims=tuple(findings) if findings[1:] or first.finder != first.author else (),
+    )
+
+
+def count_agents(side: Side) -> int:
+    """Return the number of agents that have found a side; settling for it is no finding."""
+    return len({one.voter for one in side.votes if not one.is_settlement})
+
+
+def claims_of(facts: Iterable[Fact]) -> list[Claim]:
+    """Return the claims of some facts: each is the finding of one agent."""
+    return [claim for fact in facts for claim in fact.claims or (fact,)]
+
+
+def persons_of(claims: Iterable[Claim]) -> list[str]:
+    """Return the users from whose conversations some findings come."""
+    return sorted({person for claim in claims for person in claim.about})
+
+
+def _finding(vote: Vote, position: int, side: Side) -> Finding:
+    value = with_provenance(vote.entry[1], vote.entry)
+    value.update(region=vote.region, recorded_at_us=vote.at_us, finder=vote.agent)
+    value.update(side=position, earlier=side.is_earlier)
+    return Finding.of(value)
+
+
+def _as_cast(vote: Vote) -> Entry:
+    """Return a vote's entry with its agent as the author, so that ``majority`` counts agents."""
+    stamp = copy(vote.entry[2])
+    stamp.author, stamp.physical_us = repr(vote.voter), vote.at_us
+    return vote.entry[0], vote.entry[1], stamp

@@ -1,0 +1,128 @@
+"""Reads the topics of a team through any backend, now or at a past moment.
+
+Votes come from the stored entries, which nodes of all versions send with a reading.
+
+Invariant: a cached topic is used only if the node's survey has just named its version.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Final
+
+from crdtmem.api.facts import Facts
+from crdtmem.api.policies import find_policy
+from crdtmem.api.team_survey import Listed, named_resolver, version_of
+from crdtmem.common.bounded_dict import BoundedDict
+from crdtmem.crdt.codec import pack
+from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.entries import UNDOES, parse_dot
+from crdtmem.crdt.moves import as_original
+from crdtmem.crdt.sides import Record
+from crdtmem.crdt.text.spelling import is_within
+from crdtmem.crdt.verdicts import has_effects
+from crdtmem.crdt.version_vector import AnyContext
+from crdtmem.crdt.votes import Voter, vote_of_claim
+from crdtmem.replica.read_results import Reading
+from crdtmem.teams.origins import with_origins
+from crdtmem.teams.topic import Claimed, Topic
+
+_CACHED_TOPICS: Final = 256
+_CACHED_BYTES: Final = 64 * 1024
+"""The encoded size of the largest topic that is cached."""
+
+
+class TopicCache(BoundedDict[str, tuple[int, Topic]]):
+    """The topics that a program has read last, each with its version."""
+
+    def __init__(self) -> None:
+        super().__init__(_CACHED_TOPICS)
+
+
+class TopicReader:
+    """Reads topics for one call. With ``by_record`` it weighs their agents."""
+
+    def __init__(
+        self,
+        facts: Facts,
+        *,
+        by_record: bool = False,
+        cache: TopicCache | None = None,
+        as_of: AnyContext | None = None,
+    ) -> None:
+        self.facts = facts
+        self.resolver: str | None = None
+        """The ``named_resolver`` of the team's policy, once it is known."""
+        self.lacks_records = False
+        """Whether records were asked of a node that is too old to keep them."""
+        self._by_record = by_record
+        self._cache = cache
+        self._as_of = as_of
+
+    async def topic(self, fact_id: str) -> Topic | None:
+        """Return the topic of a fact, or ``None`` if the team has no such fact."""
+        return next(iter(await self.topics([Listed(fact_id)])), None)
+
+    async def topics(self, listed: Sequence[Listed]) -> list[Topic]:
+        """Return those of some topics that exist, in the given order."""
+        if self.resolver is None:
+            policy, _ = await find_policy(self.facts._backend, self.facts._space, as_of=self._as_of)
+            self.resolver = named_resolver(policy)
+        found = {one.id: self._cached(one) for one in listed}
+        if unread := [name for name, topic in found.items() if topic is None]:
+            found.update(zip(unread, await asyncio.gather(*map(self._read, unread)), strict=True))
+        return await self.weighed([*filter(None, found.values())])
+
+    async def weighed(self, topics: list[Topic]) -> list[Topic]:
+        """Return some topics, ordered by their agents' records if that was asked for."""
+        weighed = [one for one in topics if self._by_record and len(one.votes) > 1]
+        if not weighed:
+            return topics
+        records = await self.records(sorted({v.voter for one in weighed for v in one.votes}))
+        return [one.weighed_by(records) for one in topics]
+
+    async def records(self, agents: Sequence[Voter] = ()) -> dict[Voter, Record]:
+        """Return the records of some agents, or else the longest records of the team."""
+        rows = await self.facts._backend._team_records(self.facts._space, agents)
+        self.lacks_records = rows is None
+        return {(author, name): Record(*counts) for author, name, *counts in rows or ()}
+
+    async def claimed(self, fact_id: str) -> Claimed | None:
+        """Return a fact with its own votes, or ``None`` if the team has no such fact."""
+        return await self._claimed(fact_id, await self._reading(fact_id))
+
+    def _cached(self, listed: Listed) -> Topic | None:
+        if self._cache is None or (held := self._cache.pop(listed.id, None)) is None:
+            return None
+        if (held[0], held[1].resolver) != (listed.version, self.resolver):
+            return None
+        self._cache.put(listed.id, held)
+        return held[1]
+
+    async def _read(self, fact_id: str) -> Topic | None:
+        reading = await self._reading(fact_id)
+        version = version_of(reading.entries)
+        if (head := await self._claimed(fact_id, reading)) is None:
+            return None
+        rivals = [await self.claimed(name) for name in sorted(head.fact.rivals)]
+        topic = Topic([head, *filter(None, rivals)], self.resolver or "")
+        # Verdicts and the authors of copies may change without a write to this fact.
+        is_copied = any(UNDOES in stamp.metadata for _, _, stamp in reading.entries)
+        if self._cache is not None and not (is_copied or has_effects(reading.value)):
+            if len(pack(reading.value)) <= _CACHED_BYTES:
+                self._cache.put(fact_id, (version, topic))
+        return topic
+
+    async def _reading(self, fact_id: str) -> Reading:
+        return await self.facts._backend.read(self.facts._space, FACT, fact_id, as_of=self._as_of)
+
+    async def _claimed(self, fact_id: str, reading: Reading) -> Claimed | None:
+        facts, value = self.facts, reading.value
+        if not (reading.exists and is_within(facts.scopes, value)):
+            return None
+        own = [one for one in value.get("claims") or [value] if is_within(facts.scopes, one)]
+        dots = {parse_dot(one["dot"]) for one in own}
+        claims = [entry for entry in map(as_original, reading.entries) if entry[0] in dots]
+        fact = await facts._fact_of(fact_id, reading, self._as_of, context=reading.context)
+        return Claimed(fact, [*map(vote_of_claim, await with_origins(facts, fact_id, claims))])
