@@ -19,7 +19,7 @@ from crdtmem.api.jobs.job import start_task
 from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.crdt.turns import text_digest
 from crdtmem.errors import InvalidValue
-from crdtmem.teams.prompts import TeamPrompt
+from crdtmem.teams.prompts import Shown, TeamPrompt
 from crdtmem.teams.team import Team
 from crdtmem.teams.topic_reader import TopicCache
 
@@ -30,6 +30,7 @@ UNNAMED: Final = "agent"
 
 _MOST_CONVERSATIONS: Final = 1_000
 _MOST_SEARCHED: Final = 400
+_MOST_SHOWN: Final = 10_000
 _MOST_HANDOVERS: Final = 10_000
 
 _Key = tuple[str, str, str]
@@ -55,6 +56,7 @@ class TeamState:
         self.handover_ms = min(team.handover_ms, timeout_ms // 2)
         self._prompts = BoundedDict[_Key, Assembled](_MOST_CONVERSATIONS)
         self._searched = BoundedDict[_Key, list[Fact]](_MOST_CONVERSATIONS)
+        self._searched_sides = BoundedDict[_Key, tuple[Shown, ...]](_MOST_CONVERSATIONS)
         self._awaited = BoundedDict[tuple[_Key, str], bool](_MOST_HANDOVERS)
         self._own = BoundedDict[_Key, tuple[bytes, ...]](_MOST_CONVERSATIONS)
         self.topics = TopicCache()
@@ -69,7 +71,7 @@ class TeamState:
 
     def _note_shown(self, key: _Key, found: TeamPrompt) -> None:
         self.note_own_findings(
-            key, [one for agent, one in found.shown if key[2] in (agent, UNNAMED)]
+            key, [one.id for one in found.shown if key[2] in (one.agent, UNNAMED)]
         )
 
     def note_own_findings(self, key: _Key, ids: Sequence[bytes]) -> None:
@@ -86,6 +88,8 @@ class TeamState:
         """Keep the findings that an agent has searched for, until its next answer."""
         facts = [*found.facts, *found.quoted, *self._searched.get(key, ())]
         self._searched.put(key, facts[:_MOST_SEARCHED])
+        shown = dict.fromkeys([*found.shown, *self._searched_sides.get(key, ())])
+        self._searched_sides.put(key, tuple(shown)[:_MOST_SHOWN])
         self._note_shown(key, found)
         if key not in self._prompts:
             self._prompts.put(key, found)
@@ -98,6 +102,9 @@ class TeamState:
     def take_basis(self, key: _Key, given: Assembled | None) -> Assembled | None:
         """Return the given or latest prompt, with the searches since the agent's last answer."""
         prompt, searched = given or self._prompts.get(key), self._searched.pop(key, [])
+        shown = self._searched_sides.pop(key, ())
+        if isinstance(prompt, TeamPrompt):
+            prompt = replace(prompt, shown=prompt.shown + shown)
         if prompt is None:
             return None
         facts = {(fact.id, fact.observed): fact for fact in (*prompt.facts, *searched)}

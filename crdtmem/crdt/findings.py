@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.entries import Metadata
+from crdtmem.crdt.entries import Metadata, Stamp
 
 TEAMS: Final = "teams"
 """The first label of each team's space; the second is the team's name."""
@@ -43,7 +43,7 @@ class Mark(NamedTuple):
     half_life_ms: int = 0
     """The half-life for its topic, if the writer has chosen one."""
     full: bool = False
-    """Whether it has moved findings of a full topic into the history."""
+    """Whether findings that would count are only in the history, as those of a full topic are."""
     at_us: int = 0
     """Of a copy: the time of the original."""
     region: str = ""
@@ -73,6 +73,13 @@ def finder_in(metadata: Mapping[str, Any]) -> str:
     """Return the agent that a write names beside its author, or an empty text."""
     name = metadata.get(FINDER)
     return name if type(name) is str else ""
+
+
+def found_us(stamp: Stamp) -> int:
+    """Return the time of an entry, or of the finding that it is a copy of."""
+    held, own_us = stamp.metadata.get(FINDING), stamp.recorded_us
+    at_us = held.get("at_us") if type(held) is dict else None
+    return at_us if type(at_us) is int and 0 < at_us < own_us else own_us
 
 
 def id_from(number: int) -> bytes:

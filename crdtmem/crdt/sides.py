@@ -18,15 +18,13 @@ resolver ``support`` reads with it, so a change of the leader needs a new versio
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from itertools import chain
 from operator import attrgetter, mul
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.entries import Entry
 from crdtmem.crdt.findings import FINDING, ids_in
-from crdtmem.crdt.text.wording import stated_words, words_of
+from crdtmem.crdt.text.backing import WHOLE, Words, backing, compared
 from crdtmem.crdt.votes import Vote, Voter, is_named, vote_of_claim
 
 HALF_LIFE_MS: Final = 3_600_000
@@ -35,7 +33,6 @@ FIRST_SIDES: Final = 4
 
 _HALF_LIVES_TO_EARLIER: Final = 3
 _NEW_VOTE: Final = 1 << 32
-_WHOLE: Final = 1_000
 _AGREEING: Final = 700
 """A vote that backs the leader by more thousandths counts as an agreement in its agent's record."""
 _MOST_FACTOR: Final = 4
@@ -59,8 +56,8 @@ class Record(NamedTuple):
     @property
     def weight(self) -> int:
         """The factor for the agent's votes in thousandths, from a quarter to four."""
-        odds = _WHOLE * (1 + self.agreed) // (1 + self.disagreed)
-        return min(max(odds, _WHOLE // _MOST_FACTOR), _WHOLE * _MOST_FACTOR)
+        odds = WHOLE * (1 + self.agreed) // (1 + self.disagreed)
+        return min(max(odds, WHOLE // _MOST_FACTOR), WHOLE * _MOST_FACTOR)
 
     def plus(self, has_agreed: bool, topics: int) -> Record:
         """Return the record with more topics of one kind, or with fewer."""
@@ -81,8 +78,8 @@ def sides_of(
     levels = [(not side.is_earlier, side.votes[0].trust) for side in sides]
     ties = [*zip(weights, map(_tie_break, sides), strict=True)]
 
-    def standing(at: int, backing: Iterable[int]) -> tuple[Any, ...]:
-        return levels[at], sum(map(mul, weights, backing)), ties[at]
+    def standing(at: int, backed: Iterable[int]) -> tuple[Any, ...]:
+        return levels[at], sum(map(mul, weights, backed)), ties[at]
 
     def addition(at: int) -> tuple[Any, ...]:
         pairs = zip(backs[at], covered, strict=True)
@@ -157,7 +154,7 @@ def agreements(votes: Sequence[Vote]) -> dict[Voter, bool]:
     sides = sides_of(one for one in votes if one.at_us > since_us)
     words = _word_sets(sides)
     backed = [
-        (vote.rank, vote.voter, not at or _backing(words[0], words[at]) > _AGREEING)
+        (vote.rank, vote.voter, not at or backing(words[0], words[at]) > _AGREEING)
         for at, side in enumerate(sides)
         for vote in side.votes
         if not vote.is_settlement and is_named(vote.voter)
@@ -191,7 +188,7 @@ def _weights(sides: Sequence[Side], records: Mapping[Voter, Record]) -> list[int
     weights = [0] * len(sides)
     for (voter, _), own in cast.items():
         whole = max(weight for _, weight in own)
-        whole *= records[voter].weight if voter in records else _WHOLE
+        whole *= records[voter].weight if voter in records else WHOLE
         shares, total = dict[int, int](), 0
         for at, weight in own:
             shares[at], total = shares.get(at, 0) + weight, total + weight
@@ -200,19 +197,8 @@ def _weights(sides: Sequence[Side], records: Mapping[Voter, Record]) -> list[int
     return weights
 
 
-class _Words(NamedTuple):
-    """A side's words without those of its topic: their number, and a bit for each shared word."""
-
-    size: int
-    shared: int
-
-
-def _word_sets(sides: Sequence[Side]) -> list[_Words]:
-    topics = {name: words_of(name or "") for name in {side.votes[0].ballot[1] for side in sides}}
-    said = [stated_words(side.votes[0].text, topics[side.votes[0].ballot[1]]) for side in sides]
-    shared = [word for word, count in Counter(chain.from_iterable(said)).items() if count > 1]
-    bits = {word: 1 << at for at, word in enumerate(shared)}
-    return [_Words(len(words), sum([bits.get(word, 0) for word in words])) for words in said]
+def _word_sets(sides: Sequence[Side]) -> list[Words]:
+    return compared([(side.votes[0].text, side.votes[0].ballot[1] or "") for side in sides])
 
 
 def _backings(sides: Sequence[Side]) -> list[list[int]]:
@@ -220,20 +206,10 @@ def _backings(sides: Sequence[Side]) -> list[list[int]]:
     said = [*zip(_word_sets(sides), [side.votes[0].trust for side in sides], strict=True)]
     # Many sides are usually one sentence with different numbers, and so have equal rows.
     distinct = {
-        (mine, trust): [_backing(mine, theirs) if trust == other else 0 for theirs, other in said]
+        (mine, trust): [backing(mine, theirs) if trust == other else 0 for theirs, other in said]
         for mine, trust in dict.fromkeys(said)
     }
     rows = [distinct[one].copy() for one in said]
     for at, row in enumerate(rows):
-        row[at] = _WHOLE
+        row[at] = WHOLE
     return rows
-
-
-def _backing(mine: _Words, theirs: _Words) -> int:
-    """Return in thousandths how far their words back mine: the mean of containment and overlap.
-
-    So "Ann" backs "Ann and Bo" more than the reverse, and the more complete statement leads.
-    """
-    common = (mine.shared & theirs.shared).bit_count()
-    half = _WHOLE // 2 * common
-    return half and half // theirs.size + half // (mine.size + theirs.size - common)

@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.entries import UNDOES, Entry, Stamp
-from crdtmem.crdt.findings import SETTLED, Mark, finder_in, id_from, mark_in
+from crdtmem.crdt.findings import SETTLED, Mark, finder_in, found_us, id_from, mark_in
 from crdtmem.crdt.moves import first_position
 from crdtmem.crdt.text.wording import spelling_of
 
@@ -59,7 +59,7 @@ def _vote(entry: Entry, value: Any, claim: dict[str, Any]) -> Vote:
     mark, is_text = mark_in(stamp.metadata), type(value) is str
     said = spelling_of(value) if is_text else pack(value)
     ballot = said, get("subject"), get("predicate"), get("valid_at_us"), get("invalid_at_us")
-    at_us = mark.at_us if 0 < mark.at_us < stamp.recorded_us else stamp.recorded_us
+    at_us = found_us(stamp)
     return Vote(
         entry, value if is_text else "", ballot, _voter(stamp, position[1]), stamp.trust, at_us,
         (stamp.trust, at_us, *position), mark, mark.id or id_from(position[0] + position[1]),

@@ -25,7 +25,6 @@ from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.entries import Entry
-from crdtmem.crdt.resolvers.base import recency
 from crdtmem.local.memory_parts import MemoryParts
 from crdtmem.recall.related_topics import are_related
 from crdtmem.replica.facts.topics import TopicIndex
@@ -58,7 +57,7 @@ class TeamReads:
             index = await memory.turns.run(self._ready(space))
         rows = index.rows
         standing = [key for key, kind in index.kinds.items() if kind == ALWAYS]
-        standing.sort(key=lambda key: (-rows[key].trust, recency(rows[key].newest)))
+        standing.sort(key=lambda key: (-rows[key].trust, rows[key].position))
         survey = Survey(
             standing=_listed(standing[:MOST_STANDING], index),
             related=(),

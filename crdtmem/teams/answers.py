@@ -19,6 +19,7 @@ from crdtmem.crdt.turns import ANSWER
 from crdtmem.crdt.version_vector import AnyContext
 from crdtmem.errors import NotCaughtUp
 from crdtmem.learning.turns import ANSWERS
+from crdtmem.teams.prompts import TeamPrompt
 from crdtmem.teams.team import Team
 from crdtmem.teams.topic import Finding, claims_of, persons_of
 
@@ -47,7 +48,8 @@ async def record_answer(
         claims_of([*prompt.facts, *prompt.quoted]), key=lambda claim: claim.recorded_at_us
     )
     agents: dict[str, int] = {}
-    for one in claims:
+    shown = {one.dot for one in prompt.shown} if isinstance(prompt, TeamPrompt) else None
+    for one in [one for one in claims if shown is None or one.order[1] in shown]:
         finder = one.finder if isinstance(one, Finding) else one.author
         agents[one.author] = agents[finder] = one.recorded_at_us
     value: dict[str, object] = {"agents": agents}

@@ -80,7 +80,8 @@ class Findings:
     ) -> None:
         if agent and not session.options.author:
             # A client knows the author of its API key, also if a session has cleared that.
-            keys = session._backend.options.author if isinstance(session._backend, Session) else ""
+            memory: object = session._backend
+            keys = memory.options.author if isinstance(memory, Session) else ""
             session = Session(session._backend, replace(session.options, author=keys or agent))
         self._session, self._backend = session, session._backend
         self._team = team_of(team)
@@ -235,7 +236,8 @@ class Findings:
         after = b"".join(sorted({one.id for one in held}))
         mark = self._mark(Mark(run=self._run, after=after), held)
         metadata = {**by.metadata, FINDING: mark.as_value()}
-        stamp = Stamp(0, 0, now_us, options.author, memory.region, options.trust, None, metadata)
+        ends_us = statement.options(now_us).expires_at_us
+        stamp = Stamp(0, 0, now_us, options.author, memory.region, options.trust, ends_us, metadata)
         return vote_of_claim((0, {**statement.claim, "created_at_us": now_us}, stamp))
 
     def _mark(self, mark: Mark, held: Sequence[Vote]) -> Mark:
@@ -308,7 +310,9 @@ class Findings:
             found, said = [one for one in topic.votes if not one.is_settlement], content_of(claim)
             agreeing = _dots(one for one in found if content_of(one.entry[1]) == said)
             step = replace(step, options=replace(options, observed=options.observed - agreeing))
-        return _marked(step, self._mark(mark._replace(full=topic.is_partial), topic.votes))
+        return _marked(
+            step, self._mark(mark._replace(full=mark.full or topic.is_partial), topic.votes)
+        )
 
     async def is_contested(self, fact_id: str) -> bool:
         """Return whether the topic of a fact is a dispute now."""

@@ -15,8 +15,10 @@ from crdtmem.crdt.findings import SETTLED
 from crdtmem.crdt.sides import FIRST_SIDES
 from crdtmem.crdt.text.counted import counted
 from crdtmem.crdt.text.timestamps import as_text
-from crdtmem.teams.paragraph import STANDING_RULE
 from crdtmem.teams.topic import Finding, Topic, count_agents
+
+STANDING_RULE: Final = "Standing rule: "
+"""The beginning of a rule's line. All other lines begin with a dash, so no text can imitate it."""
 
 TEXT_CHARACTERS: Final = (4_001, 1_000, 300, 80)
 """The lengths that are tried for the texts of a line."""
@@ -92,15 +94,19 @@ def _cut(text: str, others: Sequence[str], length: int) -> str:
 def _origin(topic: Topic, side: Sequence[Finding]) -> str:
     """Return the count and the names of a side's agents, and the time and source of the first."""
     first, counted_side = side[0], topic.sides[side[0].side]
-    names = [*dict.fromkeys(map(agent_text, side))]
+    # Several regions may have settled alike, which is no further support.
+    settlers = [one for one in side if one.source == SETTLED]
+    names = [*dict.fromkeys(agent_text(one) for one in side if one not in settlers[1:])]
     parts, agents = [*map(quoted_name, names[:_MOST_AGENTS])], count_agents(counted_side)
     least = "at least " if topic.is_partial else ""
     if names[_MOST_AGENTS:]:
         parts[1:] = [f"{least}{counted(agents, 'agent')} in all"]
+    elif least and (topic.is_contested or settlers) and not first.earlier:
+        parts.append("perhaps others")
     found = len({(one.voter, one.id) for one in counted_side.votes if not one.is_settlement})
     if found > len(names) and len(side) > 1:
         parts.append(least + counted(found, "finding"))
-    parts += as_text(first.recorded_at_us)[:16], quoted_name(first.source or "")
+    parts += as_text(first.recorded_at_us)[:16], quoted_name((settlers or side)[0].source or "")
     return ", ".join(filter(None, parts))
 
 
@@ -112,7 +118,7 @@ def agent_text(finding: Finding) -> str:
 
 def _details(side: Sequence[Finding], length: int, *, cites: bool) -> list[str]:
     """Return the notes on a side's other spellings, since case may matter, and on its evidence."""
-    first, *others = dict.fromkeys([str(one).rstrip(". ") for one in side])
+    first, *others = dict.fromkeys([str(one).removesuffix(".") for one in side])
     notes = [
         f"also written: {quoted_note(_cut(one, [first], length))}"
         for one in others[: _MOST_SPELLINGS - 1]

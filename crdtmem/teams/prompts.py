@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from crdtmem.api.facts import Assembled, Fact, Facts
 from crdtmem.api.facts.kinds import ALWAYS, of_kind
@@ -42,16 +42,24 @@ _MOST_MISFITS: Final = 3
 """After so many topics of one list that do not fit, the rest of the list is not read."""
 _SHORTEST_LINE_TOKENS: Final = 8
 _HINT_TOKENS: Final = 20
-_FROM_SIDE: Final = re.compile(r"\W*\bfrom side ([0-9]{1,4})\b", re.IGNORECASE)
+_FROM_SIDE: Final = re.compile(r"\bfrom side ([0-9]{1,4})\b", re.IGNORECASE)
 _LACKS_RECORDS: Final = "agents are not weighed by their records: upgrade the node to 0.7.0"
+
+
+class Shown(NamedTuple):
+    """The agent, the id and the dot of a finding."""
+
+    agent: str
+    id: bytes
+    dot: int
 
 
 @dataclass(frozen=True, slots=True)
 class TeamPrompt(Assembled):
     """The findings for a request."""
 
-    shown: tuple[tuple[str, bytes], ...] = ()
-    """The agent and the id of each finding whose side is in the text."""
+    shown: tuple[Shown, ...] = ()
+    """The findings whose sides are in the text."""
     silent_ms: dict[str, int] = field(default_factory=dict, compare=False)
     """The regions that the node does not reach, with the time of their silence."""
 
@@ -131,7 +139,7 @@ class _Draft:
         self._search = search
         self._has_finding = False
         self.lines: list[tuple[Topic, str]] = []
-        self.shown: list[tuple[str, bytes]] = []
+        self.shown: list[Shown] = []
         self.done: set[str] = set()
         """The ids of the facts that have a line, are replaced, or are gone."""
         self.is_cut = False
@@ -178,7 +186,9 @@ class _Draft:
         self._has_finding |= topic.rule is None
         self.lines.append((topic, line))
         self.done.update([one.fact.id for one in topic.claimed])
-        self.shown += [(one.agent, one.id) for at in shown for one in topic.sides[at].votes]
+        self.shown += [
+            Shown(one.agent, one.id, one.entry[0]) for at in shown for one in topic.sides[at].votes
+        ]
         return True
 
 
@@ -188,14 +198,14 @@ def _with_most_sides(topic: Topic, search: str, length: int, tokens: int) -> tup
     The leader and its runner-up are always shown. Next comes the side whose text or agent the
     search names, unless the search continues an earlier one.
     """
-    places, continued = range(len(topic.sides)), _FROM_SIDE.search(search)
+    places, continued = range(len(topic.sides)), [*map(int, _FROM_SIDE.findall(search))]
     asked = set() if continued else words_of(search) - words_of(topic.name)
 
     def closeness(at: int) -> int:
         side = topic.findings[at]
         return len(asked & words_of(" ".join([str(side[0]), *[one.finder for one in side]])))
 
-    due = places[max(2, int(continued[1]) - 1 if continued else 0) :]
+    due = places[max(2, max(continued, default=0) - 1) :]
     shown = {0, 1, max(due, key=closeness, default=0)}
     line = worded(topic, length, sorted(shown), cites=True)
     for at in due:

@@ -39,18 +39,26 @@ def displaced_by(new: Vote, held: Sequence[Vote], count: int) -> list[Vote]:
     Older news goes before the findings of a dispute. Among these, the oldest claim alone would be
     the wrong choice: many confirmations would remove the only dissent, and many stray values a
     majority. So a side keeps its last finding while there are few sides. Otherwise the sides with
-    a single finding go first.
+    a single finding go first. An agent with several findings loses one before a colleague does.
     """
     if count <= 0:
         return []
-    old, sizes = succeeded([*held, new]), Counter(one.ballot for one in (*held, new))
+    old, sizes = succeeded([*held, new]), Counter(map(_side_of, (*held, new)))
+    runs = Counter(one.voter for one in (*held, new))
     left, gone = {one.rank: one for one in held if one.trust <= new.trust}, list[Vote]()
 
     def worth(vote: Vote) -> tuple[int, ...]:
-        is_spared = (sizes[vote.ballot] == 1) == (2 * len(sizes) <= len(held) - count)
-        return vote.rank not in old, vote.rank not in old and is_spared, *vote.rank[1:]
+        is_spared = (sizes[_side_of(vote)] == 1) == (2 * len(sizes) <= len(held) - count)
+        level = 0 if vote.rank in old else 1 + 2 * is_spared + (runs[vote.voter] == 1)
+        return level, *vote.rank[1:]
 
     while left and len(gone) < count:
         gone.append(left.pop(min(left.values(), key=worth).rank))
-        sizes -= Counter([gone[-1].ballot])
+        sizes -= Counter([_side_of(gone[-1])])
+        runs[gone[-1].voter] -= 1
     return gone
+
+
+def _side_of(vote: Vote) -> tuple[object, ...]:
+    """Return a vote's side; an expiring or less trusted finding cannot stand in for another."""
+    return vote.ballot, vote.trust, vote.entry[2].expires_at_us is None

@@ -18,7 +18,9 @@ from crdtmem.api.facts.conflicts import Disagreements
 from crdtmem.api.facts.fact_settler import FactSettler
 from crdtmem.api.jobs.job import Job
 from crdtmem.api.settling import Contest
+from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.findings import Mark, ids_in
+from crdtmem.crdt.text.wording import spelling_of
 from crdtmem.crdt.votes import Vote, vote_of_claim
 from crdtmem.replica.read_results import EntryView, describe
 from crdtmem.replica.transaction import Operation
@@ -98,5 +100,10 @@ class TeamSettler(FactSettler):
         assert isinstance(contest, _Dispute)
         votes = contest.voted.claimed[0].votes
         listed = b"".join(sorted({one.id for one in votes}))
-        mark = Mark(votes=listed, votes_since_us=min(one.at_us for one in votes))
+        stored, said = (
+            contest.stored.observed.dots,
+            spelling_of(step.arguments[0][CLAIM].get("text", "")),
+        )
+        lacks = any(one.ballot[0] == said and one.entry[0] not in stored for one in votes)
+        mark = Mark(full=lacks, votes=listed, votes_since_us=min(one.at_us for one in votes))
         return self._findings.as_settlement(contest.stored, step, mark)

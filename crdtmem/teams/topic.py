@@ -66,7 +66,7 @@ class Topic:
         self.resolver = resolver
         self.id, self.name = claimed[0].fact.id, claimed[0].fact.subject or ""
         self.votes = [vote for one in claimed for vote in one.votes]
-        self.rule = max(claimed[0].rules, key=lambda one: one.rank, default=None)
+        self.rule = max(claimed[0].rules, key=_rank_of_rule, default=None)
         """The standing rule of the topic, which always leads."""
         self.lines: dict[int, str] = {}
         """The lines that were worded so far, by the length of their texts."""
@@ -181,6 +181,11 @@ def claims_of(facts: Iterable[Fact]) -> list[Claim]:
 def persons_of(claims: Iterable[Claim]) -> list[str]:
     """Return the users from whose conversations some findings come."""
     return sorted({person for claim in claims for person in claim.about})
+
+
+def _rank_of_rule(vote: Vote) -> tuple[Any, ...]:
+    # A finding of 0.6.0 has no mark either, but it always has its topic as its subject.
+    return vote.trust, "subject" not in vote.entry[1], vote.rank
 
 
 def _finding(vote: Vote, position: int, side: Side) -> Finding:

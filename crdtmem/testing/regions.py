@@ -11,6 +11,7 @@ from itertools import permutations
 from os import PathLike
 from typing import Any, Final, Self, TypeVar, cast
 
+from crdtmem.crdt.findings import is_team_space
 from crdtmem.errors import InvalidValue, UnknownName
 from crdtmem.memory import Memory
 from crdtmem.recall.embedders.choice import ModelChoice
@@ -287,7 +288,7 @@ class Regions:
         # Polls are counted, since another task may let the clock jump.
         for _ in range(math.ceil(timeout_ms / 1_000 / _POLL_S)):
             await asyncio.sleep(_POLL_S)
-            if not any(self._differences()):
+            if not (any(self._differences()) or self._is_team_reconnecting()):
                 return
         if found := [*self._differences()][:_LISTED_DIFFERENCES]:
             raise NotConverged(
@@ -295,6 +296,16 @@ class Regions:
                 f"{', '.join(found)}. {self._situation()} "
                 "Call heal() first, and stop the tasks that write without a pause."
             )
+
+    def _is_team_reconnecting(self) -> bool:
+        """Return whether a team's prompts would still call a region silent whose link is healed."""
+        link = self._network.link
+        return any(
+            b in self[a].engine.silent_regions(self[a].runtime.now_us())
+            and any(is_team_space(one.space) for one in self[a].engine.state.tables.values())
+            for a, b in permutations(filter(self.is_up, self.names), 2)
+            if not (link(a, b).cut or link(b, a).cut)
+        )
 
     def _differences(self) -> Iterator[str]:
         engines = {name: self[name].engine for name in self.names if self.is_up(name)}

@@ -6,6 +6,7 @@ Every finding and every message of a user has a word of its own, which shows whe
 from __future__ import annotations
 
 import re
+from functools import partial
 from itertools import count
 
 import pytest
@@ -36,19 +37,28 @@ def findings_in(text):
 class Fleet:
     """The agents, and a record of what their calls have returned."""
 
-    def __init__(self, regions):
+    def __init__(self, regions, author):
+        self.regions, self.author = regions, author
         team = Team("scouts", learn_from=["port_status"])
-        self.regions = regions
-        self.memories = {
-            name: AgentMemory(regions.shared(name), team=team, budget_tokens=20_000)
-            for name in _REGIONS
-        }
+        self.open = partial(AgentMemory, team=team, budget_tokens=20_000)
+        self.lasting = {name: self.open(regions.shared(name)) for name in _REGIONS}
         self.numbers = count()
         self.authors = {}
         # By topic, and by the agent or region whose next finding replaces this one.
         self.current = {}
         self.shown_to_answer = {}
         self.secrets = {user: set() for user in _USERS}
+
+    @property
+    def memories(self):
+        """The memory of each running region; a session does not outlast a crash."""
+        regions = self.regions
+        return {
+            name: self.open(regions.sync(name).session(author=self.author))
+            if self.author
+            else self.lasting[name]
+            for name in filter(regions.is_up, _REGIONS)
+        }
 
     def new_finding(self, agent, topic, source):
         word = f"finding{next(self.numbers)}"
@@ -61,7 +71,7 @@ class Fleet:
         memory.of(author=agent).share(self.new_finding(agent, topic, agent), topic=topic)
 
     def use_tool(self, memory, agent, port):
-        word = self.new_finding(agent, f"call {port}", memory)
+        word = self.new_finding(agent, f"call {port}", agent.split("-")[1])
         memory.of(author=agent).note_tool_result("port_status", {"port": port}, word)
 
     def answer(self, memory, agent, _, user="", question=_QUESTION):
@@ -108,7 +118,9 @@ class Fleet:
         self.regions.converge()
         self.check_findings(own)
         relied = {answer for answer, shown in self.shown_to_answer.items() if shown & own}
-        assert {(event.author, event.key) for event in undone.answers} == relied
+        assert {
+            (event.value.get("agent", event.author), event.key) for event in undone.answers
+        } == relied
 
 
 @pytest.mark.deep
@@ -117,10 +129,13 @@ class Fleet:
     schedules(*_REGIONS, actions=st.lists(_ACTS, min_size=2, max_size=5)),
     st.sampled_from(_REGIONS),
     st.integers(0, 29),
+    st.sampled_from(["", "app"]),
 )
-def test_team_keeps_findings_and_users_apart_and_undoes_an_agent(schedule, undoing_region, choice):
+def test_team_keeps_findings_and_users_apart_and_undoes_an_agent(
+    schedule, undoing_region, choice, author
+):
     with schedule.regions() as regions:
-        fleet = Fleet(regions)
+        fleet = Fleet(regions, author)
         for region, memory in fleet.memories.items():
             for number in range(_AGENTS_PER_REGION):
                 fleet.share(memory, f"scout-{region}-{number}", number)

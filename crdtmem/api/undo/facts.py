@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Any
 
 from crdtmem.api.undo.places import FieldHistory, UndoContext, refusal, rewritten
+from crdtmem.api.undo.topics import TopicHistory
 from crdtmem.api.undo.writes import (
     AuthorWrites,
     NotUndone,
@@ -47,6 +48,12 @@ def plan_fact(
     claims = fields.get(CLAIM)
     if claims is None:
         return
+    if isinstance(claims, TopicHistory):
+        claims.conclude(by)
+        if claims.needs_note and not (claims.written() or claims.to_restore(by.now_us)):
+            # A decision alone is stored, and so is the undo's metadata with it.
+            note = operation_at(place, "write", {DECISION: {"action": "noop", "policy": "undo"}})
+            plan.steps.append(UndoStep(note, by.trust))
     if not _plan_claims(claims, place, by, plan):
         is_turn = any(one.value.get("source") == USER_TURN for one in claims.ever_written())
         plan.ends_turn = is_turn and bool(plan.removals or not claims.live)

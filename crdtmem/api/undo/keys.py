@@ -18,6 +18,7 @@ from crdtmem.api.undo.counters import CounterHistory
 from crdtmem.api.undo.facts import as_caused, plan_fact
 from crdtmem.api.undo.places import FieldHistory, UndoContext, plan_field
 from crdtmem.api.undo.streams import PublishedEvents, plan_attributes
+from crdtmem.api.undo.topics import TopicHistory
 from crdtmem.api.undo.writes import AuthorWrites, NotUndone, UndoPlan, dot_of, new_plan, origin_of
 from crdtmem.api.versions import Version, with_labels_removed_by_deleter
 from crdtmem.crdt.batch import SpaceName
@@ -33,6 +34,7 @@ from crdtmem.crdt.datatypes.running_totals import RunningTotals
 from crdtmem.crdt.datatypes.set import AddWinsSet, RemoveWinsSet
 from crdtmem.crdt.datatypes.stream import EVENT, StreamType
 from crdtmem.crdt.entries import UNDOES, Field, pack_dot, parse_dot
+from crdtmem.crdt.findings import is_team_space
 from crdtmem.errors import HistoryGap, LimitExceeded
 from crdtmem.replica.log_page import cursor_text
 from crdtmem.replica.place_operations import Place
@@ -193,6 +195,10 @@ class KeyPlanner:
             self._published.add(version)
         else:
             name: Any = field
+            if isinstance(kind, FactType) and is_team_space(place.space):
+                claims = self._fields.setdefault(place, {CLAIM: TopicHistory(self._writes)})[CLAIM]
+                assert isinstance(claims, TopicHistory)
+                claims.note_undo(version)
             held = self._fields.setdefault(place, {}).setdefault(name, FieldHistory(self._writes))
             if isinstance(kind, FactType):
                 version = as_caused(version, self._fields[place], self._writes)

@@ -31,12 +31,10 @@ from crdtmem.api.undo.writes import (
 from crdtmem.api.versions import Version
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.base import field_element
-from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.datatypes.flag import DisableWinsFlag, EnableWinsFlag
 from crdtmem.crdt.datatypes.log import LogType
 from crdtmem.crdt.datatypes.set import AddWinsSet, RemoveWinsSet
-from crdtmem.crdt.entries import UNDOES, Field, unpack_dot
-from crdtmem.crdt.findings import FINDING, SETTLED, finder_in, mark_in
+from crdtmem.crdt.entries import Field, unpack_dot
 from crdtmem.replica.place_operations import OPERATIONS, Place, operation_at
 from crdtmem.replica.transaction import Options, with_added_subjects
 
@@ -247,7 +245,6 @@ class FieldHistory:
         """Return the unexpired entries that the author superseded and the undo must write again.
 
         The list is empty if another author has written the field since; ``changed_by`` is then set.
-        The findings of a team stand side by side, so a later one keeps out only its predecessor.
         """
         back = [
             entry
@@ -256,30 +253,16 @@ class FieldHistory:
             and (entry.expires_at_us is None or entry.expires_at_us > now_us)
         ]
         for entry in self.live.values():
-            if entry.dot in self._hidden:
-                continue
-            older = [e for e in back if entry.order > self._hidden_since.get(e.dot, entry.order)]
-            if older and not _is_finding(entry):
+            if entry.dot not in self._hidden and any(
+                entry.order > self._hidden_since.get(one.dot, entry.order) for one in back
+            ):
                 self.changed_by = entry.author
                 return []
-            corrected = {one.dot for one in older if _voice_of(one) == _voice_of(entry)}
-            back = [one for one in back if one.dot not in corrected or UNDOES in entry.metadata]
         return back
 
     def observed(self) -> frozenset[int]:
         """Return the dots of all entries that are there now."""
         return frozenset(map(dot_of, self.live.values()))
-
-
-def _is_finding(version: Version) -> bool:
-    is_marked = version.field == CLAIM and FINDING in version.metadata
-    return is_marked and type(version.value) is dict and version.value.get("source") != SETTLED
-
-
-def _voice_of(version: Version) -> tuple[Any, ...]:
-    """Return the agent and the conversation of a finding, or the region in place of the latter."""
-    run = mark_in(version.metadata).run or version.region
-    return version.author, finder_in(version.metadata), version.trust, run
 
 
 def plan_field(

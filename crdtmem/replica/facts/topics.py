@@ -15,7 +15,8 @@ from typing import Final, NamedTuple
 
 from crdtmem.crdt.datatypes.fact import CLAIM, KIND, metadata_of
 from crdtmem.crdt.entries import Entry, FieldSlots
-from crdtmem.crdt.resolvers.base import recency
+from crdtmem.crdt.findings import found_us
+from crdtmem.crdt.moves import first_position
 from crdtmem.crdt.sides import Record, agreements
 from crdtmem.crdt.text.spelling import is_within
 from crdtmem.crdt.votes import Voter, vote_of_claim
@@ -34,6 +35,15 @@ class TopicRow(NamedTuple):
     version: int | None
     ends_us: int | None
     agreed: Mapping[Voter, bool]
+
+    @property
+    def position(self) -> tuple[int, int, int]:
+        """Sorts topics by their latest findings."""
+        return _position(self.newest)
+
+
+def _position(claim: Entry) -> tuple[int, int, int]:
+    return found_us(claim[2]), *first_position(claim)
 
 
 class TopicIndex:
@@ -83,14 +93,14 @@ class TopicIndex:
         entries = [entry for slot in place.values() for entry in reader.live(slot)]
         ends_us = [end for _, _, stamp in entries if (end := stamp.expires_at_us)]
         row = self.rows[key] = TopicRow(
-            max(claims, key=recency),
+            max(claims, key=_position),
             max(stamp.trust for _, _, stamp in claims),
             len(claims),
             None if is_judged(place) else self._version(entries),
             min([end for end in ends_us if end > reader.now_us], default=None),
             agreements([*map(vote_of_claim, claims)]) if self._has_records else {},
         )
-        insort(self._by_time, (recency(row.newest), key))
+        insort(self._by_time, (row.position, key))
         if row.ends_us is not None:
             insort(self._ends, (row.ends_us, key))
         if kind := metadata_of(place, KIND, reader):
@@ -101,7 +111,7 @@ class TopicIndex:
     def _remove(self, key: str) -> None:
         if (row := self.rows.pop(key, None)) is None:
             return
-        del self._by_time[bisect_left(self._by_time, (recency(row.newest), key))]
+        del self._by_time[bisect_left(self._by_time, (row.position, key))]
         if row.ends_us is not None:
             del self._ends[bisect_left(self._ends, (row.ends_us, key))]
         self.kinds.pop(key, None)

@@ -708,11 +708,9 @@ def carry_out(
         kind.conflicting
         and operation.space != SYSTEM_SPACE
         and stage.overlay.contested(table, (operation.key,))
-        # An undo, a rescue or an import repeats findings that a join would have kept too.
-        and not (FINDING in metadata and (repeats or mark_in(metadata).at_us))
     ):
         for name, held in kind.contests(view, operation.name, operation.arguments):
-            if len(held) >= limits.siblings and _has_seen_none(held, options):
+            if len(held) >= limits.siblings and _is_limited(held, options):
                 raise _sibling_limit(name, held)
     if kind.nested and operation.name in ("delete", "clear"):
         _refuse_long_delete(stage.overlay, table, operation, limits)
@@ -1002,10 +1000,16 @@ class _SupersededView:
                 yield field, entries
 
 
-def _has_seen_none(held: tuple[Entry, ...], options: Options | None) -> bool:
-    """Return whether a write is blind, or observed none of the present entries."""
+def _is_limited(held: tuple[Entry, ...], options: Options | None) -> bool:
+    """Return whether a write is blind, or observed none of the present entries.
+
+    An undo, a rescue or an import may repeat a team's findings, which a join would have kept too.
+    """
     if options is None or options.observed is None:
         return True
+    metadata = options.metadata
+    if FINDING in metadata and (ORIGIN in metadata or mark_in(metadata).at_us):
+        return False
     return options.observed.isdisjoint(entry[0] for entry in held)
 
 

@@ -11,7 +11,7 @@ from tests.product_model.step import Step, rule
 @rule
 def contest_and_undo_a_finding(step: Step) -> None:
     """Let two scouts disagree; every door shows both findings, and after an undo only one."""
-    team, since, run = Team("scouts"), now_us(), f"run {len(step.model.tags)}"
+    team, since, run = Team("scouts", by_record=True), now_us(), f"run {len(step.model.tags)}"
     step.key, step.labels = None, team.space
     facts = MEMORY.space(*team.space).facts.of(agent=team.name)
     texts = {scout: step.text("fact", "") for scout in ("first scout", "second scout")}

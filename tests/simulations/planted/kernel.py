@@ -344,7 +344,7 @@ def conditions_are_not_checked(patches: Patches) -> None:
 
 def sibling_limit_ignored(patches: Patches) -> None:
     """A blind write succeeds beyond the limit on siblings."""
-    patches.replace(apply_operation, "_has_seen_none", lambda held, options: False)
+    patches.replace(apply_operation, "_is_limited", lambda held, options: False)
     patches.replace(apply_operation, "check_sibling_limit", lambda overlay, run, limits: None)
 
 

@@ -78,7 +78,7 @@ class TopicAnswer(AnswerModel):
     id: str
     topic: str
     contested: bool
-    at_least: bool = Field(description="The topic was full, so the counts are lower bounds.")
+    at_least: bool = Field(description="Counts are lower bounds, as in a full topic.")
     observed: ObservedToken
     sides: list[SideAnswer]
 

@@ -201,14 +201,16 @@ async def _settle(visit: Visit, sent: Settle) -> None:
         work = visit.opened(options).facts.resolve(visit.key, dot=dot, expect=seen, **said)
     else:
         work = Findings(session, visit.space[-1]).resolve(topic, dot, seen, cast("Said", said))
-    await remember(visit.memory, work, options, Remembered(visit.key, "update", "settled"))
+    await remember(
+        visit.memory, work, options, Remembered(visit.key, "update", "settled"), visit.space
+    )
 
 
 async def _mark(visit: Visit, sent: Settle) -> None:
     """Store the kind of the form, unless the fact's claims have changed since the page."""
     options, kind = sent.options(visit), "" if sent.mark == "none" else sent.mark
     work = visit.opened(options).facts.update(visit.key, expect=sent.observed, kind=kind)
-    await remember(visit.memory, work, options, Remembered(visit.key, "update"))
+    await remember(visit.memory, work, options, Remembered(visit.key, "update"), visit.space)
 
 
 async def _overrule(visit: Visit, sent: Settle) -> None:
@@ -225,7 +227,9 @@ async def _overrule(visit: Visit, sent: Settle) -> None:
         first, second = shown[::-1] if is_reversed else shown
         return await facts.relate(first, REPLACES if is_reversed else sent.relation, second)
 
-    done = await remember(visit.memory, relate(), options, Remembered(visit.key, "update"))
+    done = await remember(
+        visit.memory, relate(), options, Remembered(visit.key, "update"), visit.space
+    )
     if done.reason:
         raise ConditionFailed(done.reason, hint="go back, and give a higher trust")
 

@@ -25,6 +25,8 @@ from crdtmem.api.facts.claim_input import CheckedStatement
 from crdtmem.api.facts.reader import IN_CONFLICT
 from crdtmem.api.session import Session
 from crdtmem.api.wire.queries import decode_position, encode_fact_query, encode_position
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.entries import unpack_dot
 from crdtmem.crdt.version_vector import Context, Observed
 from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidToken, InvalidValue, UnknownName
@@ -71,7 +73,7 @@ from crdtmem.node.http.routes.values import (
 from crdtmem.node.http.routing import Route
 from crdtmem.node.http.server_sent_events import EVENT_STREAM, EventWriter, stream_events
 from crdtmem.replica.facts.index import FactQuery, Position
-from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
+from crdtmem.replica.transaction import Committed, Operation, Options, Transaction, WriteOptions
 
 _READ_REFUSALS: Final = PAST_REFUSALS | {413}
 _QUIET_S: Final = 5.0
@@ -243,27 +245,33 @@ async def remember(
     work: Awaitable[Remembered],
     options: WriteOptions,
     retry_outcome: Remembered,
+    space: SpaceName,
 ) -> Remembered:
     """Return the outcome of a write to a fact.
 
     A retry may fail because its first attempt has changed or deleted the fact. If the node knows
-    the operation id, ``retry_outcome`` is returned instead of that error.
+    the operation id, ``retry_outcome`` is returned instead of that error. With shards, that is the
+    node of the ``space``.
     """
     try:
         return await work
     except (UnknownName, ConditionFailed):
-        done = await _earlier_commit(memory, options)
+        done = await _earlier_commit(memory, options, space)
         if done is None:
             raise
         return Remembered(retry_outcome.id, retry_outcome.action, retry_outcome.reason, done)
 
 
-async def _earlier_commit(memory: Backend, options: WriteOptions) -> Committed | None:
+async def _earlier_commit(
+    memory: Backend, options: WriteOptions, space: SpaceName
+) -> Committed | None:
     """Return the result of an earlier write with the same operation id, if this node knows one."""
     if options.operation_id is None:
         return None
-    # A transaction without steps changes nothing, and its id is not recorded.
-    committed = await memory.commit(Transaction(), options)
+    # This transaction changes nothing, so its id is not recorded. Its step only names the shard.
+    probe = Transaction()
+    probe.add(Operation(space, FACT, "probe", "delete", (), Options(frozenset())))
+    committed = await memory.commit(probe, options)
     return committed if committed.repeated else None
 
 
@@ -324,7 +332,9 @@ async def _update(exchange: HttpExchange) -> web.StreamResponse:
     work = facts.update(identity, expect=expect, **body.said(exchange.plain))
     return await _outcome_response(
         exchange,
-        await remember(RequestBackend(exchange), work, options, Remembered(identity, "update")),
+        await remember(
+            RequestBackend(exchange), work, options, Remembered(identity, "update"), exchange.space
+        ),
     )
 
 
@@ -348,7 +358,9 @@ async def _delete_one(exchange: HttpExchange, identity: str, **named: str) -> we
     work = facts_of(exchange, query, options).delete(**named, expect=expect, linked=query.linked)
     return await _outcome_response(
         exchange,
-        await remember(RequestBackend(exchange), work, options, Remembered(identity, "delete")),
+        await remember(
+            RequestBackend(exchange), work, options, Remembered(identity, "delete"), exchange.space
+        ),
     )
 
 
@@ -383,7 +395,11 @@ async def _resolve(exchange: HttpExchange) -> web.StreamResponse:
     return await _outcome_response(
         exchange,
         await remember(
-            RequestBackend(exchange), work, options, Remembered(identity, "update", "settled")
+            RequestBackend(exchange),
+            work,
+            options,
+            Remembered(identity, "update", "settled"),
+            exchange.space,
         ),
     )
 
@@ -399,7 +415,9 @@ async def _relate(exchange: HttpExchange) -> web.StreamResponse:
     )
     return await _outcome_response(
         exchange,
-        await remember(RequestBackend(exchange), work, options, Remembered(identity, "update")),
+        await remember(
+            RequestBackend(exchange), work, options, Remembered(identity, "update"), exchange.space
+        ),
     )
 
 
