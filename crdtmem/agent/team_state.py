@@ -71,7 +71,7 @@ class TeamState:
 
     def _note_shown(self, key: _Key, found: TeamPrompt) -> None:
         self.note_own_findings(
-            key, [one.id for one in found.shown if key[2] in (one.agent, UNNAMED)]
+            key, [bytes.fromhex(one.id) for one in found.shown if key[2] in (one.agent, UNNAMED)]
         )
 
     def note_own_findings(self, key: _Key, ids: Sequence[bytes]) -> None:

@@ -49,7 +49,7 @@ async def record_answer(
     )
     agents: dict[str, int] = {}
     shown = {one.dot for one in prompt.shown} if isinstance(prompt, TeamPrompt) else None
-    for one in [one for one in claims if shown is None or one.order[1] in shown]:
+    for one in [one for one in claims if shown is None or one.dot in shown]:
         finder = one.finder if isinstance(one, Finding) else one.author
         agents[one.author] = agents[finder] = one.recorded_at_us
     value: dict[str, object] = {"agents": agents}

@@ -32,7 +32,7 @@ from crdtmem.crdt.votes import Vote, vote_of_claim
 from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, SiblingLimit, UnknownName
 from crdtmem.replica.transaction import Committed, Operation, Options, Transaction, WriteOptions
 from crdtmem.teams.prompts import TeamPrompt, build_prompt
-from crdtmem.teams.replacing import corrected_by, displaced_by
+from crdtmem.teams.replacing import superseded_by
 from crdtmem.teams.team import Team, team_of
 from crdtmem.teams.topic import Claimed, Topic, claims_of, persons_of
 from crdtmem.teams.topic_reader import TopicCache, TopicReader
@@ -43,7 +43,7 @@ _ATTEMPTS: Final = 64
 """How often a finding tries to make room in a full topic, while other findings take that room."""
 
 
-class Shared(NamedTuple):
+class SharedFinding(NamedTuple):
     """The ids of a new finding's fact and of the finding itself, and its commit."""
 
     fact_id: str
@@ -161,7 +161,7 @@ class Findings:
         evidence: Iterable[str],
         ttl_ms: int | None,
         seen: Container[bytes] | Observed = (),
-    ) -> Shared:
+    ) -> SharedFinding:
         """Do as ``share`` for an agent that has ``seen`` some findings, by ids or by a token."""
         ttl_ms = self._team.ttl_ms if ttl_ms is None else ttl_ms
         cited = evidence if isinstance(evidence, str) else [*evidence]
@@ -182,32 +182,28 @@ class Findings:
 
     async def _write(
         self, writer: _AgentSession, topic: str, said: Said, seen: Container[bytes] | Observed
-    ) -> Shared:
+    ) -> SharedFinding:
         statement = CheckedStatement(
             {**said, "subject": topic} if topic else said, self.facts.scopes
         )
         name, expired = await self._fact_id(statement, topic), frozenset[int]()
+        place, limit = (self._team.space, FACT, name), self._backend.limits.siblings
         for attempt in range(_ATTEMPTS):
             held = await self.reader().claimed(name)
-            votes, rules = (held.votes, held.rules) if held else ((), [])
+            votes = held.votes if held else ()
             if isinstance(seen, Observed):
                 seen = {one.id for one in votes if one.entry[0] in seen.dots}
-            new, open_ = self._vote(writer, statement, votes), [v for v in votes if v not in rules]
-            corrected = _dots(corrected_by(new, open_, seen))
-            limit = self._backend.limits.siblings
+            new = self._vote(writer, statement, votes)
             # Writers that keep taking each other's room make room for several.
-            excess = len(votes) - len(corrected) - limit + min(1 + attempt**2 // 4, 1 + limit // 4)
-            rest = [one for one in open_ if one.entry[0] not in corrected]
-            displaced = _dots(displaced_by(new, rest, 0 if corrected else excess))
-            is_full = bool(displaced) or (len(votes) > 1 and any(one.mark.full for one in votes))
-            observed = corrected | displaced | expired - _dots(votes)
+            room = limit - min(attempt**2 // 4, limit // 4)
+            gone, is_full = superseded_by(new, votes, held.rules if held else (), seen, room)
+            observed = _dots(gone) | (expired - _dots(votes))
             options = statement.options(new.at_us, observed=observed)
-            write = Operation(
-                self._team.space, FACT, name, "write", ({CLAIM: new.entry[1]},), options
-            )
-            # A write leaves the equal claims of other authors, even if it has observed them.
-            removal = Operation(self._team.space, FACT, name, "delete", (), Options(observed))
-            steps = [_marked(write, new.mark._replace(full=is_full)), *[removal] * bool(observed)]
+            write = Operation(*place, "write", ({CLAIM: new.entry[1]},), options)
+            steps = [_marked(write, new.mark._replace(full=is_full))]
+            if observed:
+                # A write leaves the equal claims of other authors, even if it has observed them.
+                steps.append(Operation(*place, "delete", (), Options(observed)))
             try:
                 committed = await writer._commit_steps(steps)
             except SiblingLimit as error:
@@ -216,7 +212,7 @@ class Findings:
                 expired = _expiring(error.details["siblings"])
             else:
                 await self._reopen(held)
-                return Shared(name, new.id, committed)
+                return SharedFinding(name, new.id, committed)
         raise _full(topic or name, "and other agents keep taking the room")
 
     async def _fact_id(self, statement: CheckedStatement, topic: str) -> str:
@@ -283,6 +279,8 @@ class Findings:
                 hint="settle with the text of the rule, or change the rule by facts.update",
             )
         said: Said = {"text": text, "ttl_ms": self._team.ttl_ms}
+        if topic.rule is not None:
+            said["subject"] = topic.rule.entry[1].get("subject")
         return await self.resolve(topic, None, observed or fact.observed, said)
 
     async def resolve(
@@ -309,6 +307,7 @@ class Findings:
         if options.observed is not None:
             found, said = [one for one in topic.votes if not one.is_settlement], content_of(claim)
             agreeing = _dots(one for one in found if content_of(one.entry[1]) == said)
+            agreeing |= _dots(one for claimed in topic.claimed for one in claimed.rules)
             step = replace(step, options=replace(options, observed=options.observed - agreeing))
         return _marked(
             step, self._mark(mark._replace(full=mark.full or topic.is_partial), topic.votes)

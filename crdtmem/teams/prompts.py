@@ -47,11 +47,11 @@ _LACKS_RECORDS: Final = "agents are not weighed by their records: upgrade the no
 
 
 class Shown(NamedTuple):
-    """The agent, the id and the dot of a finding."""
+    """The agent, the id and the dot of a finding, as texts that any serialiser takes."""
 
     agent: str
-    id: bytes
-    dot: int
+    id: str
+    dot: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,9 +186,9 @@ class _Draft:
         self._has_finding |= topic.rule is None
         self.lines.append((topic, line))
         self.done.update([one.fact.id for one in topic.claimed])
-        self.shown += [
-            Shown(one.agent, one.id, one.entry[0]) for at in shown for one in topic.sides[at].votes
-        ]
+        for at in shown:
+            pairs = zip(topic.sides[at].votes, topic.findings[at], strict=True)
+            self.shown += [Shown(one.finder, vote.id.hex(), one.dot) for vote, one in pairs]
         return True
 
 

@@ -13,6 +13,17 @@ from crdtmem.crdt.sides import succeeded
 from crdtmem.crdt.votes import Vote
 
 
+def superseded_by(
+    new: Vote, held: Sequence[Vote], rules: Sequence[Vote], seen: Container[bytes], limit: int
+) -> tuple[list[Vote], bool]:
+    """Return the findings that a new one supersedes, and whether the topic is or was full."""
+    findings = [one for one in held if one not in rules]
+    corrected = corrected_by(new, findings, seen)
+    displaced = [] if corrected else _displaced_by(new, findings, len(held) + 1 - limit)
+    was_full = len(held) > 1 and any(one.mark.full for one in held)
+    return corrected or displaced, was_full or bool(displaced)
+
+
 def corrected_by(new: Vote, held: Sequence[Vote], seen: Container[bytes]) -> list[Vote]:
     """Return the findings that a new one corrects; ``seen`` has the ids that its agent has read.
 
@@ -33,7 +44,7 @@ def corrected_by(new: Vote, held: Sequence[Vote], seen: Container[bytes]) -> lis
     return [*filter(is_corrected, held)]
 
 
-def displaced_by(new: Vote, held: Sequence[Vote], count: int) -> list[Vote]:
+def _displaced_by(new: Vote, held: Sequence[Vote], count: int) -> list[Vote]:
     """Return up to ``count`` findings of no higher trust that make room, the oldest first.
 
     Older news goes before the findings of a dispute. Among these, the oldest claim alone would be

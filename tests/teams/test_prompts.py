@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
+import pickle
 import re
+from dataclasses import asdict
 
 import pytest
 
-from crdtmem import ConditionFailed, Policy
+from crdtmem import AgentMemory, ConditionFailed, Policy
 from crdtmem.agent.memories import without_memories
 
 
@@ -113,6 +116,22 @@ def test_no_finding_or_settlement_changes_a_standing_rule(scouts):
     scouts.regions.advance(ms=20_000)
     (line,) = scouts.told().text.splitlines()
     assert line.startswith("Standing rule: Spend nothing (")
+    assert scouts.agent("planner").settle("Spend nothing", topic="port")
+    assert re.fullmatch(r"Standing rule: Spend nothing \([^;]*\)", scouts.told().text)
+
+
+def test_reranker_orders_the_topics_and_memories_stay_serialisable(scouts):
+    for topic, text in [("port", "open"), ("port", "busy"), ("north port", "shut")]:
+        scouts.share(text, text, topic=topic)
+
+    def rerank(_, texts):
+        return [float("shut" in one) for one in texts]
+
+    with AgentMemory(scouts.regions.shared("eu"), team="scouts", rerank=rerank) as memory:
+        memories = memory.of().before("Is the port open?")
+    assert [one.subject for one in memories.findings.facts] == ["north port", "port"]
+    assert pickle.loads(pickle.dumps(memories)) == memories
+    assert json.loads(json.dumps(asdict(memories)))["text"] == memories.text
 
 
 def test_silent_region_is_named_beside_the_findings_unless_it_is_relayed(scouts):
