@@ -28,6 +28,7 @@ from crdtmem.replica.facts.index import FactQuery
 from crdtmem.replica.select.selection import Query
 from crdtmem.replica.tasks import new_task
 from crdtmem.replica.transaction import Operation, Options, Transaction, WriteOptions
+from crdtmem.teams.findings import Findings
 from tests.node.http.http_memory import HttpMemory, path_of
 from tests.node.http.verb_asking import Answer, Asked, Case
 from tests.support.serving import Served
@@ -38,6 +39,7 @@ _MAP: Final = DATATYPES["map"].code
 _BUDGET: Final = DATATYPES["bounded_counter"].code
 _TEAM: Final = ("team", "notes")
 _TASKS: Final = ("team", "tasks")
+_SCOUTS: Final = ("teams", "scouts")
 _NEVER: Final = Context({77: 1_000})
 _STRANGER: Final = 0xFF
 _KEY: Final = b"k" * 32
@@ -544,11 +546,35 @@ def _cases_of_tasks() -> list[Case]:
     ]  # fmt: skip
 
 
+def _cases_of_teams() -> list[Case]:
+    def topics(answer: Answer) -> list[str]:
+        said = answer[1]
+        return [*said["topics"]] if type(said) is dict else [row[0] for row in said[0][2]]
+
+    def records(answer: Answer) -> list[tuple[str, int]]:
+        if type(answer[1]) is dict:
+            return [(one["author"], one["agreed"]) for one in answer[1]["records"]]
+        return [(row[0], row[2]) for part in answer[0] for row in part]
+
+    return [
+        Case(
+            "team_survey",
+            (_SCOUTS, ""),
+            asks("GET", path_of(_SCOUTS, "findings", "prompt")),
+            topics,
+        ),
+        Case(
+            "team_records",
+            (_SCOUTS, ()),
+            asks("GET", path_of(_SCOUTS, "findings", "records")),
+            records,
+        ),
+    ]
+
+
 def _cases_of_console() -> list[Case]:
     return [
         Case("contents", (_TEAM,), None),
-        Case("team_survey", (_TEAM, ""), None, _without_context),
-        Case("team_records", (_TEAM, ()), None),
         Case("fact_scopes", (_TEAM, 100), None),
         Case("stream_attributes", (_TEAM, "run", ("content",), True), None),
         Case("queues", (_TEAM,), None),
@@ -566,6 +592,7 @@ def all_cases(folder: Path) -> list[Case]:
         *_cases_of_nodes(folder),
         *_cases_of_subjects(),
         *_cases_of_tasks(),
+        *_cases_of_teams(),
         *_cases_of_console(),
     ]
 
@@ -581,6 +608,7 @@ async def prepare(served: Served) -> None:
     await memory.space(*_TEAM).document("draft").update(b"\x00\x00")
     await memory.space(*_TEAM).map("plan").set(["city", "name"], "Rome")
     for author in ("ann", "bob"):
+        await Findings(memory, "scouts", author).share(author, topic="guide")
         named = memory.session(author=author).space(*_TEAM).register("contested")
         await named.set({"by": author.encode()}, observed=Observed())
         facts = memory.session(author=author, trust=2).space(*_TEAM).facts

@@ -137,6 +137,9 @@ async def _page_of_topics(reader: TopicReader, query: TeamQuery) -> tuple[list[T
 async def shown_team(visit: Visit) -> ShownTeam | None:
     """Return the team of the visited space; ``None`` if the space is no team's."""
     if not is_team_space(visit.space):
+        # Such a page ignores unknown parameters, but refuses a value that the schema excludes.
+        if "by_record=" in visit.exchange.target.query:
+            visit.query()
         return None
     query: TeamQuery = visit.query()
     team = Team(visit.space[-1], by_record=query.by_record)
