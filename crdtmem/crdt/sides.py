@@ -24,7 +24,7 @@ from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.entries import Entry
 from crdtmem.crdt.findings import FINDING, ids_in
-from crdtmem.crdt.text.backing import WHOLE, Words, backing, compared
+from crdtmem.crdt.text.backing import WHOLE, Words, are_nested, backing, compared
 from crdtmem.crdt.votes import Vote, Voter, is_named, vote_of_claim
 
 HALF_LIFE_MS: Final = 3_600_000
@@ -212,4 +212,7 @@ def _backings(sides: Sequence[Side]) -> list[list[int]]:
     rows = [distinct[one].copy() for one in said]
     for at, row in enumerate(rows):
         row[at] = WHOLE
+    if len(said) == 2 and not are_nested(said[0][0], said[1][0]):
+        # Without a third side, the shared words would only favour the longer text.
+        rows[0][1] = rows[1][0] = 0
     return rows

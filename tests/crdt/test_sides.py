@@ -81,6 +81,12 @@ def test_one_sentence_with_many_values_does_not_outvote_an_agreement(values):
     )
 
 
+def test_newer_of_two_findings_leads_although_it_is_shorter():
+    said = "The port of Hamburg is on strike", "The port of Hamburg runs normally"
+    assert texts(*said)[0] == said[1]
+    assert texts(*reversed(said))[0] == said[0]
+
+
 def test_agent_gains_nothing_by_repeating_itself():
     assert texts("open", "open", *[("shut", 0, "loud")] * 20)[0] == "open"
 

@@ -62,6 +62,11 @@ def backing(mine: Words, theirs: Words) -> int:
     return half // theirs.size + half // (mine.size + theirs.size - common)
 
 
+def are_nested(one: Words, other: Words) -> bool:
+    """Return whether one of two statements has all words of the other."""
+    return (one.shared & other.shared).bit_count() == min(one.size, other.size)
+
+
 def _are_alternatives(mine: Words, theirs: Words, common: int) -> bool:
     """Return whether two statements are one sentence with two values, such as "it is A7" and "B2".
 
