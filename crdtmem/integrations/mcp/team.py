@@ -7,7 +7,6 @@ from typing import Any, Final
 
 from mcp import types
 
-from crdtmem.agent.team_tools import SEARCH, SHARE, TEAM_TOOLS
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.errors import InvalidValue
 
@@ -20,14 +19,13 @@ class ServedTeam:
 
     def __init__(self, name: str, user: str) -> None:
         self._name, self._user = name, user
-        self.tools = {tool: _described(tool) for tool in ([SEARCH] if user else [SEARCH, SHARE])}
+        self.tools = _tools(may_share=not user)
         self.instructions = f" You work in a team of agents: use {' and '.join(self.tools)} too."
 
     async def call(
         self, memory: MemoryProtocol, author: str, tool: str, arguments: Mapping[str, Any]
     ) -> str:
         """Carry out a tool, and return its answer; raises ``CrdtmemError``."""
-        # Imported with the first call, so that the server answers sooner.
         from crdtmem.agent.agent_memory import AgentMemory
 
         async with AgentMemory(memory, team=self._name, budget_tokens=_BUDGET_TOKENS) as agents:
@@ -37,11 +35,17 @@ class ServedTeam:
         return answer
 
 
-def _described(tool: str) -> types.Tool:
-    description, parameters = TEAM_TOOLS[tool]
-    hints = types.ToolAnnotations(
-        read_only_hint=tool == SEARCH, destructive_hint=False, open_world_hint=False
-    )
-    return types.Tool(
-        name=tool, description=description, input_schema=parameters, annotations=hints
-    )
+def _tools(may_share: bool) -> dict[str, types.Tool]:
+    # The package imports the whole memory, which would delay the start of a server without a team.
+    from crdtmem.agent.team_tools import SEARCH, SHARE, TEAM_TOOLS
+
+    tools = {}
+    for name in [SEARCH, SHARE] if may_share else [SEARCH]:
+        description, parameters = TEAM_TOOLS[name]
+        hints = types.ToolAnnotations(
+            read_only_hint=name == SEARCH, destructive_hint=False, open_world_hint=False
+        )
+        tools[name] = types.Tool(
+            name=name, description=description, input_schema=parameters, annotations=hints
+        )
+    return tools
