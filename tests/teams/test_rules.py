@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 
@@ -47,3 +49,27 @@ def test_rule_gets_neither_news_nor_an_erased_vote(scouts):
     seen.clear()
     share_slowly(scouts, [("ed", "icy")])
     assert set(seen) == {"icy", "open"}
+
+
+@pytest.mark.parametrize("answer", ["secret", "secret or open"])
+@pytest.mark.parametrize("is_erased", [False, True])
+def test_overruled_vote_that_is_erased_during_the_rule_does_not_return(scouts, answer, is_erased):
+    may_answer, waiting = asyncio.Event(), []
+
+    async def rule(fact):
+        if not {"secret", "icy"} <= {one.text for one in fact.claims}:
+            return {"text": "open"}
+        waiting.append(fact)
+        await may_answer.wait()
+        return {"text": answer}
+
+    scouts.options = {"rule": rule}
+    scouts.share("ada", "secret", about="eve")
+    share_slowly(scouts, [("bo", "open"), ("cy", "icy")])
+    assert waiting
+    assert "secret" not in scouts.stored()
+    if is_erased:
+        scouts.regions.sync("eu").erase("eve", reason="asked")
+    may_answer.set()
+    scouts.regions.advance(ms=60_000)
+    assert set(scouts.stored()) == {"open" if is_erased else answer}
