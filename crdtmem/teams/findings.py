@@ -34,7 +34,7 @@ from crdtmem.replica.transaction import Committed, Operation, Options, Transacti
 from crdtmem.teams.prompts import TeamPrompt, build_prompt
 from crdtmem.teams.replacing import superseded_by
 from crdtmem.teams.team import Team, team_of
-from crdtmem.teams.topic import Claimed, Topic, claims_of, persons_of
+from crdtmem.teams.topic import Topic, claims_of, persons_of
 from crdtmem.teams.topic_reader import TopicCache, TopicReader
 
 FINDING_CHARACTERS: Final = 4_000
@@ -211,7 +211,8 @@ class Findings:
                     raise _full(topic or name, "all of higher trust than this one") from error
                 expired = _expiring(error.details["siblings"])
             else:
-                await self._reopen(held)
+                if held:
+                    await self._reopen(held.fact)
                 return SharedFinding(name, new.id, committed)
         raise _full(topic or name, "and other agents keep taking the room")
 
@@ -242,15 +243,15 @@ class Findings:
         half_life_ms = self._team.half_life_ms or chosen_half_life_ms(trusted)
         return mark._replace(id=id_from(self._backend.draw_number()), half_life_ms=half_life_ms)
 
-    async def _reopen(self, held: Claimed | None) -> None:
+    async def _reopen(self, fact: Fact) -> None:
         """Contest the findings in other words against which a topic has lost."""
-        for lost in held.fact.verdicts if held else ():
-            if held and lost.relation == REPLACED_BY:
+        for lost in fact.verdicts:
+            if lost.relation == REPLACED_BY:
                 # With the operation id of the finding, this commit would count as its retry.
                 facts = self._facts_of(self._writer(operation_id=None))
                 with suppress(UnknownName):  # The other finding has gone meanwhile.
                     relation = COMPATIBLE if lost.gone else CONFLICTS
-                    await facts.relate(held.fact.id, relation, lost.fact_id)
+                    await facts.relate(fact.id, relation, lost.fact_id)
 
     # ------------------------------------------------------------------ settling
 

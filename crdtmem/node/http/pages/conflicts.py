@@ -163,16 +163,17 @@ async def listed_conflicts(
 
 async def _with_sides(visit: Visit, conflict: Conflict) -> ListedConflict:
     """Return a conflict for the list; a team's topic has the sides of its prompts."""
-    listed, session = _listed(conflict), Session(visit.memory, WriteOptions())
+    session = Session(visit.memory, WriteOptions())
     topic = conflict.datatype == "fact" and await topic_at(session, conflict.space, conflict.key)
     if not topic:
-        return listed
+        return _listed(conflict)
     sides = {}
     for at, (first, *_) in enumerate(topic.findings):
         text = str(first) if first.subject in (None, topic.name) else f"{first.subject}: {first}"
         support = support_text(topic, at)
         sides[text] = {"support": support, "time_us": first.recorded_at_us, "trust": first.trust}
-    return listed._replace(name=topic.name or "finding", sides=sides)
+    path = path_to("facts", conflict.space, conflict.key)
+    return ListedConflict(conflict.space, topic.name or "finding", path, sides)
 
 
 def _listed(conflict: Conflict) -> ListedConflict:
