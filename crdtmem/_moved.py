@@ -86,7 +86,8 @@ crdtmem.api crdtmem.api.shards shard_answers=answers tenants
 crdtmem.api crdtmem.api.streams audit views windows
 crdtmem.api crdtmem.api.tasks task_reads=reads task_requests=requests task_worker=worker
 crdtmem.api.facts crdtmem.api.facts choice=prompts
-crdtmem.api.facts.choice crdtmem.api.facts.prompts dialogue phrases reads searches selection
+crdtmem.api.facts.choice crdtmem.api.facts.prompts dialogue phrases reads=requests
+crdtmem.api.facts.choice crdtmem.api.facts.prompts searches=requests selection
 crdtmem.api.files crdtmem.api.files view=files
 crdtmem.api.files crdtmem.api.texts texts=updates words
 crdtmem.api.learning crdtmem.learning authors backlog comparisons concurrent_facts counts
@@ -170,6 +171,7 @@ crdtmem.replica crdtmem.replica.select select_vectors=vectors
 crdtmem.replica crdtmem.replica.staging apply_operation member_runs put_group quotas staged_log=log
 crdtmem.replica crdtmem.replica.staging staging_bulk=bulk staging_single=single
 crdtmem.replica crdtmem.replica.subjects erased_subjects=erased mentions subject_eraser=eraser
+crdtmem.recall crdtmem.recall growing_list=documents small_texts=text_columns
 crdtmem.resolve crdtmem.crdt.resolvers base choices=pick_one gathering=combine order
 crdtmem.runtime crdtmem.runtime erasure=history_expiry
 crdtmem.runtime crdtmem.runtime.streams event_reader=reader retention

@@ -112,7 +112,8 @@ from crdtmem.store.streams.archive import Archive, open_archive
 
 # Imported by the methods that need them, so that programs without facts start faster.
 if TYPE_CHECKING:
-    from crdtmem.api.facts.search_query import JointRecall, RecallPage, RecallQuery
+    from crdtmem.api.facts.prompts.candidates import LocalPrompts
+    from crdtmem.api.facts.search_query import RecallPage, RecallQuery
     from crdtmem.api.moved_facts import MovedFacts, MoveProgress
     from crdtmem.api.team_survey import RecordRow, Survey
     from crdtmem.api.versions import KeyHistory
@@ -698,16 +699,12 @@ class Memory(MemoryBase, FormerNames):
         self, space: SpaceName, query: RecallQuery, *, timeout_ms: int = 10_000
     ) -> RecallPage:
         from crdtmem.api.facts.search_query import RecallQuery
-        from crdtmem.api.wire.queries import decode_page
 
         require_query(query, RecallQuery, "recall", "recall(question)")
-        space = space_name(space)
-        return decode_page(
-            *await self.local_reads.recall_plain(space, query, timeout_ms=timeout_ms)
-        )
+        return await self.local_reads.recall(space_name(space), query, timeout_ms=timeout_ms)
 
     @property
-    def _joint_recall(self) -> JointRecall:
+    def _local_prompts(self) -> LocalPrompts:
         return self.search_service
 
     async def move_facts(

@@ -24,7 +24,8 @@ from crdtmem.replica.read_results import Conflict, Reading
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
 
 if TYPE_CHECKING:
-    from crdtmem.api.facts.search_query import JointRecall, RecallPage, RecallQuery
+    from crdtmem.api.facts.prompts.candidates import LocalPrompts
+    from crdtmem.api.facts.search_query import RecallPage, RecallQuery
     from crdtmem.api.facts.turn_step import Step, StepOutcome
     from crdtmem.api.team_survey import RecordRow, Survey
     from crdtmem.api.versions import KeyHistory
@@ -486,8 +487,8 @@ class InternalBackend(Backend, Protocol):
         return None
 
     @property
-    def _joint_recall(self) -> JointRecall | None:
-        """Answers the searches of a prompt; ``None`` unless the index is in this process."""
+    def _local_prompts(self) -> LocalPrompts | None:
+        """Reads the candidates of a prompt; ``None`` unless the index is in this process."""
         return None
 
     async def count_facts(self, space: SpaceName, query: FactQuery) -> int:

@@ -151,13 +151,12 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
     async def _send_step(
         self, space: SpaceName, step: Step, write: tuple[Transaction, WriteOptions] | None = None
     ) -> StepOutcome | None:
-        from crdtmem.api.wire.steps import fits_request
+        from crdtmem.api.wire.steps import RERANKED_TURNS, fits_request
         from crdtmem.client.steps import StepCall
 
         connection = self.nodes.current
-        if (connection is not None and not connection.greeting.get("turn")) or not fits_request(
-            step
-        ):
+        level = RERANKED_TURNS if connection is None else connection.greeting.get("turn") or 0
+        if not fits_request(step, level):
             return None
         if write is not None:
             write[0].finalize(self.nodes.limits)

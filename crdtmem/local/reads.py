@@ -34,7 +34,7 @@ from crdtmem.replica.transaction import (
 
 # Imported by the methods that need them, so that programs without facts start faster.
 if TYPE_CHECKING:
-    from crdtmem.api.facts.search_query import RecallQuery
+    from crdtmem.api.facts.search_query import RecallPage, RecallQuery
     from crdtmem.api.moved_facts import MovedFacts
     from crdtmem.api.wire.queries import PlainPage
     from crdtmem.replica.subjects.mentions import Mention, MentionQuery
@@ -151,22 +151,36 @@ class LocalReads:
             found += await find_events(self._runtime, self._turns, query, name, among)
         return found
 
+    async def recall(
+        self, space: SpaceName, query: RecallQuery, *, timeout_ms: int = 10_000
+    ) -> RecallPage:
+        """Return the hits for a question. The caller must not change the values of their facts."""
+        space = await self._space_to_search(space, query, timeout_ms)
+        if query.as_of is not None:
+            from crdtmem.recall.search_past import recall_past
+
+            query = replace(query, as_of=await self.unfolded(query.as_of, timeout_ms))
+            return await recall_past(self._memory, self._memory.recall_indexer, space, query)
+        return await self._memory.search_service.search(space, query)
+
     async def recall_plain(
         self, space: SpaceName, query: RecallQuery, *, timeout_ms: int = 10_000
     ) -> PlainPage:
         """Return the page of ``recall`` as plain values, in their form on the wire."""
-        if query.at_least is not None:
-            await self._memory.wait_for(query.at_least, timeout_ms=timeout_ms)
-        space = self._runtime.engine.replica.names.space(space)
         if query.as_of is not None:
             from crdtmem.api.wire.queries import encode_page
-            from crdtmem.recall.search_past import recall_past
 
-            query = replace(query, as_of=await self.unfolded(query.as_of, timeout_ms))
-            return encode_page(
-                await recall_past(self._memory, self._memory.recall_indexer, space, query)
-            )
+            return encode_page(await self.recall(space, query, timeout_ms=timeout_ms))
+        space = await self._space_to_search(space, query, timeout_ms)
         return await self._memory.search_service.answer(space, query)
+
+    async def _space_to_search(
+        self, space: SpaceName, query: RecallQuery, timeout_ms: int
+    ) -> SpaceName:
+        """Wait for the context that a question demands; return the stored name of its space."""
+        if query.at_least is not None:
+            await self._memory.wait_for(query.at_least, timeout_ms=timeout_ms)
+        return self._runtime.engine.replica.names.space(space)
 
     async def move_reporting(
         self, space: SpaceName, report: Report, *, dry_run: bool

@@ -30,8 +30,6 @@ WISH: Final = 2
 """The author states a standing wish: an instruction, or something to avoid."""
 CHANGE: Final = 4
 """The text reports something new or changed."""
-PINNED: Final = 8
-"""The fact is tagged as pinned, so that it does not fade. The text itself does not show this."""
 PREFERENCE: Final = 16
 """The author says what they like or prefer, in a text of any length that is not a ``WISH``."""
 ASKS: Final = 32

@@ -25,7 +25,6 @@ from numpy.typing import NDArray
 from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
 from crdtmem.crdt.text.spelling import composed
-from crdtmem.recall.growing_list import GrowingList
 from crdtmem.recall.query_terms import name_words, speaker_before
 
 ONE: Final = 1_000_000
@@ -36,6 +35,9 @@ NONE: Final = -1
 
 Slots = NDArray[np.int64]
 
+_ZEROED_ARRAYS: Final = (
+    "live", "dots", "recorded_us", "since_us", "expires_us", "marks", "cues", "trust", "confidence",
+)  # fmt: skip
 _FIRST_CAPACITY: Final = 16
 _RESTORE_BATCH: Final = 10_000
 _SORTED_AT_ONCE: Final = 128
@@ -50,9 +52,9 @@ class SearchDocument:
     its place there. Without a ``speaker``, a name at the beginning of the text counts as one.
     ``recorded_us`` is the physical time and ``trust`` the trust of the entry's stamp;
     ``confidence`` is between 0 and 1. What the text says holds from ``since_us`` on. ``marks`` are
-    those of ``cues``; the index adds the ones that the text shows. ``owners`` are the scopes of the
-    text, such as ``("user", "alice")``. ``vector`` is what the writer sent along (see
-    ``vectors.packed``), not yet validated.
+    its ``labels``; the index adds the ``cues`` that the text shows. ``owners`` are the scopes of
+    the text, such as ``("user", "alice")``. ``expires_us`` is 0 for a text that never expires.
+    ``vector`` is what the writer sent along (see ``vectors.packed``), not yet validated.
     """
 
     key: str
@@ -67,6 +69,7 @@ class SearchDocument:
     since_us: int = 0
     marks: int = 0
     owners: tuple[tuple[str, str], ...] = ()
+    expires_us: int = 0
     vector: Any = None
 
     def as_indexed(self, marks: int, owners: tuple[tuple[str, str], ...]) -> SearchDocument:
@@ -77,7 +80,7 @@ class SearchDocument:
         return SearchDocument(
             self.key, self.dot, self.text, self.speaker, self.thread, self.position,
             self.recorded_us, self.trust, self.confidence, self.since_us, self.marks | marks,
-            owners,
+            owners, self.expires_us,
         )  # fmt: skip
 
     @property
@@ -133,6 +136,22 @@ def _in_order(slots: Slots, scores: NDArray[Any], dots: NDArray[np.uint64]) -> S
     return order
 
 
+def latest(
+    slots: Slots, catalogue: Catalogue, count: int, first: NDArray[Any] | None = None
+) -> Slots:
+    """Return the ``count`` slots that were written last, newest first.
+
+    With ``first``, a column by slot, its highest values come before all others.
+    """
+    times_us = catalogue.recorded_us[slots]
+    if first is None and len(slots) > max(count, _SORTED_AT_ONCE):
+        is_kept = times_us >= np.partition(times_us, -count)[-count]
+        slots, times_us = slots[is_kept], times_us[is_kept]
+    dots = catalogue.dots.take(slots, 0)
+    keys = dots[:, 1], dots[:, 0], times_us, *([] if first is None else [first[slots]])
+    return slots[np.lexsort(keys)[: -count - 1 : -1]]
+
+
 class Catalogue:
     """The documents of one space by slot, without their texts: about 500 bytes each."""
 
@@ -147,9 +166,10 @@ class Catalogue:
         self.marks: NDArray[np.uint16] = np.zeros(1, np.uint16)
         self.trust: NDArray[np.int32] = np.zeros(1, np.int32)
         self.confidence: NDArray[np.int32] = np.zeros(1, np.int32)
+        self.expires_us: NDArray[np.int64] = np.zeros(1, np.int64)
+        self.cues: NDArray[np.uint8] = np.zeros(1, np.uint8)
+        """The flags that ``prompt_ranking`` computes when it first needs them; 0 until then."""
         self.owners = Owners()
-        self._kept: GrowingList[int] = GrowingList()
-        self._is_kept: NDArray[np.bool_] = np.zeros(1, np.bool_)
         self._documents: list[tuple[str, int, str, str, int] | None] = []
         self._slots: dict[int, int] = {}
         self._free: list[int] = []
@@ -190,6 +210,11 @@ class Catalogue:
         documents: list[Any] = [self._documents[slot] for slot in slots]
         return [each[0] for each in documents], [each[1] for each in documents]
 
+    def keys_in(self, slots: Iterable[int]) -> list[str]:
+        """Return the keys of the documents in slots that are in use."""
+        documents: list[Any] = self._documents
+        return [documents[slot][0] for slot in slots]
+
     def speaker_of(self, dot: int) -> str:
         """Return the speaker of a document, empty if there is none."""
         found = self._documents[self._slots[dot]] if dot in self._slots else None
@@ -215,25 +240,20 @@ class Catalogue:
         return {word: self._by_name[word] for word in question if word in self._by_name}
 
     def only(self, dots: Iterable[int]) -> NDArray[np.bool_]:
-        """Return the filter that admits only the documents with these dots.
-
-        The filter of a long list is kept, and the next list looks up only its further dots.
-        """
-        if isinstance(dots, list) and self._kept.takes(dots):
-            known = self._kept.follow(dots)
-            if not known:
-                self._is_kept.fill(False)
-            self._is_kept[self._slots_of(dots[known:])] = True
-            if self._is_kept[NONE]:
-                self._kept.clear()  # The missing document may still be added.
-            return self._is_kept & self.live
+        """Return the filter that admits only the documents with these dots."""
         allowed = np.zeros(len(self.live), np.bool_)
-        allowed[self._slots_of(dots)] = True
+        allowed[np.fromiter(map(self._slots.get, dots, repeat(NONE)), np.int64)] = True
         allowed[NONE] = False
         return allowed
 
-    def _slots_of(self, dots: Iterable[int]) -> Slots:
-        return np.fromiter(map(self._slots.get, dots, repeat(NONE)), np.int64)
+    def unexpired(self, now_us: int) -> NDArray[np.bool_]:
+        """Return the filter that admits the documents which have not expired."""
+        return (self.expires_us == 0) | (self.expires_us > now_us)
+
+    def said_by(self, speaker: str) -> NDArray[np.bool_]:
+        """Return the filter that admits the documents of a speaker."""
+        is_said: NDArray[np.bool_] = self.speaker == self._speakers.get(speaker, NONE - 1)
+        return is_said
 
     def add_all(self, documents: Iterable[SearchDocument]) -> None:
         """Add documents; one that is present already keeps its slot."""
@@ -265,8 +285,6 @@ class Catalogue:
         _, _, thread, speaker, position = found
         self._documents[slot] = None
         self.live[slot] = False
-        if self._is_kept[slot]:
-            self._kept.clear()
         if speaker:
             self._remove_text_of(speaker)
         self.speaker[slot] = NONE
@@ -298,6 +316,8 @@ class Catalogue:
         self.recorded_us[at] = [document.recorded_us for _, document in documents]
         self.since_us[at] = [document.since_us for _, document in documents]
         self.marks[at] = [document.marks for _, document in documents]
+        self.expires_us[at] = [document.expires_us for _, document in documents]
+        self.cues[at] = 0
         self.trust[at] = [document.trust for _, document in documents]
         self.confidence[at] = [
             round(min(max(document.confidence, 0.0), 1.0) * ONE) for _, document in documents
@@ -307,9 +327,8 @@ class Catalogue:
                 self._link(document.thread, (document.position, document.dot, slot))
 
     def _grow(self, capacity: int) -> None:
-        for name in ("live", "dots", "recorded_us", "since_us", "marks", "trust", "confidence"):
+        for name in _ZEROED_ARRAYS:
             setattr(self, name, grown(getattr(self, name), capacity))
-        self._is_kept = grown(self._is_kept, capacity)
         for name in ("before", "after", "speaker"):
             setattr(self, name, grown(getattr(self, name), capacity, NONE))
 
@@ -395,6 +414,10 @@ class Owners:
     def columns(self, *kinds: str) -> list[NDArray[np.int32]]:
         """Return the owners' numbers by slot, for each of these kinds that any document had."""
         return [self._columns[kind] for kind in kinds if kind in self._columns]
+
+    def lacking(self, size: int, kind: str) -> NDArray[np.bool_]:
+        """Return by slot whether the document has no owner of a kind; ``size`` is of ``live``."""
+        return self._columns[kind] == 0 if kind in self._columns else np.ones(size, np.bool_)
 
     def mask(self, size: int, owners: Mapping[str, str]) -> NDArray[np.bool_]:
         """Return by slot whether the document has all of these owners; ``size`` is of ``live``."""

@@ -55,7 +55,6 @@ class ReadFacts:
         self.since_us = 0
         self.until_us: int | None = None
         self._source = _Source()
-        self._judged: dict[str, bool] = {}
         self.rulings = Rulings(self._source.value, claim_digest)
 
     def read_from(self, views: FactViews | None) -> None:
@@ -67,17 +66,8 @@ class ReadFacts:
         fact = self.rulings.fact(key)
         return fact if fact is not None and dot in self._source.dots[key] else None
 
-    def is_judged(self, key: str) -> bool:
-        """Return ``FactViews.is_judged``."""
-        if (is_judged := self._judged.get(key)) is None:
-            assert self._source.views is not None
-            is_judged = self._judged[key] = self._source.views.is_judged(key)
-        return is_judged
-
     def forget(self, keys: Collection[str]) -> None:
         """Drop some facts, and all results that depend on them."""
-        for key in self._judged.keys() & keys:
-            del self._judged[key]
         self.rulings.forget(keys)
 
     def holds_at(self, time_us: int, policy: Policy) -> bool:
@@ -88,8 +78,7 @@ class ReadFacts:
     @property
     def size_bytes(self) -> int:
         """An estimate of the size, in which forgotten facts still count."""
-        items = len(self._judged) + self.rulings.links
-        results = _RESULT_BYTES * self.rulings.computed + _ITEM_BYTES * items
+        results = _RESULT_BYTES * self.rulings.computed + _ITEM_BYTES * self.rulings.links
         return _BYTES_PER_ENCODED * self._source.encoded_bytes + results
 
 

@@ -14,11 +14,12 @@ from collections.abc import Mapping
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
-from crdtmem.crdt.datatypes.fact import CLAIM, SCOPES, content_of, is_pinned
+from crdtmem.crdt.datatypes.fact import CLAIM, SCOPES, content_of
 from crdtmem.crdt.entries import CONFIDENCE, VECTOR, Entry, as_siblings
 from crdtmem.crdt.moves import as_original, without_pending
 from crdtmem.crdt.resolvers.base import recency
 from crdtmem.crdt.turns import SPEAKERS
+from crdtmem.recall.labels import labels_of_claim, labels_of_fact
 
 if TYPE_CHECKING:
     from crdtmem.recall.documents import SearchDocument
@@ -37,10 +38,11 @@ def documents(fact_id: str, place: Any) -> list[SearchDocument]:
         content = content_of(entry[1]) if len(claims) > 1 else b""
         if content not in chosen or _expiry_order(entry) > _expiry_order(chosen[content]):
             chosen[content] = entry
-    pinned = bool(chosen) and is_pinned(place)
+    labels = labels_of_fact(place) if chosen else 0
     return [
         document(fact_id, dot, claim, stamp.author, stamp.recorded_us, stamp.trust,
-                 stamp.metadata.get(CONFIDENCE), stamp.metadata.get(VECTOR), pinned=pinned)
+                 stamp.metadata.get(CONFIDENCE), stamp.metadata.get(VECTOR), labels=labels,
+                 expires_us=stamp.expires_at_us or 0)
         for dot, claim, stamp in chosen.values()
     ]  # fmt: skip
 
@@ -55,13 +57,13 @@ def document(
     confidence: Any,
     vector: Any = None,
     *,
-    pinned: bool = False,
+    labels: int = 0,
+    expires_us: int = 0,
 ) -> SearchDocument:
-    """Return the document of one claim."""
-    make, pinned_mark = _late_imports()
+    """Return the document of one claim, with the ``labels`` of its fact."""
     owners = tuple([(name, claim[name]) for name in SCOPES if claim.get(name) is not None])
     grouped = claim.get("session") or claim.get("run")
-    return make(
+    return _document_type()(
         key=fact_id,
         dot=dot,
         text=text_of(claim),
@@ -73,18 +75,18 @@ def document(
         confidence=float(confidence) if type(confidence) in (int, float) else 0.0,
         vector=vector,
         since_us=claim.get("valid_at_us") or claim.get("created_at_us") or recorded_us,
-        marks=pinned_mark if pinned else 0,
+        marks=labels | labels_of_claim(claim, expires_us),
         owners=owners,
+        expires_us=expires_us,
     )
 
 
 @cache
-def _late_imports() -> tuple[type[SearchDocument], int]:
+def _document_type() -> type[SearchDocument]:
     # Imports numpy, which a memory without recall does not need for ``text_of``.
-    from crdtmem.recall.cues import PINNED
     from crdtmem.recall.documents import SearchDocument
 
-    return SearchDocument, PINNED
+    return SearchDocument
 
 
 def text_of(claim: Mapping[str, Any]) -> str:

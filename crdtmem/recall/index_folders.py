@@ -1,11 +1,12 @@
 """Names the folders of the indexes, and tells what a closed index holds without opening it.
 
 The files lie in a folder beside the store. A space has a subfolder if its index is large
-(``texts`` and ``vectors``), or if a slow model was asked for some of its vectors (only
-``vectors``). The subfolder is named by a hash, so that it does not reveal the space. A space has
-two possible subfolders. A rebuild writes into the unused one, so the old index can answer
-meanwhile. The next start uses whichever exists: every index is compared with memory before it
-answers. All files may be deleted while no process has them open; they are rebuilt.
+(``texts`` in SQLite, and ``vectors``), if its small index was saved (``texts`` as in
+``column_files``), or if a slow model was asked for some of its vectors (``vectors``).
+The subfolder is named by a hash, so that it does not reveal the space. A space has two possible
+subfolders. A rebuild writes into the unused one, so the old index can answer meanwhile. The next
+start uses whichever exists: every index is compared with memory before it answers. All files may
+be deleted while no process has them open; they are rebuilt.
 
 Closing an index leaves a *close marker* in its subfolder, and opening removes it. The close marker
 says that the files hold nothing but the facts of one state, and lists their speakers. So a start or
@@ -33,8 +34,14 @@ from crdtmem.errors import MalformedFrame
 from crdtmem.store.error_translation import translated
 from crdtmem.system.files import open_file
 
-SMALL_FACTS: Final = 1_000
-"""The index of a space with fewer facts is *small*: it is held in memory, and built when needed."""
+SMALL_FACTS: Final = 20_000
+"""The index of a space with fewer facts is *small*: it is held in memory, without a database."""
+
+REBUILT_FACTS: Final = 1_000
+"""The index of a space with fewer facts is built again in a fraction of a second."""
+
+COLUMNS_MAGIC: Final = b"crdtcol"
+"""The first bytes of the file ``texts`` if it holds a small index."""
 
 TEXTS: Final = "texts"
 VECTORS: Final = "vectors"
@@ -50,7 +57,8 @@ class CloseMarker(NamedTuple):
 
     digest: bytes
     speakers: tuple[str, ...]
-    has_texts: bool
+    has_database: bool
+    """Whether its texts lie in SQLite."""
 
 
 class Survey(NamedTuple):
@@ -75,11 +83,21 @@ def remove_texts(folder: Path) -> None:
                 file.unlink()
 
 
+def has_database(folder: Path) -> bool:
+    """Return whether a folder has a readable file of texts other than saved columns."""
+    try:
+        with (folder / TEXTS).open("rb") as file:
+            return file.read(len(COLUMNS_MAGIC)) != COLUMNS_MAGIC
+    except OSError:
+        return False
+
+
 def write_marker(folder: Path, digest: bytes, speakers: Iterable[str]) -> CloseMarker:
     """Mark the files of an index as cleanly closed. Raises ``StoreError``."""
     with translated("closing an index", str(folder)):
         names = _marked_files(folder)
-        marker = CloseMarker(digest, tuple(speakers) if TEXTS in names else (), TEXTS in names)
+        named = tuple(speakers) if TEXTS in names else ()
+        marker = CloseMarker(digest, named, has_database(folder))
         _write(folder / _MARKER, pack((marker.digest, marker.speakers, names)))
     return marker
 
@@ -90,7 +108,7 @@ def read_marker(folder: Path) -> CloseMarker | None:
         digest, speakers, names = unpack((folder / _MARKER).read_bytes())
         # Versions up to 0.3.0 add files without removing the close marker.
         is_whole = tuple(names) == _marked_files(folder)
-        return CloseMarker(digest, tuple(speakers), TEXTS in names) if is_whole else None
+        return CloseMarker(digest, tuple(speakers), has_database(folder)) if is_whole else None
     except (OSError, MalformedFrame, TypeError, ValueError):
         return None
 

@@ -7,8 +7,9 @@ vectors when their number has grown by a quarter, and at ``close``, because miss
 computed again. The texts' file carries a digest of the state that it represents exactly, or an
 empty one.
 
-A small index has no file of texts. It saves its vectors only if it had to ask a slow model for
-some, and the next index of the space takes them from the file by their dots.
+A small index is saved as a whole when it is closed (see ``column_files``), and that file is deleted
+as soon as a text is removed. So the vectors that a slow model made for it have a file of their own,
+from which the next index of the space takes them by their dots.
 
 Invariants: documents without a vector are still found; vectors of another model are never loaded.
 Every method blocks, and only one thread at a time may call any.
@@ -18,7 +19,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from functools import reduce
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -27,27 +27,30 @@ from numpy.typing import NDArray
 
 from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.errors import StoreError
-from crdtmem.recall.cues import PINNED
+from crdtmem.recall.column_files import load_columns, save_columns
 from crdtmem.recall.documents import Catalogue, SearchDocument
 from crdtmem.recall.embedders import is_quick
 from crdtmem.recall.embedders.base import Attempt, Embedder, attempted
 from crdtmem.recall.embedders.traits import Traits, measured_traits, traits_of
 from crdtmem.recall.index_folders import (
+    REBUILT_FACTS,
     TEXTS,
     VECTORS,
     CloseMarker,
+    has_database,
     read_marker,
     remove_folder,
     remove_marker,
     remove_texts,
     write_marker,
 )
+from crdtmem.recall.labels import EXPIRING, LABELLED, TURN
 from crdtmem.recall.lexical import LexicalIndex
 from crdtmem.recall.model_health import ModelHealth
 from crdtmem.recall.query_terms import question_words
 from crdtmem.recall.scoring import Weights
-from crdtmem.recall.small_texts import SmallTexts
 from crdtmem.recall.space_index import Filter, Hit, Matches, SpaceIndex
+from crdtmem.recall.text_columns import TextColumns
 from crdtmem.recall.vector_files import load_vectors, save_vectors
 from crdtmem.recall.vector_index import VectorIndex
 from crdtmem.recall.vectors import Rows, unpacked
@@ -58,6 +61,11 @@ _KEPT_QUESTIONS: Final = 4
 _BATCH: Final = 256
 _RETRIED_TEXTS: Final = 1_000
 _SAVE_THRESHOLD: Final = 10_000
+_FEWEST_SAVED_TEXTS: Final = 64
+"""A smaller index is built about as fast as its file is written and read."""
+_QUICK_CHARACTERS: Final = 10_000
+_CHARACTERS_PER_TEXT: Final = 400
+"""Indexing the shortest text takes as long as so many further characters."""
 _SCRUB_STEPS_AT_CLOSE: Final = 50
 """Steps of a scrub that ``close`` does at most: about a second."""
 
@@ -68,7 +76,8 @@ class Search(NamedTuple):
     """A question to an index, for up to ``wanted`` hits with a score of ``least`` or more.
 
     ``only`` are the dots of the documents to search, ``None`` for all but ``without``. With
-    ``facts``, the hits are the best document of each of so many facts among the candidates.
+    ``facts``, the hits are the best document of each of so many facts among the candidates. With
+    ``no_turns``, turns and expired documents are not searched.
     """
 
     question: str
@@ -78,6 +87,7 @@ class Search(NamedTuple):
     only: Collection[int] | None = None
     without: tuple[int, ...] = ()
     facts: int = 0
+    no_turns: bool = False
 
 
 def model_name(embedder: Embedder) -> str:
@@ -139,8 +149,8 @@ def degradation(has_failed: bool, lacks_vectors: bool) -> str:
 class IndexKeeper:
     """An index with its embedder, stored in ``folder``, or in memory without one.
 
-    Unless ``is_large``, the index begins as a small one; but a cleanly closed file of texts is
-    used.
+    Unless ``is_large``, the index begins as a small one; but a database of texts that this release
+    has closed cleanly is used.
     """
 
     def __init__(
@@ -168,17 +178,29 @@ class IndexKeeper:
         self._has_saved = self._has_saved_removed = False
         # Saved vectors by dot, until their documents are added.
         self._waiting: dict[int, Rows | None] = {}
+        self.is_worth_saving = False
+        """Whether the index has answered a question alone, and so will be needed again."""
+        # The digest in the saved columns of a small index; ``None`` without that file.
+        self._saved_digest: bytes | None = None
+        self.index = self._opened(is_large)
+        if folder is not None:
+            self._load_vectors(folder / VECTORS)
+
+    def _opened(self, is_large: bool) -> SpaceIndex:
+        """Return the index in the folder, or else a new one after deleting the unusable files."""
+        folder, dimensions = self.folder, self.embedder.dimensions
         if folder is not None and folder.exists():
             marker = read_marker(folder)
             remove_marker(folder)
-            is_large = is_large or (marker is not None and marker.has_texts)
-            if not is_large:
-                (remove_folder if is_quick(embedder) else remove_texts)(folder)
-        self.index = SpaceIndex(
-            embedder.dimensions, folder and folder / TEXTS, is_small=not is_large
-        )
-        if folder is not None:
-            self._load_vectors(folder / VECTORS)
+            is_large |= bool(marker and marker.has_database and marker.digest.endswith(LABELLED))
+            if not has_database(folder):
+                saved = None if is_large else load_columns(folder / TEXTS, self.model, dimensions)
+                if saved is not None:
+                    self._saved_digest = saved.texts.digest
+                    return saved
+            if not (is_large and has_database(folder)):
+                (remove_folder if is_quick(self.embedder) else remove_texts)(folder)
+        return SpaceIndex(dimensions, folder and folder / TEXTS, is_small=not is_large)
 
     @property
     def is_small(self) -> bool:
@@ -189,13 +211,28 @@ class IndexKeeper:
     def is_quick(self) -> bool:
         """Whether a search takes only milliseconds, and waits for neither files nor a model."""
         texts = self.index.texts
-        return isinstance(texts, SmallTexts) and texts.is_tiny and is_quick(self.embedder)
+        return isinstance(texts, TextColumns) and texts.is_quick and is_quick(self.embedder)
+
+    def applies_quickly(self, gone: Sequence[int], new: Sequence[SearchDocument]) -> bool:
+        """Return whether ``apply`` takes only milliseconds, as ``is_quick`` says of a search."""
+        characters = sum([len(each.text) + _CHARACTERS_PER_TEXT for each in new])
+        return characters <= _QUICK_CHARACTERS and not gone and self.is_quick
+
+    @property
+    def has_lasting_files(self) -> bool:
+        """Whether the index has or will have files that keep removed texts or vectors a while."""
+        has_vectors = self._has_saved or self._unsaved > 0
+        return self.folder is not None and (has_vectors or not self.is_small)
 
     @property
     def has_files(self) -> bool:
         """Whether the folder holds files of this index, or will after ``close``."""
-        has_vectors = self._has_saved or self._unsaved > 0
-        return self.folder is not None and (has_vectors or not self.is_small)
+        return self.has_lasting_files or self._saves_columns or self._saved_digest is not None
+
+    @property
+    def _saves_columns(self) -> bool:
+        fewest = _FEWEST_SAVED_TEXTS if self.is_worth_saving else REBUILT_FACTS
+        return self.folder is not None and self.is_small and len(self.index) >= fewest
 
     @property
     def size_bytes(self) -> int:
@@ -224,12 +261,13 @@ class IndexKeeper:
         if model != self.model.encode() or vectors.dimensions != self.embedder.dimensions:
             return
         saved = len(vectors)
-        if len(self.index):
+        if len(self.index) and not self.is_small:
             # The texts may be newer than the vectors, but a dot never changes its text.
             vectors.keep(self.index.catalogue.live, self.index.catalogue.dots)
             self.index.vectors = vectors
         else:
             self._waiting = {dot: vectors.row(slot) for dot, slot in vectors.slots_by_dot().items()}
+            self._take_saved(self.index.catalogue, is_last=False)
             # Slots will differ from those in the file, which a large index relies on.
             self._unsaved = 0 if self.is_small else saved
         self._has_saved_removed = len(vectors) < saved
@@ -252,42 +290,47 @@ class IndexKeeper:
 
     def held(self) -> dict[str, tuple[int, ...]]:
         """Return the dots of all documents by key."""
-        found: dict[str, list[int]] = {}
+        found: dict[str, tuple[int, ...]] = {}
         catalogue = self.index.catalogue
-        for dot in catalogue:
-            found.setdefault(catalogue.name(catalogue.slot(dot))[0], []).append(dot)
-        return {key: tuple(dots) for key, dots in found.items()}
+        for key, dot in zip(*catalogue.names_in(catalogue.live.nonzero()[0].tolist()), strict=True):
+            found[key] = (*found.get(key, ()), dot)
+        return found
 
-    def pinned(self) -> set[str]:
-        """Return the keys of the documents that do not fade."""
+    def without_expiry(self) -> list[str]:
+        """Return the keys of the documents whose time of expiry a database has not stored."""
         catalogue = self.index.catalogue
-        slots = np.flatnonzero(catalogue.live & (catalogue.marks & PINNED != 0))
-        return {catalogue.name(slot)[0] for slot in slots.tolist()}
+        is_unknown = (catalogue.marks & EXPIRING != 0) & (catalogue.expires_us == 0)
+        return catalogue.names_in((catalogue.live & is_unknown).nonzero()[0].tolist())[0]
 
     def apply(
         self,
         gone: Sequence[int],
         new: Sequence[SearchDocument],
         digest: bytes = b"",
+        kept: Sequence[SearchDocument] = (),
         *,
         embed: bool = True,
     ) -> None:
-        """Remove documents by their dots, and add new ones.
+        """Remove documents by their dots, add new ones, and update the labels of ``kept`` ones.
 
         ``digest`` names the state that the texts then represent exactly, if any. Without ``embed``
         the new documents get no vector yet. Raises ``StoreError``.
         """
+        self.index.relabel(kept)
         if gone:
+            self._remove_columns()
             self._questions.clear()
             self._refused.difference_update(gone)
             self._has_saved_removed = self._has_saved
             self.index.remove(gone, digest=b"" if new else digest)
         was_small = self.is_small
+        if was_small and not self.index.has_room_for(new):
+            self._remove_columns()  # The database takes the name of their file.
         if new or not gone:
             self.index.add(new, digest=digest)
         if was_small and not self.is_small:
             self._unsaved += len(self.index.vectors)
-        saved = self._take_saved(new, is_last=bool(digest))
+        saved = self._take_saved([each.dot for each in new], is_last=bool(digest))
         if embed:
             new = [each for each in new if each.dot not in saved]
             received = self.take_written(new)
@@ -296,14 +339,21 @@ class IndexKeeper:
                 # No text is left without a vector.
                 self.failure, self.is_away = "", False
 
-    def _take_saved(self, documents: Iterable[SearchDocument], *, is_last: bool) -> Collection[int]:
-        """Use the saved vectors of documents, and return their dots.
+    def _remove_columns(self) -> None:
+        if self.folder is not None and self._saved_digest is not None:
+            remove_texts(self.folder)
+            self._saved_digest = None
+            if not self._has_saved:
+                remove_folder(self.folder)
+
+    def _take_saved(self, dots: Iterable[int], *, is_last: bool) -> Collection[int]:
+        """Use the saved vectors of some documents, and return the dots of those that had one.
 
         Vectors that remain after the last documents belong to removed texts.
         """
         if not self._waiting:
             return ()
-        rows = {each.dot: self._waiting.pop(each.dot, None) for each in documents}
+        rows = {dot: self._waiting.pop(dot, None) for dot in dots}
         found = {dot: row for dot, row in rows.items() if row is not None}
         self._put(found)
         if is_last and self._waiting:
@@ -379,41 +429,27 @@ class IndexKeeper:
         return bool((catalogue.live & filter_of(scopes, None)(catalogue)).any())
 
     def search(
-        self,
-        searches: Sequence[Search],
-        scopes: Mapping[str, str] | None,
-        now_us: int,
-        *,
-        guesses: bool = True,
-    ) -> list[list[Hit]]:
-        """Return the best documents of some scopes for each search; see ``SpaceIndex.ranked``.
+        self, search: Search, scopes: Mapping[str, str] | None, now_us: int, *, guesses: bool = True
+    ) -> list[Hit]:
+        """Return the best documents of some scopes; see ``SpaceIndex.ranked``."""
+        question, count, least, weights, only, without, facts, no_turns = search
+        catalogue = self.index.catalogue
+        live = catalogue.live & filter_of(scopes, only, without)(catalogue)
+        if no_turns:
+            live &= (catalogue.marks & TURN == 0) & catalogue.unexpired(now_us)
+        (matches,) = self.matches([question], live, now_us)
+        return self.index.ranked(matches, live, count, least, weights, guesses=guesses, facts=facts)
 
-        The searches for one question share its vector and its scores.
-        """
-        index, catalogue = self.index, self.index.catalogue
-        filters = {(id(one.only), one.without): one for one in searches}
-        masks = {
-            name: catalogue.live & filter_of(scopes, one.only, one.without)(catalogue)
-            for name, one in filters.items()
-        }
-        within, has_failed = reduce(np.logical_or, masks.values()), False
-        matches: dict[str, Matches] = {}
-        for question in dict.fromkeys([one.question for one in searches]):
-            vector, traits, failed = self._question_vector(question)
-            matches[question] = Matches(index, question, vector, traits, within, now_us)
-            has_failed |= failed
-        self.degraded = degradation(has_failed, self.is_away)
+    def matches(
+        self, questions: Sequence[str], within: NDArray[np.bool_], now_us: int
+    ) -> list[Matches]:
+        """Embed some questions, and return how the texts ``within`` some slots match each."""
+        self.is_worth_saving = True
+        embedded = [*map(self._question_vector, questions)]
+        self.degraded = degradation(any(failed for *_, failed in embedded), self.is_away)
         return [
-            index.ranked(
-                matches[question],
-                masks[id(only), without],
-                count,
-                least,
-                weights,
-                guesses=guesses,
-                facts=facts,
-            )
-            for question, count, least, weights, only, without, facts in searches
+            Matches(self.index, question, vector, traits, within, now_us)
+            for question, (vector, traits, _) in zip(questions, embedded, strict=True)
         ]
 
     def _question_vector(self, question: str) -> _Embedded:
@@ -436,6 +472,7 @@ class IndexKeeper:
         try:
             if keep:
                 self.save()
+                self.save_columns()
                 for _ in range(_SCRUB_STEPS_AT_CLOSE if self.holds_removed else 0):
                     if self.scrub_some():
                         break
@@ -443,9 +480,24 @@ class IndexKeeper:
             self.index.close()
             # Vectors that are mapped from their file hold a descriptor.
             self.index.vectors = VectorIndex(self.embedder.dimensions)
-        if keep and self.folder and self.has_files and self.digest and not self.holds_removed:
-            return write_marker(self.folder, self.digest, self.index.catalogue.speakers)
+        digest = self.digest if self._saved_digest is None else self._saved_digest
+        has_files = self.has_lasting_files or self._saved_digest is not None
+        if keep and self.folder and has_files and digest and not self.holds_removed:
+            return write_marker(self.folder, digest, self.index.catalogue.speakers)
         return None
+
+    def save_columns(self) -> None:
+        """Save a small index that is worth it, unless its file is up to date."""
+        if self.folder and self._saves_columns and self.digest not in (b"", self._saved_digest):
+            self._saved_digest = b""  # A failure may leave a part of the file.
+            save_columns(self.index, self.folder / TEXTS, self.model)
+            self._saved_digest = self.digest
+
+    def forget_columns(self) -> None:
+        """Delete the saved columns, and save none at ``close``: they may hold removed texts."""
+        self._remove_columns()
+        if self.is_small:
+            self.index.add([], digest=b"")
 
     def save(self) -> None:
         """Write the file of vectors, if it lacks some or holds removed ones."""

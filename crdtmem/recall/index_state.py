@@ -10,14 +10,13 @@ Invariant: for every key that is not noted as stale, the index holds exactly wha
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from itertools import chain, repeat
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.version_vector import Context
-from crdtmem.recall.growing_list import GrowingList
 
 if TYPE_CHECKING:
     from crdtmem.errors import CrdtmemError
@@ -36,11 +35,7 @@ class FollowedIndex:
         self.keeper = keeper
         self.lock = asyncio.Lock()
         self.held = keeper.held()
-        # The last long list of ``dots_of``, its keys as a set, and its result.
-        self._kept: GrowingList[str] = GrowingList()
-        self._kept_keys: set[str] = set()
-        self._kept_dots: list[int] = []
-        self.pinned = keeper.pinned()
+        self.has_loaded_texts = bool(self.held)
         # Keys yet to be indexed, in this order; and how many have been since the index opened.
         self.stale: dict[str, None] = {}
         self.facts_read = 0
@@ -76,34 +71,13 @@ class FollowedIndex:
 
     def hold(self, key: str, dots: tuple[int, ...]) -> None:
         """Set the dots of a fact in ``held``; a fact without any is removed."""
-        if self.held.pop(key, ()) != dots and key in self._kept_keys:
-            self._forget_kept()
         if dots:
             self.held[key] = dots
+        else:
+            self.held.pop(key, None)
 
-    def replace_held(self, held: dict[str, tuple[int, ...]]) -> None:
-        """Set ``held`` to the documents that the index itself lists."""
-        self.held = held
-        self._forget_kept()
-
-    def _forget_kept(self) -> None:
-        self._kept.clear()
-        self._kept_keys, self._kept_dots = set(), []
-
-    def dots_of(self, keys: list[str]) -> Collection[int]:
+    def dots_of(self, keys: Iterable[str]) -> list[int]:
         """Return the dots of the documents that the index holds of these facts."""
-        if not self._kept.takes(keys):
-            return self._dots(keys)
-        known = self._kept.follow(keys)
-        if not known:
-            self._kept_keys, self._kept_dots = set(), []
-        if new := keys[known:]:
-            self._kept_keys.update(new)
-            # A new list, since a search may still be reading the last one.
-            self._kept_dots = self._kept_dots + self._dots(new)
-        return self._kept_dots
-
-    def _dots(self, keys: Iterable[str]) -> list[int]:
         return [*chain.from_iterable(map(self.held.get, keys, repeat(())))]
 
     def note(self, keys: Iterable[str]) -> None:

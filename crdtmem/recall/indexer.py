@@ -3,17 +3,16 @@
 Publishing only notes which facts changed, so it costs writes almost nothing. The index of a space
 reads them when a question arrives or shortly afterwards, a slice at a time, on a thread of its own.
 A question waits for few changes; with many it is answered from what the index holds, and the answer
-says how far that is behind (see ``search``). Only a tiny index is searched on the event loop.
+says how far that is behind (see ``search``). A quick index works on the event loop instead.
 
 An index that is new, damaged or behind is compared with the state and brought up to it. This is not
 needed if the digest of its space is the one that it had at the last shutdown. An index whose files
 fail is deleted, and the next question builds it again. During a rebuild the old index answers.
 
-Indexes are closed when they take too much (see ``open_indexes``). A small one leaves nothing
-behind, unless a slow model made its vectors. The files of a closed index are *outdated* once its
-space has changed (``indexed_spaces`` has all states). They are *tidied*, so that they hold no
-removed text: soon after a fact was deleted, after a start, and during an erasure. Open indexes are
-looked after by ``index_scrubber`` and ``embedding_retries``.
+Indexes are closed when they take too much (see ``open_indexes``). The files of a closed index are
+*outdated* once its space has changed (``indexed_spaces`` has all states). They are *tidied*, so
+that they hold no removed text: soon after a fact was deleted, after a start, and during an erasure.
+Open indexes are looked after by ``index_scrubber`` and ``embedding_retries``.
 
 Invariants:
 
@@ -39,7 +38,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.crdt.batch import Batch, SpaceName
-from crdtmem.crdt.datatypes.fact import CLAIM, FactType, is_pinned
+from crdtmem.crdt.datatypes.fact import CLAIM, FactType
 from crdtmem.crdt.entries import VECTOR, as_siblings
 from crdtmem.crdt.moves import first_dot
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_space
@@ -62,6 +61,7 @@ from crdtmem.recall.embedders.choice import ModelChoice
 from crdtmem.recall.embedding_retries import EmbeddingRetries, ModelProbe
 from crdtmem.recall.fact_documents import documents
 from crdtmem.recall.index_folders import (
+    REBUILT_FACTS,
     SMALL_FACTS,
     VECTORS,
     CloseMarker,
@@ -74,6 +74,7 @@ from crdtmem.recall.index_folders import (
 from crdtmem.recall.index_scrubber import IndexScrubber, delay_scrub
 from crdtmem.recall.index_state import CallbackSubscription, FollowedIndex
 from crdtmem.recall.indexed_spaces import IndexedSpaces, IndexState
+from crdtmem.recall.labels import LABELLED
 from crdtmem.recall.model_health import ModelHealth
 from crdtmem.recall.recent_questions import forget_questions
 from crdtmem.replica.effects import Alarm
@@ -102,6 +103,8 @@ _MODEL_BYTES: Final = 100 << 20
 _LARGE_MODEL_BYTES: Final = 1 << 30
 
 _OPENED_AT_START: Final = 8
+_SAVED_AT_CLOSE: Final = 200
+"""A memory that closes saves the columns of so many recent users, so that it closes quickly."""
 
 
 class RecallIndexer:
@@ -162,11 +165,18 @@ class RecallIndexer:
             self._begin_following()
 
     def _close_idle(self, before_us: int) -> None:
-        """Close the small indexes that were not used since a time, if their tables are packed."""
-        find = self.runtime.engine.state.find
-        self._indexes.note_idle(
-            before_us, lambda space: bool((table := find(space, _FACT.code)) and table.packed)
-        )
+        """Close the small indexes that were not used since a time, if their tables are packed.
+
+        An index that can neither be saved nor be built again quickly stays open.
+        """
+
+        def may_close(index: FollowedIndex) -> bool:
+            table = self.runtime.engine.state.find(index.space, _FACT.code)
+            if table is None or not table.packed:
+                return False
+            return index.keeper.folder is not None or table.size < REBUILT_FACTS
+
+        self._indexes.note_idle(before_us, may_close)
         self._begin_following()
 
     @property
@@ -186,6 +196,8 @@ class RecallIndexer:
         self._notify_changed(None)
         if self._has_opened and not was_closed:
             await self._write_latest()
+        for index in [one for one in self._indexes.all() if one.keeper.is_small][:-_SAVED_AT_CLOSE]:
+            index.keeper.is_worth_saving = False
         for index in self._indexes.all():
             self._spaces.note_closing(index)
             await self._close_index(index)
@@ -222,11 +234,13 @@ class RecallIndexer:
                 self._note_lacking(index)
                 if keep and len(index.stale) <= _SLICE:
                     # The next process computes the vectors.
-                    removed, new = self._changes(index, [*index.stale])
+                    removed, new, kept = self._changes(index, [*index.stale])
                     digest = self._digest(index.space)
                     await self.on_thread(
-                        partial(index.keeper.apply, removed, new, digest, embed=False)
+                        partial(index.keeper.apply, removed, new, digest, kept, embed=False)
                     )
+                else:
+                    await self.on_thread(index.keeper.forget_columns)
                 marker = await self.on_thread(partial(index.keeper.close, keep=keep))
             except StoreError as error:
                 # Nothing is lost: the next process builds the index again from the state.
@@ -289,7 +303,7 @@ class RecallIndexer:
             raise
 
     async def read(self, index: FollowedIndex, work: Callable[..., T], *arguments: Any) -> T:
-        """Do as ``work_on`` for a search of a locked index, but a quick one on the event loop.
+        """Do as ``work_on`` for short work on a locked index, on the event loop if that is quick.
 
         Changing threads would take a third of its time. The thread must be idle: it may still be
         changing this index for a caller that was cancelled, or hold the lock of the tokenizer.
@@ -429,6 +443,11 @@ class RecallIndexer:
         """Return whether the index of a space is open."""
         return space in self._indexes
 
+    def is_quick(self, space: SpaceName) -> bool:
+        """Return whether the index of a space is open, and searched on the event loop."""
+        index = self._indexes.get(space)
+        return index is not None and index.complete and index.keeper.is_quick and not index.stale
+
     def watermark(self, space: SpaceName) -> Context | None:
         """Return the context that a space's index holds exactly, ``None`` if there is none."""
         index = self._indexes.get(space)
@@ -481,12 +500,13 @@ class RecallIndexer:
                     break
                 keys = list(islice(index.stale, _SLICE))
                 index.facts_read += len(keys)
-                removed, new = self._changes(index, keys)
+                removed, new, kept = self._changes(index, keys)
                 # Only an index without a backlog holds a state that memory was in.
                 context = None if index.stale else self.runtime.engine.replica.context
                 index.context = None
                 digest = b"" if context is None else self._digest(index.space)
-                await self.work_on(index, index.keeper.apply, removed, new, digest)
+                run = self.read if index.keeper.applies_quickly(removed, new) else self.work_on
+                await run(index, index.keeper.apply, removed, new, digest, kept)
                 index.context = context
                 if not index.stale:
                     index.stale.clear()  # An emptied dict keeps its memory until then.
@@ -495,21 +515,24 @@ class RecallIndexer:
             if progress is not None:
                 await progress(min(index.facts_read, goal) - before, goal - before)
         if not index.complete:
-            if not index.keeper.is_small:
-                # A process that was killed left texts without vectors.
+            if index.has_loaded_texts or not index.keeper.is_small:
+                # The last process may have left texts without vectors.
                 await self._retries.embed_missing(index)
-            elif index.keeper.has_files:
-                # It may stay open for days, and a crash would lose what the slow model computed.
+            is_costly = index.keeper.has_lasting_files or len(index.held) >= REBUILT_FACTS
+            if index.keeper.is_small and is_costly:
+                # It may stay open for days, and a crash would lose all that was computed.
                 await self._save(index)
             index.complete = True
         self._schedule_work(index)
 
     async def _save(self, index: FollowedIndex) -> None:
-        """Save the vectors; the index goes on without the file if the disk fails."""
+        """Save a small index, which goes on without its files if the disk fails."""
         try:
             async with index.lock:
                 if not index.closed:
                     await self.on_thread(index.keeper.save)
+                    if len(index.held) >= REBUILT_FACTS and not index.has_loaded_texts:
+                        await self.on_thread(index.keeper.save_columns)
         except StoreError as error:
             self.warn(error)
 
@@ -524,35 +547,30 @@ class RecallIndexer:
 
     def _digest(self, space: SpaceName) -> bytes:
         """Return the digest of a space's state, which is equal in the next process."""
-        return self.runtime.engine.replica.state.digest_of(space).hex().encode()
+        return self.runtime.engine.replica.state.digest_of(space).hex().encode() + LABELLED
 
     def _changes(
         self, index: FollowedIndex, keys: Iterable[str]
-    ) -> tuple[list[int], list[SearchDocument]]:
-        """Return the dots to remove and the documents to add for these keys; clear their notes."""
+    ) -> tuple[list[int], list[SearchDocument], list[SearchDocument]]:
+        """Return the dots to remove, and the new and kept documents of keys; clear their notes."""
         slots = self.facts_in(index.space)
         removed: list[int] = []
         new: list[SearchDocument] = []
+        kept: list[SearchDocument] = []
         renames = self.runtime.engine.replica.erased.has_authors
         for key in keys:
             index.stale.pop(key, None)
-            place = slots.get(key)
-            before = index.held.get(key, ())
-            now = documents(key, place)
-            changes = (place is not None and bool(now) and is_pinned(place)) != (
-                key in index.pinned
-            )
-            if changes:
-                index.pinned ^= {key}
-            if changes or (renames and index.has_other_speaker(now)):
-                # The index stores pin and speaker with the text, so the text is indexed again.
+            before, now = index.held.get(key, ()), documents(key, slots.get(key))
+            if renames and index.has_other_speaker(now):
+                # The index stores the speaker with the text, so the text is indexed again.
                 removed += before
                 before = ()
             dots = tuple([document.dot for document in now])
             removed += [dot for dot in before if dot not in dots]
-            new += [document for document in now if document.dot not in before]
+            for document in now:
+                (kept if document.dot in before else new).append(document)
             index.hold(key, dots)
-        return removed, new
+        return removed, new, kept
 
     # ------------------------------------------------------------------ opening
 
@@ -608,8 +626,7 @@ class RecallIndexer:
 
     def has_facts(self, space: SpaceName) -> bool:
         """Return whether a space holds facts; otherwise it needs no index."""
-        table = self.runtime.engine.replica.state.find(space, _FACT.code)
-        return table is not None and table.size > 0
+        return self._facts_count(space) > 0
 
     async def nothing_found(self, space: SpaceName) -> tuple[Context, str]:
         """Return context and model for the answer about a space without facts."""
@@ -705,6 +722,8 @@ class RecallIndexer:
         # No ``await`` from here until the caller stores the index: changes would go unnoticed.
         if keeper.digest != self._digest(space) or self._names_erased_author(index.speakers):
             self._note_all(index)
+        else:
+            index.note(keeper.without_expiry())
         return index
 
     async def _open_keeper(self, make: Callable[[], IndexKeeper]) -> IndexKeeper:
@@ -729,8 +748,15 @@ class RecallIndexer:
 
     def is_large(self, space: SpaceName) -> bool:
         """Return whether a space has too many facts for a small index."""
+        return self._facts_count(space) >= SMALL_FACTS
+
+    def is_costly(self, space: SpaceName) -> bool:
+        """Return whether the index of a space takes long to build."""
+        return self._facts_count(space) >= min(REBUILT_FACTS, SMALL_FACTS)
+
+    def _facts_count(self, space: SpaceName) -> int:
         table = self.runtime.engine.replica.state.find(space, _FACT.code)
-        return table is not None and table.size >= SMALL_FACTS
+        return 0 if table is None else table.size
 
     def _names_erased_author(self, speakers: Iterable[str]) -> bool:
         erased = self.runtime.engine.replica.erased
@@ -754,7 +780,7 @@ class RecallIndexer:
             if not has_indexes:
                 return
             latest = await self._survey(finds_latest=True)
-            stored = filter(self.is_large, self._spaces.with_closed_files())
+            stored = filter(self.is_costly, self._spaces.with_closed_files())
             for space in [*dict.fromkeys([*latest, *stored])][:_OPENED_AT_START]:
                 if self.has_facts(space):
                     async with self.holding(space):
@@ -797,7 +823,7 @@ class RecallIndexer:
     async def _tidy_without_index(self, space: SpaceName) -> bool:
         """Tidy the files of a closed index, unless that needs the index; return whether it does.
 
-        Of a small space only the vectors of its facts remain, and only those of a slow model.
+        Of an index that is quickly built, only the vectors of a slow model remain.
         """
         async with self._opening:
             if self._closed:
@@ -814,8 +840,8 @@ class RecallIndexer:
                 record.state is IndexState.OUTDATED or self._names_erased_author(record.speakers)
             ):
                 return False
-            has_texts = self.is_large(space) or (marker is not None and marker.has_texts)
-            if has_texts and self.has_facts(space):
+            is_costly = self.is_costly(space) or (marker is not None and marker.has_database)
+            if is_costly and self.has_facts(space):
                 return True
             places = () if is_quick(self._embedder) else self.facts_in(space).values()
             dots = {first_dot(entry) for place in places for entry in as_siblings(place.get(CLAIM))}
@@ -846,7 +872,8 @@ class RecallIndexer:
 
     def _may_hold_erased(self, index: FollowedIndex) -> bool:
         is_behind = bool(index.stale) or index.lacks_keys or index.context is None
-        return is_behind or index.keeper.has_files or self._names_erased_author(index.speakers)
+        has_files = index.keeper.has_lasting_files
+        return is_behind or has_files or self._names_erased_author(index.speakers)
 
     async def _purge_erased(self) -> None:
         """Remove erased texts from all indexes. Without an embedder, the files are deleted."""
@@ -937,7 +964,7 @@ class RecallIndexer:
             await self._catch_up(index, progress)
         behind = len(index.stale)
         async with index.lock:
-            index.replace_held(await self.work_on(index, index.keeper.held))
+            index.held = await self.work_on(index, index.keeper.held)
             differing, orphaned = await self._compare(index)
         report = self._report(index, behind, len(differing), len(orphaned))
         if repair:

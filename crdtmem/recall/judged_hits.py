@@ -21,10 +21,8 @@ from dataclasses import replace
 from functools import cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.outdated_turns import outdated_turns, replacements
 from crdtmem.api.facts.search_query import WEAK, RecallHit, RecallQuery
-from crdtmem.api.facts.shared_fact import SharedFact
 from crdtmem.api.facts.trusted_answers import kept_hits
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.turns import SPEAKERS
@@ -59,7 +57,6 @@ class JudgedHits(NamedTuple):
 
     hits: list[RecallHit]
     filtered: tuple[str, ...] = ()
-    shared: Sequence[Fact] = ()
 
 
 def current_hits(query: RecallQuery, found: Iterable[Hit], read: ReadFacts) -> JudgedHits:
@@ -67,7 +64,7 @@ def current_hits(query: RecallQuery, found: Iterable[Hit], read: ReadFacts) -> J
     hits: dict[str, RecallHit] = {}
     for hit in found:
         key, is_trusted = hit.key, hit.is_trusted_answer
-        if key in hits or not (len(hits) < query.count or is_trusted or read.is_judged(key)):
+        if key in hits or not (len(hits) < query.count or is_trusted or hit.is_judged):
             continue
         if (fact := read.with_claim(key, hit.dot)) is not None:
             hits[key] = RecallHit(
@@ -76,25 +73,10 @@ def current_hits(query: RecallQuery, found: Iterable[Hit], read: ReadFacts) -> J
     return with_verdicts([*hits.values()], query, read.rulings)
 
 
-def shared_facts(hits: Iterable[RecallHit], rulings: Rulings) -> list[Fact]:
-    """Return the facts of some hits. Only an outdated turn differs from search to search."""
-    return [
-        shared_fact(rulings, hit.id)
-        if VERDICTS not in hit.fact or hit.fact is _shown(rulings, hit.id)
-        else SharedFact.of({**hit.fact, "id": hit.id})
-        for hit in hits
-    ]
-
-
 @remembered
-def _shown(rulings: Rulings, key: str) -> Value:
+def shown(rulings: Rulings, key: str) -> Value:
+    """Return the value of a fact with the verdicts that hold."""
     return rulings.shown(key, rulings.fact(key) or {})
-
-
-@remembered
-def shared_fact(rulings: Rulings, key: str) -> Fact:
-    """Return a stored fact with its verdicts, as prompts share it."""
-    return SharedFact.of({**rulings.shown(key, rulings.fact(key) or {}), "id": key})
 
 
 def with_verdicts(hits: Sequence[RecallHit], query: RecallQuery, rulings: Rulings) -> JudgedHits:
@@ -110,9 +92,9 @@ def with_verdicts(hits: Sequence[RecallHit], query: RecallQuery, rulings: Ruling
     matches = FactQuery(query.scopes, query.where).compiled()
 
     def is_admitted(key: str) -> bool:
-        return matches(look_up({**_shown(rulings, key), "id": key}))
+        return matches(look_up({**shown(rulings, key), "id": key}))
 
-    best, filtered, _ = (
+    best, filtered = (
         _ranked(hits, query, rulings, cache(is_admitted))
         if is_judged
         else JudgedHits(_best(hits, query.count))
@@ -142,8 +124,8 @@ def _ranked(
     ranked = {hit.id: _without_overruled_guess(hit, rulings) for hit in hits}
     instead: dict[str, str] = {}
     for hit in [hit for hit in hits if JUDGED in hit.fact and has_effects(hit.fact)]:
-        is_present = _asks_for_present(sought, hit)
-        for key, relation in _brought(rulings, hit.id, is_present):
+        is_present = asks_for_present(sought, hit.fact)
+        for key, relation in brought_by(rulings, hit.id, is_present):
             if key not in ranked and hit.score > hit.parts.get(WEAK, 0) and is_admitted(key):
                 fact, below = rulings.fact(key) or {}, hit.score - 2 if hit.score < 0 else 0
                 weak = {WEAK: below} if below else {}
@@ -172,7 +154,7 @@ def _ranked(
             continue
         named = instead.get(key), *rulings.others(key, REPLACES), hit.instead_of
         earlier = next((one for one in named if one and one in best), "")
-        best[key] = replace(hit, fact=_shown(rulings, key), instead_of=earlier)
+        best[key] = replace(hit, fact=shown(rulings, key), instead_of=earlier)
     opposed = [
         one for key in judged for one in (*rulings.others(key, REPLACED_BY), *rulings.rivals(key))
     ]
@@ -187,13 +169,13 @@ def _best(hits: Sequence[RecallHit], count: int) -> list[RecallHit]:
     return [hits[at] for at in kept_hits(trusts, [hit.is_trusted_answer for hit in hits], count)]
 
 
-def _asks_for_present(sought: Wanted, hit: RecallHit) -> bool:
+def asks_for_present(sought: Wanted, fact: Value) -> bool:
     """Return whether a question asks for the last word on the matter of a hit.
 
     Work needs what holds now, too. And "Where was Ann born?" asks for no earlier state if the hit
     is in the past tense itself: its replacement corrects it.
     """
-    return sought.present or sought.wishes or (sought.tense and is_past_tense(text_of(hit.fact)))
+    return sought.present or sought.wishes or (sought.tense and is_past_tense(text_of(fact)))
 
 
 def _without_overruled_guess(hit: RecallHit, rulings: Rulings) -> RecallHit:
@@ -203,7 +185,7 @@ def _without_overruled_guess(hit: RecallHit, rulings: Rulings) -> RecallHit:
 
 
 @remembered
-def _brought(rulings: Rulings, key: str, is_present: bool) -> list[tuple[str, str]]:
+def brought_by(rulings: Rulings, key: str, is_present: bool) -> list[tuple[str, str]]:
     """Return the ids of the facts that a hit brings, each with the hit's relation to it."""
     replacing, brought = replacements(rulings, key), []
     for holding in replacing[:_MOST_BROUGHT]:

@@ -32,7 +32,7 @@ from __future__ import annotations
 import sqlite3
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence, Sized
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import field
 from functools import lru_cache
@@ -49,8 +49,9 @@ from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.text.look_alikes import searchable
 from crdtmem.crdt.text.scripts import as_indexed, in_pieces, is_fragment
 from crdtmem.errors import MalformedFrame, StoreCorrupt, StoreVersion
-from crdtmem.recall.cues import PINNED, marks_of_document
+from crdtmem.recall.cues import marks_of_document
 from crdtmem.recall.documents import ONE, SearchDocument, Slots, grown, room_for
+from crdtmem.recall.labels import LABELS
 from crdtmem.recall.postings import Holders, Postings
 from crdtmem.recall.query_terms import words
 from crdtmem.recall.terms import TOKENIZER
@@ -97,7 +98,7 @@ CREATE TABLE stamp(value BLOB) STRICT;
 {_TEXTS}"""
 _INDEX_AGAIN: Final = f"""
 UPDATE documents SET
-    words = length_of(text), marks = (marks & {PINNED}) | marks_of(text, speaker, thread);
+    words = length_of(text), marks = (marks & {LABELS}) | marks_of(text, speaker, thread);
 DROP TABLE texts;
 {_TEXTS}
 INSERT INTO texts(rowid, text) SELECT slot, as_indexed(text) FROM documents;
@@ -132,7 +133,7 @@ def _marks_of(text: str, speaker: str, thread: str) -> int:
 def _row(slot: int, document: SearchDocument) -> tuple[Any, ...]:
     """Return the table row of a document."""
     fields = [getattr(document, name) for name in SearchDocument.__slots__]
-    key, dot, text, *others, owners, _ = fields
+    key, dot, text, *others, owners, _, _ = fields
     return slot, length_of(text), key, dot.to_bytes(_DOT_BYTES), text, *others, pack(owners)
 
 
@@ -196,6 +197,10 @@ class Texts(ABC):
     @abstractmethod
     def remove(self, slots: Iterable[int], *, digest: bytes = b"") -> None:
         """Remove the documents in slots, all or none; free slots are skipped."""
+
+    @abstractmethod
+    def relabel(self, documents: Mapping[int, SearchDocument]) -> None:
+        """Give the texts in some slots the marks of these documents, and clear the digest."""
 
     @abstractmethod
     def _holders_of(self, asked: Sequence[str]) -> Sequence[Any]:
@@ -405,6 +410,13 @@ class LexicalIndex(Texts):
             self._postings.remove(texts)
         self._remove_lengths([slot for (slot,) in removed])
         self._has_removed |= bool(removed)
+
+    def relabel(self, documents: Mapping[int, SearchDocument]) -> None:
+        """See ``Texts``."""
+        self._flush()
+        marks = [(document.marks, slot) for slot, document in documents.items()]
+        with self._transaction(b"") as database:
+            database.executemany("UPDATE documents SET marks = ? WHERE slot = ?", marks)
 
     def _holders_of(self, asked: Sequence[str]) -> list[Holders]:
         with self._translating("searching"):

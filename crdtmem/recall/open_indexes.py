@@ -9,10 +9,9 @@ The allowances are shares of the memory limit, or less by a setting. While the p
 limit they shrink, so that indexes, which can be built again, give way before writes are refused.
 Memory and time are inputs here. A small index is also closed once it and its table are idle.
 
-A small index has under 1,000 facts and a million characters. It is held in RAM, and rebuilt on
-demand. With SQLite it saves the vectors from the ``sentences`` model or an embedding service, so
-rebuilding does not call the model again. Small indexes may take a quarter of a node's memory limit,
-or 256 MiB in an embedded memory.
+A small index has under 20,000 facts and ten million characters, and is held in RAM. Beside an
+SQLite store it is saved when it is closed, if it has 64 texts or more. Small indexes may take a
+quarter of a node's memory limit, or 256 MiB in an embedded memory.
 
 A large index is kept in files beside an SQLite store, and in RAM with any other store. Large
 indexes may take half of the memory limit, and 64 may be open (fewer with a low ``ulimit -n``).
@@ -172,10 +171,11 @@ class OpenIndexes:
         files = open_files_limit() // (_FILES_SHARE * len(_SHARING_FILES))
         return self._large.excess(self.held, min(LARGE_INDEXES, files // _FILES_PER_INDEX or 1))
 
-    def note_idle(self, before_us: int, is_packed: Callable[[SpaceName], bool]) -> None:
-        """Choose the small indexes of packed tables that no question has held since a time."""
-        unused = [space for space, index in self._small.items() if index.held_at_us <= before_us]
-        self._idle, self._idle_before_us = list(filter(is_packed, unused)), before_us
+    def note_idle(self, before_us: int, may_close: Callable[[FollowedIndex], bool]) -> None:
+        """Choose the small indexes that may be closed, and that were not held since a time."""
+        unused = [index for index in self._small.values() if index.held_at_us <= before_us]
+        self._idle = [index.space for index in unused if may_close(index)]
+        self._idle_before_us = before_us
 
     def note_memory(self, used_bytes: int, limit_bytes: int, now_us: int) -> None:
         """Set the allowances by the memory of the process and its limit."""

@@ -43,7 +43,6 @@ from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.recall.cues import (
     ANYTHING,
     ASKS,
-    PINNED,
     PREFERENCE,
     PROMISE,
     REPLY,
@@ -54,6 +53,7 @@ from crdtmem.recall.cues import (
 from crdtmem.recall.dates import DAY_US
 from crdtmem.recall.documents import ONE, Catalogue, Slots, ranked
 from crdtmem.recall.embedders.traits import Floor
+from crdtmem.recall.labels import PINNED
 
 PARTS: Final = (
     "lexical", "semantic", "neighbours", "speaker", "recency", "trust", "confidence", "manner",
@@ -61,7 +61,9 @@ PARTS: Final = (
 )  # fmt: skip
 """The parts of a score, in the order of the rows that ``parts`` returns."""
 
-LEXICAL, UPDATE, DATE, WEAK = map(PARTS.index, ("lexical", "update", "date", "weak"))
+LEXICAL, MANNER, UPDATE, DATE, WEAK = map(
+    PARTS.index, ("lexical", "manner", "update", "date", "weak")
+)
 
 _UNASKED: Final = slice(PARTS.index("recency"), PARTS.index("confidence") + 1)
 
@@ -224,13 +226,8 @@ def parts(
         half_life_s = max(weights.half_life_us // ONE, 1)
         rows[4] = ONE * half_life_s // (half_life_s + age_us // ONE) * weights.recency
     if weights.half_life_days:
-        # By whole days, so that answers stay equal for a day, in all regions.
-        days = np.maximum(now_us // DAY_US - catalogue.recorded_us[slots] // DAY_US, 0)
-        fades = catalogue.marks[slots] & PINNED == 0
-        lost = (
-            days * (said + rows[3] + rows[7] + rows[DATE]) // (2 * (weights.half_life_days + days))
-        )
-        rows[4] -= np.where(fades, lost, 0)
+        gained = said + rows[3] + rows[7] + rows[DATE]
+        rows[4] -= faded(catalogue, slots, gained, now_us, weights.half_life_days)
     if weights.trust:
         trust = catalogue.trust[slots].astype(np.int64)
         rows[5] = trust * ONE // (1 + np.abs(trust)) * weights.trust
@@ -238,6 +235,16 @@ def parts(
         rows[6] = catalogue.confidence[slots].astype(np.int64) * weights.confidence
     rows //= _THOUSAND
     return rows
+
+
+def faded(
+    catalogue: Catalogue, slots: Slots, scores: NDArray[np.int64], now_us: int, half_life_days: int
+) -> NDArray[np.int64]:
+    """Return what each of ``slots`` loses of its score by its age."""
+    # By whole days, so that answers stay equal for a day, in all regions.
+    days = np.maximum(now_us // DAY_US - catalogue.recorded_us[slots] // DAY_US, 0)
+    fades = catalogue.marks[slots] & PINNED == 0
+    return np.where(fades, days * scores // (2 * (half_life_days + days)), 0)
 
 
 def _from_neighbours(

@@ -11,8 +11,9 @@ index of that user's space, so its scores depend on no other user. A question th
 spaces goes to ``search_spaces``. Answers are cached under the user's space, or else under the main
 space.
 
-Equal questions that arrive during a computation share its result. Answers with at least two uses
-that a change dropped are computed again once the index is up to date, before the next question.
+A question to a quick index is answered at once, without a task. Other equal questions that arrive
+during a computation share its result. Answers with at least two uses that a change dropped are
+computed again once the index is up to date, before the next question.
 
 Invariants: a cached answer equals the one that would be computed now. A question after a published
 write never gets an answer whose computation began before that write. Answers are cached as bytes,
@@ -23,20 +24,20 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from crdtmem.api.wire.values import encode_context
 from crdtmem.common.event_loops import retrieve_error
 from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.codec import pack, unpack
+from crdtmem.crdt.codec import pack, thaw, unpack
 from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.crdt.entries import Entry, Slot, as_siblings
 from crdtmem.crdt.policy import Policy
+from crdtmem.crdt.turns import NO_TURNS
 from crdtmem.crdt.user_spaces import is_user_space, main_space_of, user_space
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, InvalidValue, StoreCorrupt, StoreFailed, StoreVersion
@@ -45,15 +46,17 @@ from crdtmem.recall.fact_cache import FactCache, ReadFacts
 from crdtmem.recall.indexer import RecallIndexer
 from crdtmem.recall.search_spaces import PresentSpaces, shortlisted
 from crdtmem.replica.facts.index import FactQuery
-from crdtmem.replica.facts.views import FactViews, Position
+from crdtmem.replica.facts.views import FactViews
 from crdtmem.replica.read_results import SpaceReader
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.turns import Turns
 
 # Imported with the first question.
 if TYPE_CHECKING:
-    from crdtmem.api.facts.fact import Fact
+    from crdtmem.api.facts.prompt import Assembled
+    from crdtmem.api.facts.prompts.candidates import Candidates
     from crdtmem.api.facts.search_query import RecallHit, RecallPage, RecallQuery
+    from crdtmem.api.facts.turn_step import PromptRequest
     from crdtmem.api.wire.queries import PlainPage
     from crdtmem.recall.index_keeper import Search
     from crdtmem.recall.index_state import FollowedIndex
@@ -115,7 +118,7 @@ class _ExpiryReader(SpaceReader):
 class _Computed(NamedTuple):
     """A computed answer. ``is_settled`` is whether the next one would be equal."""
 
-    data: bytes
+    page: RecallPage
     validity: _Validity
     is_settled: bool
 
@@ -124,7 +127,7 @@ class _Pending(NamedTuple):
     """A running computation, and the edition of the facts at its start."""
 
     edition: int
-    task: asyncio.Task[bytes]
+    task: asyncio.Task[tuple[RecallPage, bytes]]
 
 
 class SearchService:
@@ -168,47 +171,86 @@ class SearchService:
 
         Raises ``InvalidValue`` for an invalid question, and ``StoreError``.
         """
-        name = self._answer_name(space, query)
-        if name is None:
-            return _decoded((await self._compute(space, query)).data)
-        data = self._cache.get(name, self._now_us())
-        if data is None:
-            return _decoded(await self._compute_once(name, query))
-        hits, (_, *others) = _decoded(data)
-        # No fact has changed since, so the answer also holds for the present context.
-        return hits, (encode_context(self._runtime.engine.replica.context), *others)
+        from crdtmem.api.wire.queries import encode_page
+
+        found = await self._page_or_encoded(space, query)
+        return found if isinstance(found, tuple) else encode_page(found)
 
     async def search(self, space: SpaceName, query: RecallQuery) -> RecallPage:
-        """Do as ``answer``, but return a ``RecallPage``."""
+        """Do as ``answer``, but return a page, whose facts may be those of ``fact_cache``."""
         from crdtmem.api.wire.queries import decode_page
 
-        return decode_page(*await self.answer(space, query))
+        found = await self._page_or_encoded(space, query)
+        return decode_page(*found) if isinstance(found, tuple) else found
 
     async def search_uncached(self, space: SpaceName, query: RecallQuery) -> RecallPage:
         """Do as ``search``, without the cache."""
-        from crdtmem.api.wire.queries import decode_page
+        return (await self._compute(space, query)).page
 
-        return decode_page(*_decoded((await self._compute(space, query)).data))
+    async def _page_or_encoded(
+        self, space: SpaceName, query: RecallQuery
+    ) -> RecallPage | PlainPage:
+        """Return the answer to a question: as it was computed, or as the cache holds it."""
+        # A learner asks each question once, and its next write would drop the answer.
+        name = None if _is_for_learner(query) else self._answer_name(space, query)
+        if name is None:
+            return (await self._compute(space, query)).page
+        if (data := self._cache.get(name, self._now_us())) is not None:
+            hits, (_, *others) = _decoded(data)
+            # No fact has changed since, so the answer also holds for the present context.
+            return hits, (encode_context(self._runtime.engine.replica.context), *others)
+        if self._indexer.is_quick(name[0]):
+            return (await self._compute_and_cache(name, self._cache.edition(name[0]), query))[0]
+        return _decoded(await self._compute_once(name, query))
 
-    async def search_together(
-        self, space: SpaceName, queries: Sequence[RecallQuery]
-    ) -> list[RecallPage]:
-        """Answer the searches of a prompt: questions to the present facts of equal scopes.
+    async def choose(
+        self, space: SpaceName, wanted: PromptRequest, select: Callable[[Candidates], Assembled]
+    ) -> Assembled | None:
+        """See ``LocalPrompts``."""
+        self._runtime.check_alive()
+        space = self._runtime.engine.replica.names.space(space)
+        try:
+            return await self._choose(space, wanted, select)
+        except (StoreCorrupt, StoreFailed, StoreVersion):
+            # The failed index was discarded; this call builds it again.
+            return await self._choose(space, wanted, select)
 
-        They visit the index's thread once, and share their facts with later prompts.
-        Hits may lack the guess ``instead_of``, which no prompt uses. No page is cached, since the
-        turn of a prompt changes the facts.
-        """
-        replica = self._runtime.engine.replica
-        began = replica.context
-        pages = await self._pages(replica.names.space(space), queries, _Validity(), guesses=False)
-        # The user's message is stored meanwhile, and no answer is missing because of that.
-        return [
-            replace(page, behind=0)
-            if page.behind and page.context is not None and began <= page.context
-            else page
-            for page in pages
-        ]
+    async def _choose(
+        self, space: SpaceName, wanted: PromptRequest, select: Callable[[Candidates], Assembled]
+    ) -> Assembled | None:
+        from crdtmem.api.facts.prompts.candidates import Candidates
+        from crdtmem.api.facts.prompts.dialogue import Dialogue
+
+        indexer, replica = self._indexer, self._runtime.engine.replica
+        query, began = FactQuery(wanted.scopes), replica.context
+        searched = await self._searched_space(space, query)
+        if searched is None:
+            return None
+        if not indexer.has_facts(searched):
+            joined, _ = await indexer.nothing_found(searched)
+            return select(Candidates(Dialogue(wanted.messages, ()), context=joined))
+        # An older member may have written a label or a verdict into the other of two tables.
+        if replica.facts.users.of(space) and not replica.facts.has_whole_facts(space, query):
+            return None
+        self._unpack(searched)
+        async with indexer.holding(searched):
+            await indexer.ready(searched, whole=False)
+            from crdtmem.api.facts.hits import note_on_backlog
+            from crdtmem.recall.prompt_facts import with_facts
+            from crdtmem.recall.prompt_ranking import ranked_for
+            from crdtmem.recall.scoring import Weights
+
+            weights = Weights(half_life_days=replica.policy(space).half_life_days or 0)
+            async with indexer.locked_index(searched) as index:
+                context, behind = index.context, len(index.stale)
+                asked = index.keeper, wanted, weights, self._now_us()
+                ranked = await indexer.read(index, ranked_for, *asked)
+            ranked.found.context = context
+            # The user's message is stored meanwhile, and no answer is missing because of that.
+            if context is None or not began <= context:
+                ranked.found.degraded = ranked.found.degraded or note_on_backlog(behind)
+            with self._reading(space, query, _Validity(), keeps=True) as read:
+                return select(with_facts(ranked, read.rulings))
 
     async def best_facts(
         self, space: SpaceName, query: RecallQuery, further_claims: int
@@ -221,43 +263,32 @@ class SearchService:
         from crdtmem.recall.space_index import MOST_HITS
 
         indexer = self._indexer
-        if indexer.has_facts(space) and await self._searched_space(space, query) == space:
+        if (
+            indexer.has_facts(space)
+            and await self._searched_space(space, query, whole=True) == space
+        ):
             # A failed index is discarded, and the search below builds it again.
             with suppress(StoreCorrupt, StoreFailed, StoreVersion):
                 async with indexer.holding(space):
                     index = await indexer.ready(space, whole=True)
                     wanted = min(MOST_HITS, 2 * query.count + further_claims // 2)
-                    plain = (await self._searches(space, index, [query], _Validity()))[0]
-                    asked = [plain._replace(wanted=wanted, facts=query.count)], query.scopes
+                    plain = await self._search_for(space, index, query, _Validity())
+                    asked = plain._replace(wanted=wanted, facts=query.count), query.scopes
                     async with indexer.locked_index(space) as index:
                         search = partial(index.keeper.search, *asked, self._now_us(), guesses=False)
-                        (hits,) = await indexer.read(index, search)
+                        hits = await indexer.read(index, search)
                         return {hit.key: hit.score for hit in hits}, index.keeper.degraded
         page = await self.search(space, query)
         return {hit.id: hit.score for hit in page.hits}, page.degraded
 
-    async def list_shared(
-        self, space: SpaceName, query: FactQuery
-    ) -> tuple[list[Fact], Position | None]:
-        """Return a short page of one user's facts for a prompt, and the cursor of the next."""
-        from crdtmem.recall.judged_hits import shared_fact
-
-        self._runtime.check_alive()
+    def existing(self, space: SpaceName, scopes: Mapping[str, str], ids: Iterable[str]) -> set[str]:
+        """See ``LocalPrompts``."""
         replica = self._runtime.engine.replica
         space = replica.names.space(space)
-        work = replica.facts.find(
-            space, query, lambda: SpaceReader(self._now_us(), replica.policy(space)), ids_only=True
-        )
-        page = await self._turns.run(work)
-        with self._reading(space, query, _Validity(), keeps=True) as read:
-            live = [key for key, _ in page.facts if read.rulings.fact(key)]
-            return [shared_fact(read.rulings, key) for key in live], page.after
-
-    def existing(self, space: SpaceName, scopes: Mapping[str, str], ids: Iterable[str]) -> set[str]:
-        """Return those of some ids that name a live fact of one user."""
-        space = self._runtime.engine.replica.names.space(space)
-        with self._reading(space, FactQuery(scopes), _Validity(), keeps=True) as read:
-            return {*filter(read.rulings.fact, ids)}
+        reader = SpaceReader(self._now_us(), replica.policy(space))
+        return {
+            *filter(FactViews(replica.facts.users.finder(space, scopes), scopes, reader).of, ids)
+        }
 
     async def _compute_once(self, name: Name, query: RecallQuery) -> bytes:
         """Compute an answer, or wait for the equal question that is being computed."""
@@ -272,22 +303,27 @@ class SearchService:
             self._pending[requested] = pending
             pending.task.add_done_callback(partial(self._finished, requested))
         # Shielded, because other callers may wait for it when this one is cancelled.
-        return await asyncio.shield(pending.task)
+        return (await asyncio.shield(pending.task))[1]
 
-    def _finished(self, requested: tuple[Name, str], task: asyncio.Task[bytes]) -> None:
+    def _finished(self, requested: tuple[Name, str], task: asyncio.Task[Any]) -> None:
         pending = self._pending.get(requested)
         if pending is not None and pending.task is task:
             del self._pending[requested]
         # All callers may have been cancelled.
         retrieve_error(task)
 
-    async def _compute_and_cache(self, name: Name, edition: int, query: RecallQuery) -> bytes:
-        """Compute an answer, and cache it if the next one would be equal."""
-        data, validity, is_settled = await self._compute(main_space_of(name[0]), query)
+    async def _compute_and_cache(
+        self, name: Name, edition: int, query: RecallQuery
+    ) -> tuple[RecallPage, bytes]:
+        """Compute an answer with its encoding, and cache that if the next one would be equal."""
+        from crdtmem.api.wire.queries import encode_page
+
+        page, validity, is_settled = await self._compute(main_space_of(name[0]), query)
+        data = pack(encode_page(page))
         if is_settled:
             answer = EncodedAnswer(query, data, validity.since_us, validity.until_us)
             self._cache.put(name, edition, answer)
-        return data
+        return page, data
 
     # ------------------------------------------------------------------ changes
 
@@ -348,38 +384,34 @@ class SearchService:
 
     async def _compute(self, space: SpaceName, query: RecallQuery) -> _Computed:
         """Compute an answer without the cache. Raises as ``search`` does."""
-        from crdtmem.api.wire.queries import encode_page
-
         validity = _Validity()
-        (page,) = await self._pages(space, [query], validity, guesses=True)
+        try:
+            page = await self._find(space, query, validity)
+        except (StoreCorrupt, StoreFailed, StoreVersion):
+            # The failed index was discarded; this call builds it again.
+            page = await self._find(space, query, validity)
         # Recency changes with time alone, and a model that is away may come back.
         may_change = page.degraded or page.behind or query.weights.get("recency")
         is_settled = validity.is_worth_caching and page.context is not None and not may_change
-        return _Computed(pack(encode_page(page)), validity, is_settled)
+        return _Computed(page, validity, is_settled)
 
-    async def _pages(
-        self, space: SpaceName, queries: Sequence[RecallQuery], validity: _Validity, guesses: bool
-    ) -> list[RecallPage]:
-        try:
-            return await self._find(space, queries, validity, guesses)
-        except (StoreCorrupt, StoreFailed, StoreVersion):
-            # The failed index was discarded; this call builds it again.
-            return await self._find(space, queries, validity, guesses)
-
-    async def _find(
-        self, space: SpaceName, queries: Sequence[RecallQuery], validity: _Validity, guesses: bool
-    ) -> list[RecallPage]:
-        searched = await self._searched_space(space, queries[0])
+    async def _find(self, space: SpaceName, query: RecallQuery, validity: _Validity) -> RecallPage:
+        searched = await self._searched_space(space, query, whole=query.at_least is not None)
         if searched is None:
-            return [await self._find_in_several(space, query, validity) for query in queries]
+            return await self._find_in_several(space, query, validity)
         if not self._indexer.has_facts(searched):
-            return [await self._find_nothing(searched, query, validity) for query in queries]
-        # The hits need the unpacked table anyway, and a new index then reads it at no cost.
-        self._runtime.engine.replica.state.table(searched, _FACT.code).slots  # noqa: B018
+            return await self._find_nothing(searched, query, validity)
+        self._unpack(searched)
         async with self._indexer.holding(searched):
-            return await self._find_in(space, searched, queries, validity, guesses)
+            return await self._find_in(space, searched, query, validity)
 
-    async def _searched_space(self, main_space: SpaceName, query: RecallQuery) -> SpaceName | None:
+    def _unpack(self, space: SpaceName) -> None:
+        # The hits need the unpacked table anyway, and a new index then reads it at no cost.
+        self._runtime.engine.replica.state.table(space, _FACT.code).slots  # noqa: B018
+
+    async def _searched_space(
+        self, main_space: SpaceName, query: RecallQuery | FactQuery, *, whole: bool = False
+    ) -> SpaceName | None:
         """Return the one space with all facts that a question asks for; ``None`` if several."""
         indexer = self._indexer
         if not self._runtime.engine.replica.facts.users.of(main_space):
@@ -390,7 +422,7 @@ class SearchService:
         if not indexer.has_facts(main_space):
             return own
         async with indexer.holding(main_space):
-            await indexer.ready(main_space, whole=query.at_least is not None)
+            await indexer.ready(main_space, whole=whole)
             async with indexer.locked_index(main_space) as index:
                 scopes = {"user": (query.scopes or {})["user"]}
                 if not (await indexer.read(index, index.keeper.holds_any, scopes) or index.stale):
@@ -413,58 +445,35 @@ class SearchService:
         return chosen(query, half_life_days)
 
     async def _find_in(
-        self,
-        space: SpaceName,
-        searched: SpaceName,
-        queries: Sequence[RecallQuery],
-        validity: _Validity,
-        guesses: bool,
-    ) -> list[RecallPage]:
-        """Answer questions to a space from one index: its own, or that of a user's space."""
-        indexer, scopes = self._indexer, queries[0].scopes
-        index = await indexer.ready(searched, whole=queries[0].at_least is not None)
-        searches = await self._searches(space, index, queries, validity)
-        pages: dict[int, RecallPage] = {}
-        while searches:
+        self, space: SpaceName, searched: SpaceName, query: RecallQuery, validity: _Validity
+    ) -> RecallPage:
+        """Answer a question to a space from one index: its own, or that of a user's space."""
+        indexer = self._indexer
+        index = await indexer.ready(searched, whole=query.at_least is not None)
+        search = await self._search_for(space, index, query, validity)
+        for wanted in _requested_counts(query.count):
             async with indexer.locked_index(searched) as index:
                 context, behind = index.context, len(index.stale)
-                asked = [
-                    one._replace(without=tuple(index.dots_of(_excluded_ids(queries[at]))))
-                    for at, one in searches.items()
-                ]
-                search = partial(
-                    index.keeper.search, asked, scopes, self._now_us(), guesses=guesses
-                )
-                results = await indexer.read(index, search)
+                without = tuple(index.dots_of(_excluded_ids(query)))
+                asked = search._replace(wanted=wanted, without=without), query.scopes
+                found = await indexer.read(index, index.keeper.search, *asked, self._now_us())
                 degraded = index.keeper.degraded
-            for at, found in zip([*searches], results, strict=True):
-                done = searches.pop(at)
-                judged = self._look_up(space, queries[at], found, validity, keeps=not guesses)
-                pages[at] = _page(judged, context, behind, index.keeper.model, degraded)
-                if len(judged.hits) < queries[at].count and len(found) >= done.wanted:
-                    if more := next(_requested_counts(done.wanted), 0):
-                        searches[at] = done._replace(wanted=more)
-        return [*pages.values()]
+            judged = self._look_up(space, query, found, validity)
+            if len(judged.hits) >= query.count or len(found) < wanted:
+                break
+        return _page(judged, context, behind, index.keeper.model, degraded)
 
-    async def _searches(
-        self,
-        space: SpaceName,
-        index: FollowedIndex,
-        queries: Sequence[RecallQuery],
-        validity: _Validity,
-    ) -> dict[int, Search]:
-        """Return the first search for each question, by its number; equal filters run once."""
+    async def _search_for(
+        self, space: SpaceName, index: FollowedIndex, query: RecallQuery, validity: _Validity
+    ) -> Search:
+        """Return the search for a question. A filter that labels answer looks at no fact."""
         from crdtmem.recall.index_keeper import Search
 
-        searches: dict[int, Search] = {}
-        admitted: dict[str, Collection[int]] = {}
-        for at, query in enumerate(queries):
-            weights, name = self._weights(space, query, validity), repr(query.where)
-            if query.where and name not in admitted and not _excluded_ids(query):
-                admitted[name] = index.dots_of(await self._matching(index.space, query, validity))
-            count = next(_requested_counts(query.count))
-            searches[at] = Search(query.question, count, query.least, weights, admitted.get(name))
-        return searches
+        weights, only = self._weights(space, query, validity), None
+        no_turns = _is_for_learner(query)
+        if query.where and not (no_turns or _excluded_ids(query)):
+            only = index.dots_of(await self._matching(index.space, query, validity))
+        return Search(query.question, query.count, query.least, weights, only, no_turns=no_turns)
 
     async def _find_in_several(
         self, main_space: SpaceName, query: RecallQuery, validity: _Validity
@@ -485,7 +494,7 @@ class SearchService:
                 await indexer.in_turns(
                     self._runtime.engine.replica.facts.users.catch_up(main_space)
                 )
-            judged = self._look_up(main_space, query, found, validity, keeps=False)
+            judged = self._look_up(main_space, query, found, validity)
             if len(judged.hits) >= query.count or len(found) < requested:
                 break
         return _page(judged, spaces.context, spaces.behind, model, degraded)
@@ -498,7 +507,7 @@ class SearchService:
             FactQuery(query.scopes, query.where).compiled()
         context, model = await self._indexer.nothing_found(space)
         validity.is_worth_caching = False
-        return _page(([], (), ()), context, 0, model, "")
+        return _page(([], ()), context, 0, model, "")
 
     async def _matching(
         self, space: SpaceName, query: RecallQuery, validity: _Validity
@@ -513,20 +522,13 @@ class SearchService:
         return await self._indexer.in_turns(work)
 
     def _look_up(
-        self,
-        space: SpaceName,
-        query: RecallQuery,
-        found: Iterable[Hit],
-        validity: _Validity,
-        *,
-        keeps: bool,
+        self, space: SpaceName, query: RecallQuery, found: Iterable[Hit], validity: _Validity
     ) -> JudgedHits:
-        """Look up hits in memory. A prompt ``keeps`` its facts, which other searches then use."""
-        from crdtmem.recall.judged_hits import current_hits, shared_facts
+        """Look up hits in memory, or among the facts that the user's prompts have kept."""
+        from crdtmem.recall.judged_hits import current_hits
 
-        with self._reading(space, query, validity, keeps=keeps) as read:
-            judged = current_hits(query, found, read)
-            return judged._replace(shared=shared_facts(judged.hits, read.rulings) if keeps else ())
+        with self._reading(space, query, validity, keeps=_is_for_learner(query)) as read:
+            return current_hits(query, found, read)
 
     @contextmanager
     def _reading(
@@ -545,6 +547,11 @@ class SearchService:
         read.since_us, read.until_us = time_us, validity.until_us
         if keeps or read is kept:
             self.fact_cache.put(own, scopes, read)
+
+
+def _is_for_learner(query: RecallQuery) -> bool:
+    """Return whether a question asks for the facts that are no turns, as of a given write."""
+    return query.at_least is not None and thaw(query.where) == NO_TURNS
 
 
 def _excluded_ids(query: RecallQuery) -> list[str]:
@@ -574,7 +581,7 @@ def _requested_counts(count: int) -> Iterator[int]:
 
 
 def _page(
-    judged: tuple[list[RecallHit], tuple[str, ...], Sequence[Fact]],
+    judged: tuple[list[RecallHit], tuple[str, ...]],
     context: Context | None,
     behind: int,
     model: str,
@@ -582,7 +589,7 @@ def _page(
 ) -> RecallPage:
     from crdtmem.api.facts.search_query import RecallPage
 
-    return RecallPage(judged[0], context, behind, model, degraded, *judged[1:])
+    return RecallPage(judged[0], context, behind, model, degraded, judged[1])
 
 
 def _decoded(data: bytes) -> PlainPage:

@@ -32,6 +32,7 @@ from crdtmem.errors import LimitExceeded
 from crdtmem.recall.fact_documents import document, documents
 from crdtmem.recall.index_state import CallbackSubscription
 from crdtmem.recall.indexer import RecallIndexer
+from crdtmem.recall.labels import PINNED
 from crdtmem.recall.search_spaces import shortlisted
 from crdtmem.replica.facts.index import FactQuery, look_up
 from crdtmem.replica.followed_filters import is_lasting
@@ -66,7 +67,7 @@ async def recall_past(
     keeper = await recalling.temporary()
     new = [each for fact in past for each in _documents_of(recalling, space, fact)]
     found = await recalling.on_thread(_search_once, keeper, new, query)
-    hits, filtered, _ = await facts.hits_at(found, query)
+    hits, filtered = await facts.hits_at(found, query)
     return RecallPage(hits, query.as_of, 0, keeper.model, keeper.degraded, filtered)
 
 
@@ -74,7 +75,7 @@ def _documents_of(recalling: RecallIndexer, space: SpaceName, fact: Fact) -> lis
     return [
         document(fact.id, dot, claim.as_value(), claim.author, claim.recorded_at_us, claim.trust,
                  claim.confidence, recalling.written_vector(space, claim.user, fact.id, dot),
-                 pinned="pinned" in fact.tags)
+                 labels=PINNED * ("pinned" in fact.tags))
         for claim in fact.claims or (fact,)
         if (dot := parse_dot(claim.dot)) is not None
     ]  # fmt: skip
@@ -96,7 +97,7 @@ def _search_once(keeper: IndexKeeper, new: list[SearchDocument], query: RecallQu
     try:
         keeper.apply((), new)
         search = Search(query.question, min(2 * query.count, MOST_HITS), query.least, chosen(query))
-        return keeper.search([search], None, latest)[0]
+        return keeper.search(search, None, latest)
     finally:
         keeper.close()
 
@@ -127,7 +128,7 @@ async def _recall_past_of_users(
         if past.missed_no_change:
             break
     found = await recalling.on_thread(partial(best.hits, least=query.least))
-    hits, filtered, _ = await past.facts.hits_at(found, query)
+    hits, filtered = await past.facts.hits_at(found, query)
     return RecallPage(hits, moment, 0, model, degraded, filtered)
 
 

@@ -103,7 +103,7 @@ class PresentSpaces:
         indexer = self._indexer
         if not indexer.has_facts(space):
             return
-        if indexer.is_open(space) or indexer.is_large(space):
+        if indexer.is_open(space) or indexer.is_costly(space):
             async with indexer.holding(space, is_visit=True):
                 await indexer.ready(space, whole=self._query.at_least is not None)
                 async with indexer.locked_index(space) as index:

@@ -30,8 +30,8 @@ from crdtmem.recall.embedders.traits import PLAIN
 from crdtmem.recall.lexical import Statistics
 from crdtmem.recall.query_terms import name_words, question_words
 from crdtmem.recall.scoring import Weights, around
-from crdtmem.recall.small_texts import SmallTexts
 from crdtmem.recall.space_index import Filter, Hit, Seeds, SpaceIndex
+from crdtmem.recall.text_columns import add_statistics
 from crdtmem.recall.vectors import Rows
 
 
@@ -85,9 +85,7 @@ class Shortlist:
 
     def count_documents(self, documents: Sequence[SearchDocument]) -> None:
         """Do as ``count_index`` without an index, so that no text is embedded."""
-        texts = SmallTexts()
-        texts.add(enumerate(documents))
-        texts.add_to(self.statistics, self._asked)
+        add_statistics(self.statistics, [one.text for one in documents], self._asked)
         for speaker in {document.said_by for document in documents}:
             self.names.update(set(name_words(speaker)).intersection(self._asked))
 

@@ -8,12 +8,13 @@ Invariants: an answer is a function of the documents, their vectors, the questio
 filter and the weights, not of the order of arrival, restarts or threads. Equal scores are ordered
 by dot. A removed document is in no answer from then on and affects no score.
 
-Only one thread at a time may use an index; the event loop's only if the index is tiny.
+Only one thread at a time may use an index; the event loop's only if the index is quick.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -28,6 +29,7 @@ from crdtmem.recall.cues import wanted as wanted_by
 from crdtmem.recall.dates import OUTSIDE, named_periods
 from crdtmem.recall.documents import NONE, Catalogue, SearchDocument, Slots, highest, ranked
 from crdtmem.recall.embedders.traits import PLAIN, Floor, Traits
+from crdtmem.recall.labels import JUDGED, LABELS
 from crdtmem.recall.lexical import LexicalIndex, Statistics, Texts
 from crdtmem.recall.query_terms import question_words
 from crdtmem.recall.scoring import (
@@ -47,8 +49,8 @@ from crdtmem.recall.scoring import (
     united,
     weakness,
 )
-from crdtmem.recall.small_texts import SmallTexts
 from crdtmem.recall.statements import meaningful_terms
+from crdtmem.recall.text_columns import TextColumns
 from crdtmem.recall.updates import Candidates, ReadTexts, replaced, update_bonuses
 from crdtmem.recall.vector_index import VectorIndex
 from crdtmem.recall.vectors import Rows
@@ -84,6 +86,7 @@ class Hit:
 
     ``instead_of`` is the key of an earlier document among the hits that this one seems to replace.
     A hit that ``is_trusted_answer`` must outlast a cut to fewer hits: see ``trusted_answers``.
+    So must a hit that ``is_judged``, since a verdict may raise it.
     """
 
     key: str
@@ -91,6 +94,7 @@ class Hit:
     values: list[int]
     instead_of: str = ""
     is_trusted_answer: bool = False
+    is_judged: bool = False
 
     @property
     def score(self) -> int:
@@ -112,11 +116,10 @@ class Seeds(NamedTuple):
     values: Callable[[], NDArray[np.int64]]
 
 
-class _Pool(NamedTuple):
-    """The candidates of a search, and the matches that their scores depend on."""
+class Pool(NamedTuple):
+    """The candidates of a search among the ``live`` slots, and how they match its question."""
 
     live: NDArray[np.bool_]
-    seeds: list[Seeds]
     found: Surroundings
     nearness: NDArray[np.int64] | None
 
@@ -124,7 +127,7 @@ class _Pool(NamedTuple):
 class Matches:
     """How the texts ``within`` some slots match a question. Valid until the index changes.
 
-    Searches with other filters and weights share it; ``SpaceIndex.search`` explains the arguments.
+    ``SpaceIndex.search`` explains the arguments.
     """
 
     def __init__(
@@ -137,70 +140,101 @@ class Matches:
         now_us: int,
         statistics: Statistics | None = None,
     ) -> None:
-        self._index, self._vector, self._traits = index, vector, traits
+        self._index, self.vector, self._traits = index, vector, traits
         self.now_us = now_us
         self.asked, self.sought = question_words(question), wanted_by(question)
         self.periods = named_periods(question, now_us)
         self.floor = Floor() if vector is None else traits.floor_for(question)
         self.read = ReadTexts(index.texts, self.asked)
-        self._scored = index.texts.scores(self.asked, within, statistics)
-        self._pools: dict[tuple[int, int, int, bool], _Pool] = {}
+        self.by_words = index.texts.scores(self.asked, within, statistics)
+        """The slots that have any of the question's words, and their scores."""
 
-    def pool(self, live: NDArray[np.bool_], count: int, weights: Weights) -> _Pool:
+    @property
+    def has_vector(self) -> bool:
+        """Whether the model has embedded the question."""
+        return self.vector is not None
+
+    def nearness(self, weights: Weights) -> NDArray[np.int64] | None:
+        """Return ``Periods.nearness`` for all slots, if the question names a period that counts."""
+        periods = self.periods if weights.date else None
+        return periods and periods.nearness(self._index.catalogue.since_us)
+
+    def seeds(self, live: NDArray[np.bool_], count: int, weights: Weights) -> Slots:
+        """Return the slots of ``SpaceIndex.seeds`` among the ``live`` ones, some of them twice."""
+        holding, shares = self.by_words
+        (kept,) = live.take(holding).nonzero()
+        scored, nearness = (holding.take(kept), shares.take(kept)), self.nearness(weights)
+        seeds = self._index.seeds(self.sought, self.vector, count, live, scored, nearness)
+        return np.concatenate([each.slots for each in seeds])
+
+    def pool(self, live: NDArray[np.bool_], count: int, weights: Weights) -> Pool:
         """Return the candidates for ``count`` hits among the ``live`` slots."""
         index, catalogue, steps = self._index, self._index.catalogue, len(weights.neighbours)
-        # The pool refers to ``live``, so that no other array gets its id.
-        name = id(live), count, steps, bool(weights.date)
-        if name in self._pools:
-            return self._pools[name]
-        periods = self.periods if weights.date else None
-        nearness = periods and periods.nearness(catalogue.since_us)
-        holding, shares = self._scored
-        (kept,) = live.take(holding).nonzero()
-        by_words = holding.take(kept), shares.take(kept)
-        seeds = index.seeds(self.sought, self._vector, count, live, by_words, nearness)
-        slots = np.concatenate([each.slots for each in seeds])
-        candidates = united(slots, neighbours(catalogue, slots, steps), live)
-        found = self._surroundings(candidates, steps, live, by_words)
-        self._pools[name] = _Pool(live, seeds, found, nearness)
-        return self._pools[name]
+        has_vectors = self.vector is not None and len(index.vectors) == len(index)
+        if has_vectors and np.count_nonzero(live) <= seeds_for(count):
+            slots = candidates = live.nonzero()[0]  # All of them are seeds.
+            near = neighbours(catalogue, candidates, steps)
+        else:
+            seeds = self.seeds(live, count, weights)
+            candidates = united(seeds, neighbours(catalogue, seeds, steps), live)
+            near = neighbours(catalogue, candidates, steps)
+            slots = united(candidates, near, live) if len(near) else candidates
+        found = unmatched(catalogue, slots, candidates, near)
+        cosines = None if self.vector is None else index.vectors.cosines(slots, self.vector)
+        return Pool(live, self.matched(*found, cosines), self.nearness(weights))
 
-    def _surroundings(
-        self,
-        candidates: Slots,
-        steps: int,
-        live: NDArray[np.bool_],
-        by_words: tuple[Slots, NDArray[np.int64]],
+    def matched(
+        self, found: Surroundings, places: Slots, cosines: NDArray[np.int64] | None
     ) -> Surroundings:
-        catalogue = self._index.catalogue
-        near = neighbours(catalogue, candidates, steps)
-        slots = united(candidates, near, live) if len(near) else candidates
-        size = len(slots) + 1
-        places = np.zeros(len(live), np.min_scalar_type(size))
-        places[slots] = np.arange(1, size)
-        marks, (lexical, semantic) = np.zeros(size, np.uint16), np.zeros((2, size), np.int64)
-        marks[1:] = catalogue.marks.take(slots)
-        lexical.put(places.take(by_words[0]), by_words[1])
+        """Return the result of ``unmatched`` with the scores by words, and with some cosines."""
+        lexical, semantic = np.zeros((2, len(found.marks)), np.int64)
+        lexical.put(places.take(self.by_words[0]), self.by_words[1])
         lexical[0] = 0
-        if self._vector is not None:
-            cosines = self._index.vectors.cosines(slots, self._vector)
+        if cosines is not None:
             semantic[1:] = self._traits.standardised(cosines)
-        own, near = places.take(candidates).astype(np.int64), places.take(near).astype(np.int64)
-        return Surroundings(candidates, own, near, marks, lexical, semantic)
+        return Surroundings(*found[:-2], lexical, semantic)
+
+
+def seeds_for(count: int) -> int:
+    """Return the number of documents that each index names for ``count`` hits."""
+    return max(CANDIDATES, 2 * count)
+
+
+def unmatched(
+    catalogue: Catalogue, slots: Slots, candidates: Slots, near: Slots
+) -> tuple[Surroundings, Slots]:
+    """Return surroundings without scores, and for every slot its index in their arrays.
+
+    ``slots`` are the candidates with the admitted ones of their neighbours ``near``.
+    """
+    size = len(slots) + 1
+    places = np.zeros(len(catalogue.live), np.min_scalar_type(size))
+    places[slots] = np.arange(1, size)
+    marks = np.zeros(size, np.uint16)
+    marks[1:] = catalogue.marks.take(slots)
+    own, near = places.take(candidates).astype(np.int64), places.take(near).astype(np.int64)
+    return Surroundings(candidates, own, near, marks, own, own), places
 
 
 class SpaceIndex:
     """The documents, texts and vectors of one space; ``path`` is the file of the texts.
 
-    With ``is_small`` the index begins empty, and uses neither SQLite nor the file while it is
-    small.
+    With ``is_small`` the index begins empty, or with the ``texts`` that were saved, and uses no
+    database while it is small.
     """
 
     def __init__(
-        self, dimensions: int, path: Path | None = None, *, is_small: bool = False
+        self,
+        dimensions: int,
+        path: Path | None = None,
+        *,
+        is_small: bool = False,
+        texts: TextColumns | None = None,
     ) -> None:
         self._path = path
-        self.texts: Texts = SmallTexts() if is_small else LexicalIndex(path)
+        if texts is None and is_small:
+            texts = TextColumns()
+        self.texts: Texts = LexicalIndex(path) if texts is None else texts
         self.vectors = VectorIndex(dimensions)
         self.catalogue = Catalogue()
         self.catalogue.restore(self.texts.documents())
@@ -224,7 +258,7 @@ class SpaceIndex:
             for each in documents
             if each.dot not in self.catalogue
         }
-        if isinstance(self.texts, SmallTexts) and not self.texts.has_room_for([*new.values()]):
+        if not self.has_room_for([*new.values()]):
             self._move_texts()
         self.catalogue.add_all(new.values())
         placed = [(self.catalogue.slot(dot), each) for dot, each in new.items()]
@@ -233,6 +267,23 @@ class SpaceIndex:
         except BaseException:
             self.catalogue.free([self.catalogue.remove(each.dot) for _, each in placed])
             raise
+
+    def has_room_for(self, documents: Sequence[SearchDocument]) -> bool:
+        """Return whether documents can be added without moving the texts into a database."""
+        return not isinstance(self.texts, TextColumns) or self.texts.has_room_for(documents)
+
+    def relabel(self, documents: Iterable[SearchDocument]) -> None:
+        """Give the index the present labels and expiry of documents that it holds."""
+        catalogue, changed = self.catalogue, dict[int, SearchDocument]()
+        for each in documents:
+            if (slot := catalogue.slot(each.dot)) != NONE:
+                marks, expires_us = int(catalogue.marks[slot]), int(catalogue.expires_us[slot])
+                if (marks & LABELS, expires_us) != (each.marks, each.expires_us):
+                    changed[slot] = replace(each, marks=marks & ~LABELS | each.marks)
+        if changed:
+            self.texts.relabel(changed)
+            catalogue.marks[[*changed]] = [each.marks for each in changed.values()]
+            catalogue.expires_us[[*changed]] = [each.expires_us for each in changed.values()]
 
     def _move_texts(self) -> None:
         """Move the texts of an index that is no longer small into SQLite."""
@@ -317,8 +368,40 @@ class SpaceIndex:
 
         With ``facts``, return the best document of so many facts among the candidates.
         """
+        catalogue, pool = self.catalogue, matches.pool(live, count, weights)
+        candidates, rows = pool.found.slots, self.parts(matches, pool, weights)
+        scores = rows.sum(axis=0)
+        if facts:
+            order = ranked(candidates, scores, catalogue.dots, len(candidates))[::-1]
+            keys = catalogue.keys_in(candidates[order].tolist())
+            kept = np.fromiter(dict(zip(keys, order.tolist(), strict=True)).values(), np.int64)
+            candidates, scores, rows = candidates[kept], scores[kept], rows.take(kept, 1)
+        best, answers = self._best(matches, candidates, scores, facts or count)
+        best = best[scores[best] >= least]
+        return self._hits(candidates[best], rows.take(best, 1), answers, guesses)
+
+    def pools(
+        self, matches: Sequence[Matches], live: NDArray[np.bool_], weights: Weights
+    ) -> list[Pool]:
+        """Return for each question a pool of all ``live`` slots, by one matrix product."""
+        (slots,) = live.nonzero()
+        near = neighbours(self.catalogue, slots, len(weights.neighbours))
+        found = unmatched(self.catalogue, slots, slots, near)
+        vectors = [one.vector for one in matches if one.vector is not None]
+        cosines = iter(self.vectors.cosines_of_all(slots, np.array(vectors)) if vectors else ())
+        return [
+            Pool(
+                live,
+                one.matched(*found, next(cosines) if one.has_vector else None),
+                one.nearness(weights),
+            )
+            for one in matches
+        ]
+
+    def parts(self, matches: Matches, pool: Pool, weights: Weights) -> NDArray[np.int64]:
+        """Return the parts of the scores of a pool's candidates, one row for each of ``PARTS``."""
         catalogue, asked, sought = self.catalogue, matches.asked, matches.sought
-        _, seeds, found, nearness = matches.pool(live, count, weights)
+        live, found, nearness = pool
         periods, now_us, candidates = matches.periods, matches.now_us, found.slots
         speakers = set().union(*catalogue.named(asked).values())
         rows = parts(catalogue, found, speakers, now_us, weights, sought, live, nearness)
@@ -342,50 +425,37 @@ class SpaceIndex:
             scores += rows[UPDATE]
         if weights.lexical or weights.semantic:
             rows[WEAK] = weakness(rows, scores, is_related)
-            scores += rows[WEAK]
-        if facts:
-            order = ranked(candidates, scores, catalogue.dots, len(candidates))[::-1]
-            keys, _ = catalogue.names_in(candidates[order].tolist())
-            kept = np.fromiter(dict(zip(keys, order.tolist(), strict=True)).values(), np.int64)
-            candidates, scores, rows = candidates[kept], scores[kept], rows.take(kept, 1)
-        best, answers = self._best(candidates, scores, facts or count, least, asked, seeds)
-        return self._hits(candidates[best], rows.take(best, 1), answers, guesses)
+        return rows
 
     def _best(
-        self,
-        candidates: Slots,
-        scores: NDArray[np.int64],
-        count: int,
-        least: int,
-        asked: Sequence[str],
-        seeds: list[Seeds],
+        self, matches: Matches, candidates: Slots, scores: NDArray[np.int64], count: int
     ) -> tuple[Slots, list[int]]:
         """Return the indexes of the best candidates, and the slots of the trusted answers."""
         catalogue = self.catalogue
-        trusts, answers = catalogue.trust[candidates], list[int]()
+        trusts = catalogue.trust[candidates]
         if not np.count_nonzero(trusts != trusts[:1]):
-            best = ranked(candidates, scores, catalogue.dots, count)
-        else:
-            best = ranked(candidates, scores, catalogue.dots, len(candidates))
-            ordered = trusts[best].tolist(), self._answers(candidates[best], asked, seeds)
-            answers = candidates[best[trusted_answers(*ordered)]].tolist()
-            best = best[kept_hits(*ordered, count)]
-        return best[scores[best] >= least], answers
+            return ranked(candidates, scores, catalogue.dots, count), []
+        best = ranked(candidates, scores, catalogue.dots, len(candidates))
+        is_answer = np.isin(candidates[best], self.answers(matches, *matches.by_words))
+        ordered = trusts[best].tolist(), is_answer.tolist()
+        return best[kept_hits(*ordered, count)], candidates[
+            best[trusted_answers(*ordered)]
+        ].tolist()
 
-    def _answers(self, slots: Slots, asked: Sequence[str], seeds: list[Seeds]) -> list[bool]:
-        """Return which texts are among the most trusted ones, and answer a question by its words.
+    def answers(self, matches: Matches, holding: Slots, shares: NDArray[np.int64]) -> list[int]:
+        """Return the slots of the most trusted texts that answer a question by its words.
 
         They have a third of its information, or over half of its words: a flood of other texts
-        can make these words common, but not fewer.
+        can make these words common, but not fewer. ``holding`` and ``shares`` are a part of
+        ``matches.by_words``.
         """
-        terms, found = meaningful_terms(asked), set[int]()
-        (trusted,) = [one for one in seeds if one.kind == "trusted"]
-        for slot, value in zip(trusted.slots.tolist(), trusted.values().tolist(), strict=True):
-            if value % _ABOVE_SHARES >= _ANSWER_SHARE or len(terms) < 2 * len(
-                terms & meaningful_terms([self.texts.text(slot)])
-            ):
-                found.add(slot)
-        return [slot in found for slot in slots.tolist()]
+        terms, trusted = meaningful_terms(matches.asked), self._trusted(holding, shares)
+        return [
+            slot
+            for slot, value in zip(trusted.slots.tolist(), trusted.values().tolist(), strict=True)
+            if value % _ABOVE_SHARES >= _ANSWER_SHARE
+            or len(terms) < 2 * len(terms & meaningful_terms([self.texts.text(slot)]))
+        ]
 
     def _changed(self, candidates: Slots, sought: Wanted) -> NDArray[np.bool_]:
         """Return which candidates are statements with a cue for a change of what is asked for."""
@@ -409,7 +479,7 @@ class SpaceIndex:
 
         ``scored`` is the result of ``Texts.scores``, and ``nearness`` that of ``Periods.nearness``.
         """
-        catalogue, most = self.catalogue, max(CANDIDATES, 2 * count)
+        catalogue, most = self.catalogue, seeds_for(count)
         holding, shares = scored
         best = highest(holding, shares, catalogue.dots, most)
         seeds = [Seeds("words", most, holding[best], lambda: shares[best])]
@@ -468,7 +538,9 @@ class SpaceIndex:
         if guesses:
             for later, at in replaced(self.catalogue, self.texts, self.vectors, first).items():
                 earlier[later] = keys[at]
-        return [*map(Hit, keys, dots, rows.T.tolist(), earlier, map(answers.__contains__, listed))]
+        are_answers = map(answers.__contains__, listed)
+        are_judged = (self.catalogue.marks[slots] & JUDGED != 0).tolist()
+        return [*map(Hit, keys, dots, rows.T.tolist(), earlier, are_answers, are_judged)]
 
     def to_embed(self, question: str, traits: Traits = PLAIN) -> str:
         """Return the text of a question that a model with these traits embeds."""

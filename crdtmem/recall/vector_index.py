@@ -150,6 +150,10 @@ class VectorIndex:
             kept[new] = cosines(*self._taken(new), question)
         return kept[slots].astype(np.int64)
 
+    def cosines_of_all(self, slots: Slots, questions: Rows) -> NDArray[np.int64]:
+        """Return a row of ``cosines`` for each of some questions, by one matrix product."""
+        return cosines(*self._taken(slots), questions, inverse_lengths(questions))
+
     def alike(self, some: Slots, slots: Slots) -> NDArray[np.int64]:
         """Return a matrix of cosines: a row for each of ``some``, a column for each slot."""
         return cosines(*self._taken(slots), *self._taken(some))

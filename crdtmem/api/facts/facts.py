@@ -259,13 +259,8 @@ class Facts(FactsRead):
         follow-up is linked to a request up to six user messages earlier. References to the previous
         conversation are recognised in 24 languages, and get up to two thirds of step 5.
 
-        A prompt usually costs three listings and one to nine searches. It examines all of the
-        user's facts, the matching turns, and the conversation's last 400 records. Equal state and
-        messages give an equal prompt.
-
-        Matching user turns that no learner has read, up to 150, add a listing of the facts that
-        cite them. If copies of one turn take most of the hits, a further search filters all of the
-        user's turns.
+        A prompt ranks the user's texts in the columns of the index, and reads only the facts that
+        may get a line. Equal state and messages give an equal prompt.
         """
         made = await self._prompt(PromptRequest.of(messages, conversation, budget_tokens, rerank))
         if made.text or made.degraded or self._in_transaction:
@@ -274,15 +269,19 @@ class Facts(FactsRead):
 
     async def _prompt(self, wanted: PromptRequest) -> Assembled:
         """Carry out ``prompt`` for an interface that checks the other layout itself."""
-        from crdtmem.api.facts.prompts.reads import CandidateReader
+        from crdtmem.api.facts.prompts.building import built_prompt
+        from crdtmem.api.facts.prompts.requests import reranked_ids
 
         wanted = wanted._replace(
             scopes=self.scopes, budget_tokens=plain(wanted.budget_tokens), kept=None
         )
         # This refuses a bad budget before any read.
         assembled(Recalled([], None, 0, ""), wanted.budget_tokens)
+        if wanted.rerank is not None:
+            reranked = await reranked_ids(self, wanted, wanted.rerank)
+            wanted = wanted._replace(rerank=None, reranked=reranked)
         sent = await self._backend._send_step(self._space, Step(self.scopes, wanted))
-        return sent.prompt if sent and sent.prompt else await CandidateReader(self, wanted).prompt()
+        return sent.prompt if sent and sent.prompt else await built_prompt(self, wanted)
 
     # ------------------------------------------------------------------ remembering
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, overload
 
 from crdtmem.api.facts.fact import Fact, listing
+from crdtmem.api.facts.shared_fact import own_fact
 from crdtmem.common.html_tables import Row, Tabular, table
 from crdtmem.common.older_pickles import reads_older_pickles
 from crdtmem.crdt.entries import unpack_dot
@@ -15,14 +16,29 @@ from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.crdt.version_vector import Context
 
 if TYPE_CHECKING:
-    from crdtmem.api.facts.search_query import RecallPage
+    from crdtmem.api.facts.search_query import RecallHit, RecallPage
 
 MILLION: Final = 1_000_000
 
 
+class _LateFact(Tabular):
+    """Fills the slot ``fact`` at its first use, from the id, the value and the context of a hit."""
+
+    __slots__ = ("_stored",)
+    _stored: tuple[str, Mapping[str, Any], Context | None]
+
+    if not TYPE_CHECKING:  # A type checker would accept every misspelled attribute.
+
+        def __getattr__(self, name: str) -> Fact:
+            if name != "fact":
+                raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
+            object.__setattr__(self, name, fact := own_fact(*self._stored))
+            return fact
+
+
 @reads_older_pickles
 @dataclass(frozen=True, slots=True, repr=False)
-class Recollection(Tabular):
+class Recollection(_LateFact):
     """One hit of ``Facts.recall``: a fact that answers the question, with its score.
 
     A hit is not weak if it has two fifths of a short question's words (about two of a long one's),
@@ -180,27 +196,24 @@ class Recalled:
 
 
 def recalled_from(page: RecallPage) -> Recalled:
-    """Return the result of a page."""
-    hits = []
-    for hit, fact in zip(page.hits, facts_of(page), strict=True):
-        parts = {name: part / MILLION for name, part in hit.parts.items() if part}
-        dot = str(unpack_dot(hit.dot)) if fact.claims else fact.dot
-        hits.append(Recollection(fact, hit.score / MILLION, parts, dot, hit.instead_of))
-    notes = degradation_of(page), page.filtered, trusted_in(page)
-    return Recalled(hits, page.context, page.behind, page.model, *notes)
+    """Return the result of a page. Each hit makes its fact when that is first used."""
+    hits = [_unread(hit, page.context) for hit in page.hits]
+    trusted = tuple([hit.id for hit in page.hits if hit.is_trusted_answer])
+    degraded = page.degraded or note_on_backlog(page.behind)
+    return Recalled(hits, page.context, page.behind, page.model, degraded, page.filtered, trusted)
 
 
-def facts_of(page: RecallPage) -> list[Fact]:
-    """Return the facts of a page's hits."""
-    return [Fact.of({**hit.fact, "id": hit.id, "context": page.context}) for hit in page.hits]
+def _unread(hit: RecallHit, context: Context | None) -> Recollection:
+    made, fill, value = object.__new__(Recollection), object.__setattr__, hit.fact
+    fill(made, "_stored", (hit.id, value, context))
+    fill(made, "score", hit.score / MILLION)
+    fill(made, "parts", {name: part / MILLION for name, part in hit.parts.items() if part})
+    fill(made, "dot", str(unpack_dot(hit.dot)) if value.get("claims") else value.get("dot", ""))
+    fill(made, "instead_of", hit.instead_of)
+    fill(made, "turns", ())
+    return made
 
 
-def degradation_of(page: RecallPage) -> str:
-    """Return ``Recalled.degraded`` for a page."""
-    behind = page.behind and f"{page.behind} changed facts are not in the index yet: ask again"
-    return page.degraded or behind or ""
-
-
-def trusted_in(page: RecallPage) -> tuple[str, ...]:
-    """Return ``Recalled.trusted`` for a page."""
-    return tuple([hit.id for hit in page.hits if hit.is_trusted_answer])
+def note_on_backlog(behind: int) -> str:
+    """Return ``Recalled.degraded`` for an index that lacks some facts."""
+    return f"{behind} changed facts are not in the index yet: ask again" if behind else ""

@@ -96,8 +96,10 @@ async def orphans_among(
     claims = [one for fact in shown for one in (fact, *[said.claim for said in fact.verdicts])]
     turns = {name for claim in claims for name in cited_ids(claim)} - checked
     checked.update(turns)
-    if turns and "user" in facts.scopes and (joint := facts._backend._joint_recall) is not None:
-        turns -= joint.existing(facts._space, facts.scopes, sorted(turns))
+    if turns and "user" in facts.scopes and (local := facts._backend._local_prompts) is not None:
+        turns -= local.existing(facts._space, facts.scopes, sorted(turns))
+    if not turns:
+        return {}
     found = await asyncio.gather(*[orphans_of(facts, name) for name in sorted(turns)])
     return {one.fact.id: one for orphans in found for one in orphans}
 

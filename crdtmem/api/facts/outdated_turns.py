@@ -61,7 +61,7 @@ def replacements(rulings: Rulings, key: str) -> list[str]:
     return [holding for one in (key, *rulings.equals(key)) for holding in rulings.holding(one)]
 
 
-class _Change(NamedTuple):
+class Change(NamedTuple):
     """A changed fact: its turn, the verdict on that turn, and the words for ``_is_echo``."""
 
     turn_id: str
@@ -73,26 +73,38 @@ class _Change(NamedTuple):
 
 def outdated_turns(keys: Sequence[str], rulings: Rulings) -> dict[str, list[Verdict]]:
     """Return the derived verdicts of each outdated turn among some facts."""
+    changes = changes_near(keys, rulings)
+    found = {key: verdicts_on(key, changes, rulings) for key in keys if changes}
+    return {key: derived for key, derived in found.items() if derived}
+
+
+def changes_near(keys: Sequence[str], rulings: Rulings) -> list[Change]:
+    """Return the changes of some facts, of some turns' facts, and of all that these replace."""
     near = [groups for key in keys if (groups := _changes_near(rulings, key))]
-    changed: dict[str, tuple[_Change, ...]] = {}
+    changed: dict[str, tuple[Change, ...]] = {}
     for groups in zip(*near, strict=True):
         for group in groups:
             changed |= group
-    changes = [one for own in changed.values() for one in own]
-    found: dict[str, dict[str, Verdict]] = {}
-    for key in keys if changes else ():
-        turn = rulings.fact(key) or {}
-        if turn.get("source") not in SPEAKERS:
-            continue
-        said = _words(turn.get("text", "")) if turn["source"] == ASSISTANT_TURN else None
-        for one in changes:
-            if key == one.turn_id or (said and _is_echo(turn, said, one)):
-                found.setdefault(key, {})[one.verdict.fact_id] = one.verdict
-    return {name: [*derived.values()][:MOST_CHANGES] for name, derived in found.items()}
+    return [one for own in changed.values() for one in own]
+
+
+def verdicts_on(key: str, changes: Sequence[Change], rulings: Rulings) -> list[Verdict]:
+    """Return the verdicts that some changes give to a turn; any other fact gets none."""
+    turn = rulings.fact(key) or {}
+    if not changes or turn.get("source") not in SPEAKERS:
+        return []
+    said = _words_of(rulings, key) if turn["source"] == ASSISTANT_TURN else None
+    own = [one for one in changes if key == one.turn_id or (said and _is_echo(turn, said, one))]
+    return [*{one.verdict.fact_id: one.verdict for one in own}.values()][:MOST_CHANGES]
 
 
 @remembered
-def _changes_near(rulings: Rulings, key: str) -> tuple[dict[str, tuple[_Change, ...]], ...]:
+def _words_of(rulings: Rulings, key: str) -> set[str]:
+    return _words((rulings.fact(key) or {}).get("text", ""))
+
+
+@remembered
+def _changes_near(rulings: Rulings, key: str) -> tuple[dict[str, tuple[Change, ...]], ...]:
     """Return the changes of a fact, of a turn's facts, and of those that each of both replace.
 
     The four groups have them by the ids of the changed facts. Without any, the result is empty.
@@ -123,12 +135,12 @@ def with_changes(facts: Sequence[Fact], rulings: Rulings) -> list[Fact]:
 
 
 @remembered
-def _changes(rulings: Rulings, key: str) -> tuple[_Change, ...]:
+def _changes(rulings: Rulings, key: str) -> tuple[Change, ...]:
     changes = []
     for source, old, verdict in _changed_texts(rulings, key):
         former, present = _words(old), _words(str(verdict.claim))
         ended = {*map(str.casefold, _VALUE.findall(old))} - present or former - present
-        changes.append(_Change(source, rulings.fact(source) or {}, verdict, former, ended))
+        changes.append(Change(source, rulings.fact(source) or {}, verdict, former, ended))
     return tuple(changes)
 
 
@@ -178,7 +190,7 @@ def _is_corrected(key: str, fact: Value, turn: Value) -> bool:
     return written_us - first_us > _ONE_WRITE_US
 
 
-def _is_echo(turn: Value, said: set[str], change: _Change) -> bool:
+def _is_echo(turn: Value, said: set[str], change: Change) -> bool:
     """Guess whether an assistant's turn, between a statement and its change, repeats the old value.
 
     The value is the numbers and names that only the old text has, or else all such words. One of

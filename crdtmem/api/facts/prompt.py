@@ -241,32 +241,46 @@ def _related(fact: Fact, hits: Mapping[str, Fact], *relations: str) -> list[Fact
     return sorted([hits[name] for name in found if name in hits], key=lambda one: -one.trust)
 
 
-def holders_among(hits: Mapping[str, Fact]) -> dict[str, str]:
-    """Return for each hit the last hit of its chain of replacements: itself if none replaces it.
+class Holders:
+    """Finds the last of some facts in a chain of replacements; ``find`` returns these facts by id.
 
     A fact is also replaced together with an equal one of at least its trust. Facts that replace
     each other in a circle all stay.
     """
-    successors: dict[str, str] = {}
-    for name, fact in hits.items():
-        if not fact.verdicts:
-            continue
-        equals = [one for one in _related(fact, hits, SAME) if one.trust >= fact.trust]
-        verdicts = [one for each in (fact, *equals) for one in each.verdicts if not one.gone]
-        newer = [v.fact_id for v in verdicts if v.relation == REPLACED_BY and v.fact_id in hits]
-        newer = [one for one in newer if one != name and one not in changes_of(fact)]
-        if newer and len(str(fact)) <= _ONE_STATEMENT_LETTERS:
-            successors[name] = newer[0]
-    holders, ends = {name: name for name in hits}, dict[str, str]()
-    for name in successors:
-        last, passed = name, set[str]()
-        while last in successors and last not in passed:
-            passed.add(last)
-            last = ends.get(last) or successors[last]
-        holders[name] = last
-        if last not in successors:
-            ends |= dict.fromkeys(passed, last)
-    return holders
+
+    def __init__(self, find: Callable[[str], Fact | None]) -> None:
+        self._find = find
+        self._ends: dict[str, Fact] = {}
+
+    def of(self, fact: Fact) -> Fact:
+        """Return the fact that holds in place of a fact: itself if none replaces it."""
+        last, passed = fact, set[str]()
+        while last.id not in passed:
+            if (end := self._ends.get(last.id)) or not (newer := self._successor(last)):
+                self._ends |= dict.fromkeys([*passed, last.id], end or last)
+                return end or last
+            passed.add(last.id)
+            last = newer
+        return last
+
+    def _successor(self, fact: Fact) -> Fact | None:
+        if not fact.verdicts or len(str(fact)) > _ONE_STATEMENT_LETTERS:
+            return None
+        same = [self._find(one.fact_id) for one in fact.verdicts if one.relation == SAME]
+        equals = [one for one in same if one is not None and one.trust >= fact.trust]
+        excluded = {fact.id, *changes_of(fact)}
+        for each in (fact, *sorted(equals, key=lambda one: -one.trust)):
+            for one in each.verdicts:
+                if one.relation == REPLACED_BY and not (one.gone or one.fact_id in excluded):
+                    if (newer := self._find(one.fact_id)) is not None:
+                        return newer
+        return None
+
+
+def holders_among(hits: Mapping[str, Fact]) -> dict[str, str]:
+    """Return for the id of each hit that of the hit which holds in its place: see ``Holders``."""
+    holders = Holders(hits.get)
+    return {name: holders.of(fact).id if fact.verdicts else name for name, fact in hits.items()}
 
 
 def hiding_ending(fact: Fact) -> str:

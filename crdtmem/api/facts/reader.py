@@ -385,7 +385,10 @@ class FactsRead:
 
     async def _folded(self, query: RecallQuery) -> Recalled:
         """Return the hits with each turn within its fact; search again if too few remain."""
-        found, count = await self._recalled(query), query.count
+        page, count = await self._backend.recall(self._space, query), query.count
+        found = recalled_from(page)
+        if not any(hit.fact.get("source") in SPEAKERS for hit in page.hits):
+            return found
         hits = folded(found.hits)
         if len(hits) < len(found.hits) == count < HITS_AT_MOST:
             found = await self._recalled(replace(query, count=min(2 * count, HITS_AT_MOST)))

@@ -8,19 +8,17 @@ that does not know the option refuses it with ``ConditionFailed``.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import asdict, field
 from types import MappingProxyType
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
-from crdtmem.api.facts.fact import Fact
 from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import make_fields_plain
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
-from crdtmem.replica.facts.index import FactQuery, check_scopes
-from crdtmem.replica.facts.views import Position
+from crdtmem.replica.facts.index import check_scopes
 
 HITS_AT_MOST: Final = 500
 ANY_SCORE: Final = -(1 << 53)
@@ -161,25 +159,6 @@ class RecallPage:
     model: str
     degraded: str = ""
     filtered: tuple[str, ...] = ()
-    _shared: Sequence[Fact] = field(default=(), repr=False, compare=False)
-    """The ``SharedFact`` of each hit, in the pages of a ``JointRecall``."""
-
-
-class JointRecall(Protocol):
-    """The reads of a prompt in the process of the index; their facts are ``SharedFact``."""
-
-    async def search_together(
-        self, space: SpaceName, queries: Sequence[RecallQuery]
-    ) -> list[RecallPage]:
-        """Answer several questions to the present facts of equal scopes."""
-
-    async def list_shared(
-        self, space: SpaceName, query: FactQuery
-    ) -> tuple[list[Fact], Position | None]:
-        """Return a short page of one user's facts, and the cursor of the next."""
-
-    def existing(self, space: SpaceName, scopes: Mapping[str, str], ids: Iterable[str]) -> set[str]:
-        """Return those of some ids that name a live fact of one user."""
 
 
 @hashable_dataclass(slots=True)

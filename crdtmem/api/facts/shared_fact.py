@@ -5,7 +5,7 @@ Invariant: no caller gets a shared fact, whose metadata it could change. It gets
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields, replace
 from functools import wraps
 from operator import attrgetter
@@ -17,6 +17,7 @@ from crdtmem.crdt.version_vector import Context
 T = TypeVar("T")
 
 _NAMES: Final = [one.name for one in fields(Fact)]
+_CHANGEABLE: Final = ("object", "metadata", "decision", "claims", "verdicts")
 _values_of: Final = attrgetter(*_NAMES)
 
 
@@ -47,10 +48,19 @@ def own_copy(fact: Fact, context: Context | None) -> Fact:
     if type(fact) is not SharedFact:
         return fact
     value = dict(zip(_NAMES, _values_of(fact), strict=True), context=context)
-    for name in ("object", "metadata", "decision", "claims", "verdicts"):
+    for name in _CHANGEABLE:
         if value[name] not in (None, ()):
             value[name] = _copied(value[name])
     return Fact.of(value)
+
+
+def own_fact(fact_id: str, value: Mapping[str, Any], context: Context | None) -> Fact:
+    """Return the fact of a value that a cache may hold too."""
+    own = {**value, "id": fact_id, "context": context}
+    for name in _CHANGEABLE:
+        if name in value:
+            own[name] = _copied(value[name])
+    return Fact.of(own)
 
 
 def _copied(value: Any) -> Any:

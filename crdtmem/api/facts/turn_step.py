@@ -22,7 +22,7 @@ Statements = frozenset[tuple[str, str, str]]
 class PromptRequest(NamedTuple):
     """The scopes and the arguments of ``Facts.prompt``, from any interface to the selection.
 
-    A node gets the fields up to ``kept``. The client builds a prompt that sets any later field.
+    A node gets all fields but ``rerank``, which the client turns into ``reranked`` beforehand.
     """
 
     scopes: Mapping[str, str]
@@ -32,6 +32,8 @@ class PromptRequest(NamedTuple):
     kept: Statements | None = None
     """The statements of an earlier prompt. While all of them are stored, no prompt is built."""
     rerank: Reranker | None = None
+    reranked: Sequence[str] = ()
+    """The ids of the hits for the weightiest question, in the order of a reranker."""
 
     @classmethod
     def of(
@@ -51,10 +53,14 @@ class PromptRequest(NamedTuple):
         return cls({}, [*map(message_of, given)], conversation, budget_tokens, rerank=rerank)
 
     @property
+    def session(self) -> str | None:
+        """The session in which the turns of the messages are stored."""
+        return self.conversation or self.scopes.get("session")
+
+    @property
     def is_for_node(self) -> bool:
         """Whether the fields that a node gets are all that the request says."""
-        later = self._fields[self._fields.index("kept") + 1 :]
-        return all(getattr(self, name) == self._field_defaults[name] for name in later)
+        return self.rerank is None
 
 
 class Step(NamedTuple):

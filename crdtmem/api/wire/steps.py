@@ -1,8 +1,9 @@
 """Encodes the body and the answer of the verb ``turn``: see ``learning.steps``.
 
 A step is ``[scopes, prompt or nil, begins, resent, absent, unseen]``, and its prompt is ``[scopes,
-messages, conversation, budget, kept or nil]``. A message is ``[role, text, id]``, the last two as
-bytes, since programs pass texts that are not valid Unicode. The texts of tools and of the system
+messages, conversation, budget, kept or nil]``. The ids of a reranker follow if there are any, but
+only to a node that greets with ``RERANKED_TURNS``. A message is ``[role, text, id]``, the last two
+as bytes, since programs pass texts that are not valid Unicode. The texts of tools and of the system
 stay in the client.
 
 The answer has the prompt and its facts as maps of the fields that differ from their defaults. A
@@ -31,19 +32,24 @@ MOST_CHARACTERS: Final = 500_000
 MOST_ITEMS: Final = 2_000
 """The limit of each list of a step."""
 
+RERANKED_TURNS: Final = 2
+"""The level of ``turn`` in the greeting of a node that takes ``reranked``; 0.6.0 says true."""
+
 _MOST_TOKENS: Final = 100_000
 _SCOPES: Final = frozenset({"user", "agent", "session", "run"})
 _UNSPOKEN: Final = ("tool", b"", b"")
 
 
-def fits_request(step: Step) -> bool:
-    """Return whether a node takes a step. The client carries out any other step itself."""
+def fits_request(step: Step, level: int = RERANKED_TURNS) -> bool:
+    """Return whether a node of some ``level`` takes a step; the client carries out any other."""
     wanted = step.prompt or PromptRequest(step.scopes, (), "", 1)
-    lists = wanted.messages, wanted.kept or (), step.resent, step.absent, step.unseen
+    asked = wanted.messages, wanted.kept or (), wanted.reranked
+    lists = *asked, step.resent, step.absent, step.unseen
     spoken = [one for one in (*wanted.messages, *step.resent) if one.role in (USER, ASSISTANT)]
     return (
         bool(step.scopes and wanted.scopes)
         and wanted.is_for_node
+        and level >= (RERANKED_TURNS if wanted.reranked else 1)
         and type(wanted.budget_tokens) is int
         and 0 < wanted.budget_tokens <= _MOST_TOKENS
         and max(map(len, lists)) <= MOST_ITEMS
@@ -57,7 +63,8 @@ def encode_step(step: Step) -> tuple[Any, ...]:
     if (wanted := step.prompt) is not None:
         kept = None if wanted.kept is None else tuple(wanted.kept)
         said = _encode_messages(wanted.messages), _bytes(wanted.conversation)
-        prompt = _encode_scopes(wanted.scopes), *said, wanted.budget_tokens, kept
+        reranked = (tuple(wanted.reranked),) if wanted.reranked else ()
+        prompt = _encode_scopes(wanted.scopes), *said, wanted.budget_tokens, kept, *reranked
     conditions = _encode_messages(step.resent), tuple(step.absent), tuple(step.unseen)
     return _encode_scopes(step.scopes), prompt, step.begins, *conditions
 
@@ -74,12 +81,12 @@ def decode_step(body: Any) -> Step:
 
 
 def _decode_request(
-    scopes: Any, messages: Any, conversation: Any, budget: Any, kept: Any
+    scopes: Any, messages: Any, conversation: Any, budget: Any, kept: Any, reranked: Any = ()
 ) -> PromptRequest:
     if kept is not None:
         kept = frozenset([(name, text, by) for name, text, by in map(_texts, _list(kept))])
     said = _decode_messages(messages), _text(conversation)
-    return PromptRequest(_decode_scopes(scopes), *said, budget, kept)
+    return PromptRequest(_decode_scopes(scopes), *said, budget, kept, reranked=_texts(reranked))
 
 
 def _bytes(text: str) -> bytes:

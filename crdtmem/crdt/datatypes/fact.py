@@ -457,6 +457,12 @@ def is_pinned(place: FieldSlots) -> bool:
     return bool(as_siblings(place.get(_TAG + "pinned")))
 
 
+def kind_in(place: FieldSlots) -> Any:
+    """Return the metadata ``KIND`` of a fact, also if it has expired; ``None`` if it has none."""
+    entries = as_siblings(place.get(_METADATA + KIND))
+    return _shown_metadata(entries) if entries else None
+
+
 def content_of(claim: Mapping[str, Any]) -> bytes:
     """Return a claim's content, without its origin, as bytes that can be compared.
 

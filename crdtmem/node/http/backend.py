@@ -88,7 +88,8 @@ class RequestBackend(VerbReads):
         self, space: SpaceName, step: Step, write: tuple[Transaction, WriteOptions] | None = None
     ) -> StepOutcome | None:
         # A write has to go through ``commit``, which gives it the request's operation id.
-        if write is None and fits_request(step):
+        # The space may be on a shard of 0.6.0, whose level is 1.
+        if write is None and fits_request(step, 1):
             with UNLESS_UNKNOWN:  # The space may be on a shard of an older version.
                 outcome, *_ = await self._answer("turn", space, encode_step(step), None)
                 return decode_outcome(outcome)

@@ -43,6 +43,7 @@ from crdtmem.api.wire.framing import (
     messages_of_payloads,
     payload_of_messages,
 )
+from crdtmem.api.wire.steps import RERANKED_TURNS
 from crdtmem.api.wire.values import encode_refusal, require
 from crdtmem.crdt.features import FEATURES
 from crdtmem.crdt.fold_index import LinkedFold
@@ -989,7 +990,7 @@ class ControlService:
             **offered,
             "folds": offer_folds(self.folds()),
             "further_options": True,
-            "turn": "turn" in self.handlers,
+            "turn": RERANKED_TURNS if "turn" in self.handlers else False,
         }
 
     def note_older_client(self) -> None:

@@ -592,7 +592,7 @@ class FactIndex:
             yield from self.users.catch_up(main_space)
         found: list[str] = []
         row = exact_row(query.scopes, query.where)
-        if row is not None and self._has_whole_facts(space, query):
+        if row is not None and self.has_whole_facts(space, query):
             found, keys = yield from self._certain_ids(space, row, reader_of)
             parts = self._views_in_main(main_space, keys, query.scopes, reader_of)
         elif space == main_space or "user" in (query.scopes or ()):
@@ -605,7 +605,7 @@ class FactIndex:
             yield
         return found
 
-    def _has_whole_facts(self, space: SpaceName, query: FactQuery) -> bool:
+    def has_whole_facts(self, space: SpaceName, query: FactQuery) -> bool:
         """Return whether a query names a user whose facts each lie in one table."""
         if "user" not in (query.scopes or ()):
             return False
@@ -835,7 +835,7 @@ class FactIndex:
     def _rows_of(self, space: SpaceName, held: FactRows, query: FactQuery) -> list[Row]:
         """Return the shortest rows that together hold all matching facts."""
         asked = [*(query.scopes or {}).items()]
-        is_whole = self._has_whole_facts(space, query)
+        is_whole = self.has_whole_facts(space, query)
         # With users' spaces, the claims of a contested fact may lie in two tables.
         if query.needs_siblings and (is_whole or not self.users.include(space)):
             asked.append(SEVERAL)

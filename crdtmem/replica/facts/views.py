@@ -173,11 +173,6 @@ class FactViews:
         entries = self._claimed(None if place is None else place.get(CLAIM))
         return FactView(key, place, entries, self._reader, self) if entries else None
 
-    def is_judged(self, key: str) -> bool:
-        """Return ``FactView.is_judged`` without the cost of a view."""
-        place = self._find(key)
-        return place is not None and is_judged(without_pending(place))
-
     @property
     def rulings(self) -> Rulings:
         """A new reader of the verdicts between these facts."""

@@ -1,5 +1,6 @@
 """Chooses the memories of ``Facts.prompt``.
 
-``dialogue`` derives questions from the messages, ``reads`` fetches the candidates, and
-``selection`` divides the budget among them. All modules but ``reads`` are pure.
+``dialogue`` derives questions from the messages, and ``selection`` divides the budget among the
+``candidates``. These come from the columns of an index (``recall.prompt_ranking``), or at an older
+node from ``requests``. ``building`` joins these steps; all modules but the last two are pure.
 """

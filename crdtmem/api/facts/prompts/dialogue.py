@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
-from crdtmem.api.facts.fact import Fact, began_us
+from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
 from crdtmem.api.facts.prompts.phrases import has_cue, topic_words
 from crdtmem.crdt.fact_ids import CITATION_PREFIX
@@ -26,6 +26,9 @@ MAJOR: Final = 0.5
 """The weight from which a question also gets searches among facts and among wishes."""
 
 _MINOR: Final = 0.15
+_TURNS_PER_MESSAGE: Final = 3
+"""A generous number of the turns that one message leaves, with its answer."""
+_MOST_STORED: Final = 400
 _FEW_WORDS: Final = 3
 _QUESTION_LETTERS: Final = 2_000
 _PART_LETTERS: Final = 200
@@ -41,10 +44,23 @@ class Question(NamedTuple):
     weight: float
 
 
-class Dialogue:
-    """The messages of a model's call, and the ``stored`` end of the conversation, newest first."""
+class StoredTurn(NamedTuple):
+    """A turn of the conversation, as the memory holds it."""
 
-    def __init__(self, messages: Sequence[Message], stored: Sequence[Fact]) -> None:
+    id: str
+    source: str | None
+    text: str
+
+
+def turns_for(messages: Sequence[Message]) -> int:
+    """Return how many of its conversation's last turns the ``Dialogue`` of some messages needs."""
+    return min((len(messages) + EARLIER_MESSAGES) * _TURNS_PER_MESSAGE, _MOST_STORED)
+
+
+class Dialogue:
+    """The messages of a model's call, and the conversation's last ``turns``, newest first."""
+
+    def __init__(self, messages: Sequence[Message], turns: Sequence[StoredTurn]) -> None:
         said = [one._replace(text=_stored_form(one.text)) for one in messages]
         said = [one for one in said if one.text and one.role in (USER, ASSISTANT)]
         self._texts = Counter([one.text for one in said])
@@ -52,14 +68,13 @@ class Dialogue:
             said.pop()
         self.last = said.pop().text if said else ""
         """The user's last message."""
-        turns = [one for one in stored if one.source in SPEAKERS]
         end = self._end_of_last(turns)
-        self.newest = {one.id for one in turns[:end] if self.has_text_of(one)}
+        self.newest = {one.id for one in turns[:end] if self.has_text(one.text)}
         """The ids of the turns that were stored since the last message, and of that message."""
         self.present = self.newest | self._matched(turns[end:], said)
         """The ids of the stored turns that are among the messages."""
         if not any(one.role == USER for one in said):
-            said = [Message(SPEAKERS[one.source], str(one)) for one in turns[end:]][::-1] + said
+            said = [Message(SPEAKERS[one.source], one.text) for one in turns[end:]][::-1] + said
         self.questions = _questions(as_question(self.last), said) if self.last else []
         """The texts to search for, the weightiest first."""
         self.resumes = any(
@@ -67,26 +82,26 @@ class Dialogue:
         )
         """Whether the user refers to the previous conversation."""
 
-    def has_text_of(self, fact: Fact) -> bool:
-        """Return whether a fact is a turn, of any conversation, whose text a message has."""
-        return fact.source in SPEAKERS and _is_among(str(fact), self._texts)
+    def has_text(self, turn: str) -> bool:
+        """Return whether a message has the text of a turn, of any conversation."""
+        return _is_among(turn, self._texts)
 
-    def _end_of_last(self, turns: Sequence[Fact]) -> int:
+    def _end_of_last(self, turns: Sequence[StoredTurn]) -> int:
         """Return the number of the newest turns up to the last message; 0 if it is not stored."""
         end = 0
         for at, turn in enumerate(turns):
-            if turn.source == USER_TURN and _is_among(str(turn), [self.last]):
+            if turn.source == USER_TURN and _is_among(turn.text, [self.last]):
                 end = at + 1
             elif end or turn.source == USER_TURN:
                 break
         return end
 
     @staticmethod
-    def _matched(turns: Sequence[Fact], said: Sequence[Message]) -> set[str]:
+    def _matched(turns: Sequence[StoredTurn], said: Sequence[Message]) -> set[str]:
         """Return the ids of the turns of some messages: an older "Yes" is another turn."""
         left, found = Counter([one.text for one in said]), set()
         for turn in turns:
-            text = str(turn)
+            text = turn.text
             if left.get(text, 1) and _is_among(text, left):
                 found.add(turn.id)
                 left[text] = left.get(text, 1) - 1
@@ -101,13 +116,9 @@ def is_learned_from(fact: Fact, turn_ids: Collection[str]) -> bool:
     return bool(fact.evidence)
 
 
-def latest_topic(turns: Sequence[Fact]) -> Fact | None:
-    """Return the user's latest turn that says more than "Hello" or "Where were we?"."""
-    for turn in sorted(turns, key=lambda one: (began_us(one), one.order), reverse=True):
-        text = str(turn)
-        if turn.source == USER_TURN and topic_words(text) > 2 * has_cue(text, "resumes"):
-            return turn
-    return None
+def has_topic(message: str) -> bool:
+    """Return whether a message says more than "Hello" or "Where were we?"."""
+    return topic_words(message) > 2 * has_cue(message, "resumes")
 
 
 def _questions(last: str, before: Sequence[Message]) -> list[Question]:

@@ -3,7 +3,7 @@
 Standing facts come first, then all facts if they are few. The rest is shared by weighted fair
 queueing among the whole search, replies, wishes, facts, and the previous conversation. Shares
 are counted in tokens, so long replies take no room from facts, and an unused share goes to the
-other queues.
+other queues. A candidate is read when it reaches the head of its queue and its text may fit.
 
 Invariants: ``chosen`` is a pure function. Every candidate is in exactly one of ``facts``,
 ``quoted`` and ``left_out``. No replaced fact is chosen without a replacement that exists.
@@ -11,16 +11,16 @@ Invariants: ``chosen`` is a pure function. Every candidate is in exactly one of 
 
 from __future__ import annotations
 
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Hashable, Iterable, Sequence
-from dataclasses import dataclass, field, replace
-from functools import reduce
+from dataclasses import replace
+from functools import cached_property
 from itertools import chain, zip_longest
 from typing import Final, NamedTuple
 
 from crdtmem.api.facts.fact import Fact, began_us, one_line
-from crdtmem.api.facts.hits import MILLION, Recalled, Recollection
-from crdtmem.api.facts.kinds import ALWAYS, WISH, stored_kind
+from crdtmem.api.facts.hits import Recalled, Recollection
+from crdtmem.api.facts.kinds import ALWAYS, stored_kind
 from crdtmem.api.facts.outdated_turns import changes_of
 from crdtmem.api.facts.prompt import (
     BUDGET,
@@ -28,23 +28,22 @@ from crdtmem.api.facts.prompt import (
     REPEATED,
     REPLACED,
     Assembled,
+    Holders,
     LeftOut,
     assembled,
     hiding_ending,
-    holders_among,
     line_of,
     shortened,
 )
-from crdtmem.api.facts.prompts.dialogue import Dialogue, Question, is_learned_from
+from crdtmem.api.facts.prompts.candidates import PROFILE, VITAL, Candidates, cues_in
+from crdtmem.api.facts.prompts.dialogue import is_learned_from
 from crdtmem.api.facts.prompts.phrases import has_cue, topic_words
 from crdtmem.api.facts.repetitions import same_groups
-from crdtmem.api.facts.search_query import RecallHit
-from crdtmem.api.facts.shared_fact import once_per_fact
+from crdtmem.api.facts.shared_fact import once_per_fact, own_copy
 from crdtmem.api.facts.tokens import about_tokens, tokens_of
 from crdtmem.crdt.fact_ids import CITATION_PREFIX
 from crdtmem.crdt.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN
 from crdtmem.crdt.verdicts import SAME
-from crdtmem.crdt.version_vector import Context
 
 
 class Shares(NamedTuple):
@@ -62,172 +61,99 @@ _FOR_OTHERS: Final = Shares(5, 1.5, 2.5, 1)
 _OF_PREVIOUS: Final = 20
 _OF_PREVIOUS_WITH_TOPIC: Final = 3
 """The weight for "When was the last time I hiked in Norway?", which a search answers better."""
-_OF_GUESS: Final = 0.5
-"""The weight of a fact that only reads like a wish, beside a marked wish."""
-_RANK_OFFSET: Final = 2
 _SHORTEST_CUT_TOKENS: Final = 30
 _CUT_MARK_TOKENS: Final = 4
 _ORIGIN_TOKENS: Final = 3
 """The tokens that a turn saves by standing in the line of its fact."""
+_SHORTEST_NOTES: Final = len("-  (YYYY-MM-DD)\n")
 
 
-class Search(NamedTuple):
-    """A question and the facts of its hits, with the fields of ``Recalled`` that a prompt needs."""
-
-    question: Question
-    facts: list[Fact]
-    context: Context | None
-    degraded: str
-    trusted: tuple[str, ...]
-    scored: Sequence[RecallHit] = ()
-
-    def by_likeness(self) -> list[Fact]:
-        """Return the facts by their own words and meaning, without those of their neighbours."""
-        likeness = {
-            hit.id: hit.parts.get("lexical", 0) / MILLION + hit.parts.get("semantic", 0) / MILLION
-            for hit in self.scored
-        }
-        return sorted(self.facts, key=lambda one: -likeness[one.id])
+def exceed_half(texts: Iterable[str], budget_tokens: int) -> bool:
+    """Return whether the lines of some texts exceed half of a budget, whatever their notes say."""
+    characters = sum([len(text) + _SHORTEST_NOTES for text in texts])
+    return 2 * tokens_of(characters - 1) > budget_tokens
 
 
-@dataclass(slots=True)
-class Candidates:
-    """All memories that were read for a prompt."""
-
-    marked: list[Fact] = field(default_factory=list)
-    """The facts of the kind ``always``, without ``unread_marked`` further ones."""
-    unread_marked: int = 0
-    few: list[Fact] = field(default_factory=list)
-    """All facts, if ``has_all_facts``: they fit into half of the budget."""
-    has_all_facts: bool = False
-    hits: list[Search] = field(default_factory=list)
-    """The searches among both facts and turns."""
-    replies: list[Search] = field(default_factory=list)
-    """The search in which the assistant's turns count as much as the user's."""
-    facts: list[Search] = field(default_factory=list)
-    wishes: list[Search] = field(default_factory=list)
-    unmarked: list[Search] = field(default_factory=list)
-    """The search for standing facts that lack the mark."""
-    previous: list[Search] = field(default_factory=list)
-    """The end of the previous conversation."""
-    outdated: list[Search] = field(default_factory=list)
-    """Turns that the other searches have found without the change that outdates them."""
-
-    @property
-    def searches(self) -> list[Search]:
-        """All searches, first those whose filter excludes no replacement."""
-        filtered = *self.facts, *self.wishes, *self.unmarked, *self.previous, *self.outdated
-        return [*self.hits, *self.replies, *filtered]
-
-
-def fit_into_half(facts: Iterable[Fact], budget_tokens: int) -> bool:
+def _fit_into_half(facts: Iterable[Fact], budget_tokens: int) -> bool:
     """Return whether the lines of the facts that hold, equal ones once, take half of a budget."""
     holding, seen = dict[Hashable, Fact](), set[str]()
     for fact in facts:
         if not fact.replaced_by and seen.isdisjoint(_equals(fact)):
             holding[_wording(fact), fact.trust] = fact
         seen.add(fact.id)
-    shortest = "\n".join([f"- {one_line(str(one))} (YYYY-MM-DD)" for one in holding.values()])
-    if 2 * tokens_of(len(shortest)) > budget_tokens:
+    if exceed_half([one_line(str(one)) for one in holding.values()], budget_tokens):
         return False
     lines = [f"- {line_of(one)}" for one in holding.values()]
     return 2 * about_tokens("\n".join(lines)) <= budget_tokens
 
 
-def chosen(dialogue: Dialogue, found: Candidates, budget_tokens: int) -> Assembled:
-    """Return the prompt for a dialogue. A best hit that finds no room is cut."""
-    hits = _fused([(one.question.weight, one.facts) for one in found.hits])
-    prompt = _filled(dialogue, found, hits, budget_tokens)
-    reasons = {one.id: one.reason for one in prompt.left_out}
-    best = next((one for one in hits if reasons.get(one.id) != PRESENT), None)
-    if best is None or reasons.get(best.id) != BUDGET or best.kind == ALWAYS:
-        return prompt
-    return _filled(dialogue, found, hits, budget_tokens, too_long=best)
+def chosen(found: Candidates, budget_tokens: int) -> Assembled:
+    """Return the prompt for some candidates. A best hit that finds no room is cut."""
+    selection = _filled(found, budget_tokens)
+    best = selection.best_hit()
+    if best is not None and best.kind != ALWAYS and selection.lacks_room_for(best):
+        selection = _filled(found, budget_tokens, too_long=best)
+    return selection.prompt()
 
 
-def _filled(
-    dialogue: Dialogue,
-    found: Candidates,
-    hits: list[Fact],
-    budget_tokens: int,
-    too_long: Fact | None = None,
-) -> Assembled:
-    """Return a prompt in which the hit ``too_long`` is cut to the share of all hits."""
-    selection = _Selection(dialogue, found, budget_tokens)
-    standing = sorted(filter(selection.holds, found.marked), key=_urgency)
-    trusted = [name for one in (*found.hits, *found.facts) for name in one.trusted]
+def _filled(found: Candidates, budget_tokens: int, too_long: Fact | None = None) -> _Selection:
+    """Return a selection in which the hit ``too_long`` is cut to the share of all hits."""
+    selection = _Selection(found, budget_tokens)
+    standing = selection.standing
 
     # So many marks that they exceed half of the budget are partly wrong, and get less room.
-    room = budget_tokens if fit_into_half(standing, budget_tokens) else budget_tokens * 2 // 5
+    room = budget_tokens if _fit_into_half(standing, budget_tokens) else budget_tokens * 2 // 5
     selection.take(
         [one for one in standing if one.trust > standing[-1].trust], 3 * budget_tokens // 4
     )
     selection.take(standing, room)
-    few = {one.id for one in found.few}
-    selection.take([one for one in hits if one.id in few])
-    selection.take(filter(selection.holds, found.few))
-    selection.take(sorted([selection.facts[name] for name in trusted], key=lambda one: -one.trust))
-    guessed = filter(selection.holds, _seemingly_standing(found))
+    if _fit_into_half(few := selection.read(found.few), budget_tokens):
+        selection.take(selection.read(filter({*found.few}.__contains__, found.hits)))
+        selection.take(filter(selection.holds, few))
+    selection.take(sorted(selection.read(found.trusted), key=lambda one: -one.trust))
+    guessed = filter(selection.holds, _seemingly_standing(selection.read(found.unmarked), found))
     selection.take(guessed, max(budget_tokens // 4, selection.tokens + budget_tokens // 12))
-    queues = _queues(dialogue, found, hits, selection)
+    asked = found.dialogue.questions[0].text if found.dialogue.questions else ""
+    shares = shares_for(asked)
+    queues = [
+        (_weight_of_previous(found, asked), _in_order_of_recap(selection.read(found.previous))),
+        (shares.hits, found.hits),
+        (shares.replies, found.replies if shares.replies else []),
+        (shares.wishes, found.wishes + found.facts),
+        (shares.facts, found.facts),
+    ]
     if too_long is not None:
-        weights = sum([weight for weight, queue in queues if queue])
-        selection.cut(too_long, shares_for(dialogue.questions[0].text).hits / weights)
+        selection.cut(too_long, shares.hits / sum([weight for weight, ids in queues if ids]))
     selection.share(queues)
     selection.take(standing)
+    return selection
 
-    prompt = selection.prompt([*standing, *hits][:1], found.searches)
-    lacking = {one.id for one in prompt.left_out if one.reason == BUDGET}
-    searched = {one.id for one in (*prompt.facts, *prompt.quoted) if one.kind == ALWAYS}
-    unread = max(found.unread_marked - len(searched - {one.id for one in found.marked}), 0)
-    missed = len([one for one in standing if one.id in lacking]) + unread
-    return replace(prompt, skipped=len(lacking), standing_left_out=missed)
+
+def _weight_of_previous(found: Candidates, asked: str) -> int:
+    return _OF_PREVIOUS_WITH_TOPIC if found.previous and topic_words(asked) > 2 else _OF_PREVIOUS
 
 
 @once_per_fact
-def _is_vital(fact: Fact) -> bool:
-    return has_cue(str(fact), "vital")
-
-
-@once_per_fact
-def _is_profile(fact: Fact) -> bool:
-    return has_cue(str(fact), "profile")
+def _cues(fact: Fact) -> int:
+    return cues_in(str(fact))
 
 
 @once_per_fact
 def _urgency(fact: Fact) -> tuple[int, bool, bool, int, tuple[int, int]]:
     """Return the key that sorts standing facts: by trust, then by cues, then the oldest first."""
-    is_vital, is_profile = _is_vital(fact), _is_profile(fact)
-    return -fact.trust, not is_vital, not (is_vital or is_profile), began_us(fact), fact.order
+    cues = _cues(fact)
+    return -fact.trust, not cues & VITAL, not cues & (VITAL | PROFILE), began_us(fact), fact.order
 
 
-def _seemingly_standing(found: Candidates) -> list[Fact]:
+def _seemingly_standing(facts: Sequence[Fact], found: Candidates) -> list[Fact]:
     """Return the facts whose words suggest a missing mark, unless they were unmarked on purpose."""
-    facts = [fact for one in found.unmarked for fact in one.facts]
-    cued = [one for one in facts if _is_vital(one) or (not found.marked and _is_profile(one))]
+    cued = [one for one in facts if _cues(one) & standing_cues(found)]
     return sorted([one for one in cued if stored_kind(one.metadata) != ""], key=_urgency)
 
 
-def _queues(
-    dialogue: Dialogue, found: Candidates, hits: list[Fact], selection: _Selection
-) -> list[tuple[float, list[Fact]]]:
-    """Return the queues that share the budget, each with its weight."""
-    asked = dialogue.questions[0].text if dialogue.questions else ""
-    shares = shares_for(asked)
-    alike = [(one.question.weight, one.by_likeness()) for one in found.facts]
-    facts = _fused(alike)
-    marked = [(one.question.weight, one.by_likeness()) for one in found.wishes]
-    guessed = [(weight * _OF_GUESS, [*filter(_seems_wish, ranked)]) for weight, ranked in alike]
-    wishes = _fused(marked + guessed)
-    replies = [fact for one in found.replies for fact in one.facts]
-    previous = _in_order_of_recap([fact for one in found.previous for fact in one.facts])
-    return [
-        (_OF_PREVIOUS_WITH_TOPIC if topic_words(asked) > 2 else _OF_PREVIOUS, previous),
-        (shares.hits, hits),
-        (shares.replies, [one for one in replies if one.source == ASSISTANT_TURN]),
-        (shares.wishes, [*map(selection.holder_of, wishes + facts)]),
-        (shares.facts, [*map(selection.holder_of, facts)]),
-    ]
+def standing_cues(found: Candidates) -> int:
+    """Return the cues that suggest a missing mark: fewer, if the user has marked facts."""
+    return VITAL if found.marked else VITAL | PROFILE
 
 
 def shares_for(message: str) -> Shares:
@@ -239,29 +165,12 @@ def shares_for(message: str) -> Shares:
     return _FOR_RECALL if has_cue(message, "recalls") else _FOR_OTHERS
 
 
-@once_per_fact
-def _seems_wish(fact: Fact) -> bool:
-    return stored_kind(fact.metadata) not in (WISH, "") and has_cue(str(fact), "preference")
-
-
-def _fused(rankings: Sequence[tuple[float, Sequence[Fact]]]) -> list[Fact]:
-    """Merge the hits of several questions by weighted reciprocal ranks."""
-    if len(rankings) == 1:
-        return [*rankings[0][1]]
-    scores, facts = defaultdict[str, float](float), dict[str, Fact]()
-    for weight, ranked in rankings:
-        for rank, fact in enumerate(ranked, _RANK_OFFSET):
-            scores[fact.id] += weight / rank
-            facts.setdefault(fact.id, fact)
-    return sorted(facts.values(), key=lambda one: -scores[one.id])
-
-
-def _in_order_of_recap(conversation: Sequence[Fact]) -> list[Fact]:
+def _in_order_of_recap(conversation: Sequence[Fact]) -> list[str]:
     """Return facts and the user's turns alternately, from the end; the opening turn comes early."""
     newest = sorted(conversation, key=lambda one: (began_us(one), one.order), reverse=True)
-    facts = [one for one in newest if one.source not in SPEAKERS]
-    turns = [one for one in newest if one.source == USER_TURN]
-    replies = [one for one in newest if one.source == ASSISTANT_TURN]
+    facts = [one.id for one in newest if one.source not in SPEAKERS]
+    turns = [one.id for one in newest if one.source == USER_TURN]
+    replies = [one.id for one in newest if one.source == ASSISTANT_TURN]
     turns = [*turns[:2], *turns[-1:], *turns[2:4], *replies[:1], *turns[4:]]
     return [*filter(None, chain(*zip_longest(facts, turns))), *replies[1:]]
 
@@ -288,18 +197,13 @@ def _wording(fact: Fact) -> Hashable:
 class _Selection:
     """The candidates that have got room so far, in the order of their lines."""
 
-    def __init__(self, dialogue: Dialogue, found: Candidates, budget_tokens: int) -> None:
-        self._dialogue = dialogue
+    def __init__(self, found: Candidates, budget_tokens: int) -> None:
+        self._found = found
         self._budget = budget_tokens
-        self.facts: dict[str, Fact] = {}
-        searched = [fact for one in found.searches for fact in one.facts]
-        for fact in (*searched, *found.marked, *found.few):
-            self.facts.setdefault(fact.id, fact)
-        self.facts |= {fact.id: fact for one in found.outdated for fact in one.facts}
-        self._ranks = {name: at for at, name in enumerate(self.facts)}
-        self._groups = same_groups([one for one in self.facts.values() if one.verdicts])
-        self._holders = holders_among(self.facts)
-        self._marked = {one.id for one in found.marked}
+        self._ranks = {name: at for at, name in enumerate(found.ids())}
+        self._read: dict[str, Fact | None] = {}
+        self._holders = Holders(self._fact)
+        self._marked = {*found.marked}
         self._taken: list[str] = []
         self._said: dict[str, Fact] = {}
         """The facts that the text says, also by an equal one."""
@@ -308,20 +212,43 @@ class _Selection:
         self._sizes: dict[str, int] = {}
         self._uncut: dict[str, Fact] = {}
         self.tokens = 0
+        marked = [one for one in self.read(found.marked) if one.kind == ALWAYS]
+        self.standing = sorted(filter(self.holds, marked), key=_urgency)
+        """The marked facts that hold, the most urgent first."""
 
-    def holder_of(self, fact: Fact) -> Fact:
-        """Return the candidate that holds in place of a fact, or else that fact."""
-        return self.facts[self._holders[fact.id]]
+    def _fact(self, name: str) -> Fact | None:
+        if name not in self._read:
+            self._read[name] = self._found.find(name) if name in self._ranks else None
+        return self._read[name]
+
+    def read(self, ids: Iterable[str]) -> list[Fact]:
+        """Return the facts of some candidates, without those that are gone."""
+        return [fact for fact in map(self._fact, ids) if fact is not None]
+
+    @cached_property
+    def _groups(self) -> dict[str, str]:
+        judged = self.read(filter(self._found.judged.__contains__, self._ranks))
+        return same_groups([one for one in judged if one.verdicts])
 
     def holds(self, fact: Fact) -> bool:
         """Return whether nothing replaces a fact."""
-        return self._holders[fact.id] == fact.id and not fact.replaced_by
+        return not fact.verdicts or (not fact.replaced_by and self._holders.of(fact).id == fact.id)
+
+    def best_hit(self) -> Fact | None:
+        """Return the first hit that the conversation lacks."""
+        hits = map(self._fact, self._found.hits)
+        return next((one for one in hits if one is not None and not self._is_present(one)), None)
+
+    def lacks_room_for(self, fact: Fact) -> bool:
+        """Return whether only the lines of other facts keep a fact out."""
+        is_lacking = bool(self._taken) and fact.id not in self._taken
+        return is_lacking and self._left_out(fact).reason == BUDGET
 
     def take(self, facts: Iterable[Fact], up_to: int | None = None) -> None:
         """Take each fact with which the selection stays within the budget, and within ``up_to``."""
         limit = self._budget if up_to is None else min(up_to, self._budget)
         for fact in facts:
-            group = self._group(self.facts[fact.id])
+            group = self._group(self._read[fact.id] or fact)
             if (tokens := self.tokens + sum(map(self._size, group))) <= limit:
                 self.tokens = tokens
                 for one in group:
@@ -329,43 +256,47 @@ class _Selection:
 
     def cut(self, fact: Fact, share: float) -> None:
         """Shorten a candidate so that its line takes a share of the remaining room."""
-        whole = self.facts[fact.id]
-        notes = self._size(whole) - about_tokens(str(whole)) + _CUT_MARK_TOKENS
+        notes = self._size(fact) - about_tokens(str(fact)) + _CUT_MARK_TOKENS
         tokens = int((self._budget - self.tokens) * share) - notes
-        if _SHORTEST_CUT_TOKENS <= tokens < about_tokens(str(whole)):
-            self._uncut[fact.id], self.facts[fact.id] = whole, shortened(whole, tokens)
+        if _SHORTEST_CUT_TOKENS <= tokens < about_tokens(str(fact)):
+            self._uncut[fact.id], self._read[fact.id] = fact, shortened(fact, tokens)
             del self._sizes[fact.id]
 
-    def share(self, queues: Sequence[tuple[float, Sequence[Fact]]]) -> None:
+    def share(self, queues: Sequence[tuple[float, Sequence[str]]]) -> None:
         """Take facts from the queue that has used least of its share, until all are empty."""
-        waiting = {at: deque(facts) for at, (_, facts) in enumerate(queues) if facts}
-        used = dict.fromkeys(waiting, 0)
-
-        def turn_of(at: int) -> float:
-            return (used[at] + self._size(waiting[at][0]) / 2) / queues[at][0]
-
+        waiting = [_Queue(at, *queue) for at, queue in enumerate(queues)]
+        waiting = [*filter(self._advance, waiting)]
         while waiting:
-            at, before = min(waiting, key=turn_of), self.tokens
-            self.take([waiting[at].popleft()])
-            used[at] += self.tokens - before
+            queue, before = min(waiting, key=_Queue.turn), self.tokens
+            self.take([queue.head])
+            queue.used += self.tokens - before
             # A text that no longer fits must not hold up its queue.
-            for at, queue in [*waiting.items()]:
-                while queue and not self._has_room_for(queue[0]):
-                    queue.popleft()
-                if not queue:
-                    del waiting[at]
+            room = self._budget - self.tokens
+            waiting = [
+                one
+                for one in waiting
+                if (one is not queue and one.head_tokens <= room) or self._advance(one)
+            ]
 
-    def _has_room_for(self, fact: Fact) -> bool:
-        # Most candidates fail by their bare texts, which spares wording their lines.
-        room = self._budget - self.tokens
-        may_fit = fact.id in self._sizes or tokens_of(len(str(self.facts[fact.id]))) < room
-        return may_fit and self._size(self.facts[fact.id]) <= room
+    def _advance(self, queue: _Queue) -> bool:
+        """Make the next candidate that fits the head of a queue; return whether there is one."""
+        room, texts, read = self._budget - self.tokens, self._found.texts, self._read
+        # Most candidates fail by their bare texts, which spares reading them.
+        longest = 4 * (room + _ORIGIN_TOKENS) - _SHORTEST_NOTES
+        while queue.ids:
+            name = queue.ids.popleft()
+            if name in self._said or (name not in read and len(texts.get(name, "")) > longest):
+                continue
+            if (fact := self._fact(name)) is not None and (size := self._size(fact)) <= room:
+                queue.head, queue.head_tokens = fact, size
+                return True
+        return False
 
     def _size(self, fact: Fact) -> int:
-        if fact.id not in self._sizes:
-            self._sizes[fact.id] = _line_tokens(self.facts[fact.id])
-        is_quoted = fact.source in SPEAKERS and not fact.verdicts and fact.id in self._cited
-        return self._sizes[fact.id] - _ORIGIN_TOKENS * is_quoted
+        if (size := self._sizes.get(fact.id)) is None:
+            size = self._sizes[fact.id] = _line_tokens(fact)
+        is_quoted = fact.id in self._cited and fact.source in SPEAKERS and not fact.verdicts
+        return size - _ORIGIN_TOKENS * is_quoted
 
     def _group(self, fact: Fact) -> list[Fact]:
         """Return a fact with its replacements and rivals, as far as the selection lacks them."""
@@ -377,21 +308,16 @@ class _Selection:
             return []
         if not fact.verdicts:
             return [fact]
-        holder = self.holder_of(fact)
+        holder = self._holders.of(fact)
         # A replaced fact that is the better hit answers a question about the past.
         names = [holder.id, *([fact.id] if self._ranks[fact.id] < self._ranks[holder.id] else [])]
         names += [name for name in holder.replaced_by if name not in changes_of(holder)]
-        rivals = [self.facts[name] for name in holder.rivals if name in self.facts]
-        names += [
-            one.id
-            for one in sorted(rivals, key=lambda one: -one.trust)[:1]
-            if one.trust >= holder.trust
-        ]
-        lacking = [name for name in dict.fromkeys(names) if name not in self._said]
-        return [self.facts[name] for name in lacking if name in self.facts]
+        rivals = sorted(self.read(holder.rivals), key=lambda one: -one.trust)
+        names += [one.id for one in rivals[:1] if one.trust >= holder.trust]
+        return self.read([name for name in dict.fromkeys(names) if name not in self._said])
 
     def _add(self, fact: Fact) -> None:
-        holder = self._holders[fact.id]
+        holder = self._holders.of(fact).id if fact.verdicts else fact.id
         # ``assembled`` quotes a replaced fact only if that precedes its replacement.
         at = self._taken.index(holder) if holder in self._taken else len(self._taken)
         self._taken.insert(at, fact.id)
@@ -399,11 +325,17 @@ class _Selection:
         self._cited.update([one.removeprefix(CITATION_PREFIX) for one in fact.evidence])
         self._texts[_wording(self._uncut.get(fact.id, fact))] = fact
 
+    def _is_present(self, fact: Fact) -> bool:
+        dialogue = self._found.dialogue
+        if fact.source in SPEAKERS and dialogue.has_text(str(fact)):
+            return True
+        return is_learned_from(
+            fact, dialogue.newest if fact.id in self._marked else dialogue.present
+        )
+
     def _needless(self, fact: Fact) -> LeftOut | None:
         """Return the reason for which a fact needs no room, if there is one."""
-        dialogue = self._dialogue
-        present = dialogue.newest if fact.id in self._marked else dialogue.present
-        if dialogue.has_text_of(fact) or is_learned_from(fact, present):
+        if self._is_present(fact):
             return LeftOut(fact.id, str(fact), PRESENT)
         copy = self._texts.get(_wording(fact))
         if copy is not None and copy.trust >= fact.trust:
@@ -416,39 +348,67 @@ class _Selection:
         for name in equals:
             if name in self._said and self._said[name].trust >= fact.trust:
                 return LeftOut(fact.id, str(fact), SAME, name)
-        holder = self.holder_of(fact)
+        holder = self._holders.of(fact)
         if name := hiding_ending(holder):
             return LeftOut(fact.id, str(fact), REPLACED, name)
         changes, gone = changes_of(holder), {one.fact_id for one in holder.verdicts if one.gone}
         for name in [name for name in holder.replaced_by if name not in gone]:
-            if not (str(changes[name]) if name in changes else name in self.facts):
+            if not (str(changes[name]) if name in changes else self._fact(name)):
                 return LeftOut(fact.id, str(fact), REPLACED, name)
         return None
 
     def _left_out(self, fact: Fact) -> LeftOut:
-        if (holder := self._holders[fact.id]) != fact.id:
+        if fact.verdicts and (holder := self._holders.of(fact).id) != fact.id:
             return LeftOut(fact.id, str(fact), REPLACED, holder)
         return self._needless(fact) or LeftOut(fact.id, str(fact), BUDGET)
 
-    def prompt(self, best: Sequence[Fact], searches: Sequence[Search]) -> Assembled:
-        """Return the text of the selection; if no line fits, the beginning of the ``best`` fact."""
-        facts = [self.facts[name] for name in self._taken]
-        facts = facts or [one for one in best if self.holds(one) and not self._needless(one)]
-        contexts = [one.context for one in searches if one.context is not None]
-        recalled = Recalled(
-            [Recollection(one, 0, {}, one.dot) for one in facts],
-            reduce(Context.merge, contexts) if len(contexts) == len(searches) > 0 else None,
-            behind=0,
-            model="",
-            degraded=next((one.degraded for one in searches if one.degraded), ""),
-        )
-        prompt, offered = assembled(recalled, self._budget), {one.id for one in facts}
-        whole = self.facts | self._uncut
-        others = [self._left_out(one) for one in whole.values() if one.id not in offered]
+    def _others(self, offered: set[str]) -> list[LeftOut]:
+        """Account for the candidates that were not offered; most of them have not been read."""
+        others, texts = [], self._found.texts
+        for name in [name for name in self._ranks if name not in offered]:
+            if name in texts and name not in self._read:
+                others.append(LeftOut(name, texts[name], BUDGET))
+            elif (fact := self._uncut.get(name) or self._fact(name)) is not None:
+                others.append(self._left_out(fact))
+        return others
+
+    def prompt(self) -> Assembled:
+        """Return the text of the selection; if no line fits, the beginning of the best fact."""
+        found, facts = self._found, self.read(self._taken)
+        if not facts:
+            best = self.standing[:1] or self.read(found.hits[:1])
+            facts = [one for one in best if self.holds(one) and not self._needless(one)]
+        hits = [Recollection(one, 0, {}, one.dot) for one in facts]
+        prompt = assembled(Recalled(hits, found.context, 0, "", found.degraded), self._budget)
+        offered = {one.id for one in facts}
+        left_out = [*prompt.left_out, *self._others(offered)]
+        lacking = {one.id for one in left_out if one.reason == BUDGET}
+        searched = [one for one in facts if one.kind == ALWAYS and one.id not in self._marked]
+        unread = max(found.unread_marked - len(searched), 0)
         return replace(
             prompt,
-            facts=[whole[one.id] for one in prompt.facts],
-            quoted=[whole[one.id] for one in prompt.quoted],
-            left_out=[*prompt.left_out, *others],
+            facts=self._own(prompt.facts),
+            quoted=self._own(prompt.quoted),
+            left_out=left_out,
             cut=prompt.cut or not offered.isdisjoint(self._uncut),
+            skipped=len(lacking),
+            standing_left_out=len([one for one in self.standing if one.id in lacking]) + unread,
         )
+
+    def _own(self, facts: Iterable[Fact]) -> list[Fact]:
+        return [own_copy(self._uncut.get(one.id, one), self._found.context) for one in facts]
+
+
+class _Queue:
+    """The candidates that wait for a share of the budget, and the tokens that it has used."""
+
+    head: Fact
+
+    def __init__(self, number: int, weight: float, ids: Sequence[str]) -> None:
+        self._number, self._weight = number, weight
+        self.ids = deque(ids)
+        self.used = self.head_tokens = 0
+
+    def turn(self) -> tuple[float, int]:
+        """Return the key by which the next queue is chosen."""
+        return (self.used + self.head_tokens / 2) / self._weight, self._number
