@@ -705,7 +705,9 @@ class Memory(MemoryBase, FormerNames):
 
     @property
     def _local_prompts(self) -> LocalPrompts:
-        return self.search_service
+        from crdtmem.recall.column_prompts import ColumnPrompts
+
+        return ColumnPrompts(self.recall_indexer, self.search_service)
 
     async def move_facts(
         self, space: AnySpace, *, dry_run: bool = False, progress: MoveProgress | None = None

@@ -138,6 +138,11 @@ def unpack_dot(dot: int) -> Dot:
     return Dot(dot >> SEQUENCE_BITS, dot & SEQUENCE_MASK)
 
 
+def dot_text(dot: int) -> str:
+    """Return the text of an integer dot, as ``str`` does that of a ``Dot``."""
+    return f"{dot >> SEQUENCE_BITS:016x}:{dot & SEQUENCE_MASK}"
+
+
 def parse_dot(text: object) -> int | None:
     """Return the dot that a text names, or ``None`` for any other text or type."""
     if type(text) is not str:

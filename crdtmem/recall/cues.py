@@ -46,6 +46,7 @@ TIMED: Final = 512
 STATEMENT_WORDS: Final = 25
 """The most words of a statement."""
 
+_OF_QUESTIONS: Final = ("summary", "order", "work", "ever", "past", "tense", "replies", "when")
 _ASSISTANTS: Final = frozenset({"assistant", "ai", "model", "bot"})
 """The roles under which chat protocols record the assistant's turns."""
 _PROMISE_CHARACTERS: Final = 120
@@ -117,11 +118,36 @@ def _matters() -> list[tuple[frozenset[str], list[str]]]:
     return [(frozenset(listed_in(state)), sorted(listed_in(change))) for state, change in pairs]
 
 
+@cache
+def _state_words() -> frozenset[str]:
+    return frozenset([word for state, _ in _matters() for word in state])
+
+
 def changes_of(state_words: Collection[str]) -> tuple[str, ...]:
     """Return the cues that report a change of what some words name: *moved* for *live*."""
+    if _state_words().isdisjoint(state_words):
+        return ()
     return tuple(
         [cue for state, cues in _matters() if not state.isdisjoint(state_words) for cue in cues]
     )
+
+
+@cache
+def _kinds_by_word(kinds: tuple[str, ...]) -> dict[str, list[str]]:
+    found: dict[str, list[str]] = {}
+    for kind in kinds:
+        for word in _cues(kind).words:
+            found.setdefault(word, []).append(kind)
+    return found
+
+
+def _kinds_in(tokens: _Tokenized, kinds: tuple[str, ...]) -> set[str]:
+    """Return those of some kinds of which a text has a cue."""
+    by_word = _kinds_by_word(kinds)
+    possible = {kind for word in by_word.keys() & tokens.distinct for kind in by_word[word]}
+    return {
+        kind for kind in (possible if tokens.text.isascii() else kinds) if _cues(kind).count(tokens)
+    }
 
 
 class Wanted(NamedTuple):
@@ -152,10 +178,7 @@ ANYTHING: Final = Wanted()
 def wanted(question: str) -> Wanted:
     """Return what a question asks for."""
     tokens = _Tokenized(question)
-
-    def asks(kind: str) -> bool:
-        return _cues(kind).count(tokens) > 0
-
+    asks = _kinds_in(tokens, _OF_QUESTIONS).__contains__
     wants_summary = asks("summary")
     wants_overview = wants_summary or asks("order")
     work = not wants_overview and asks("work")

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from functools import reduce
 from itertools import islice, repeat
 from typing import Any, Final
 
@@ -169,6 +168,8 @@ class Catalogue:
         self.expires_us: NDArray[np.int64] = np.zeros(1, np.int64)
         self.cues: NDArray[np.uint8] = np.zeros(1, np.uint8)
         """The flags that ``prompt_ranking`` computes when it first needs them; 0 until then."""
+        self.has_trusts = False
+        """Whether any document has had a trust other than 0."""
         self.owners = Owners()
         self._documents: list[tuple[str, int, str, str, int] | None] = []
         self._slots: dict[int, int] = {}
@@ -215,6 +216,11 @@ class Catalogue:
         documents: list[Any] = self._documents
         return [documents[slot][0] for slot in slots]
 
+    def positions_of(self, slots: Iterable[int]) -> NDArray[np.int64]:
+        """Return the ``position`` of the documents in slots that are in use."""
+        documents: list[Any] = self._documents
+        return np.array([documents[slot][4] for slot in slots], np.int64)
+
     def speaker_of(self, dot: int) -> str:
         """Return the speaker of a document, empty if there is none."""
         found = self._documents[self._slots[dot]] if dot in self._slots else None
@@ -238,6 +244,11 @@ class Catalogue:
     def named(self, question: Iterable[str]) -> dict[str, set[int]]:
         """Return the words that name speakers, each with the numbers of those speakers."""
         return {word: self._by_name[word] for word in question if word in self._by_name}
+
+    def named_speakers(self, question: Iterable[str]) -> set[int]:
+        """Return the numbers of the speakers that some words name."""
+        words = self._by_name.keys() & question if self._by_name else ()
+        return {number for word in words for number in self._by_name[word]}
 
     def only(self, dots: Iterable[int]) -> NDArray[np.bool_]:
         """Return the filter that admits only the documents with these dots."""
@@ -318,7 +329,8 @@ class Catalogue:
         self.marks[at] = [document.marks for _, document in documents]
         self.expires_us[at] = [document.expires_us for _, document in documents]
         self.cues[at] = 0
-        self.trust[at] = [document.trust for _, document in documents]
+        self.trust[at] = trusts = [document.trust for _, document in documents]
+        self.has_trusts |= any(trusts)
         self.confidence[at] = [
             round(min(max(document.confidence, 0.0), 1.0) * ONE) for _, document in documents
         ]
@@ -411,9 +423,11 @@ class Owners:
     def _number(self, kind: str, name: str) -> int:
         return self._numbers.setdefault((kind, composed(name)), len(self._numbers) + 1)
 
-    def columns(self, *kinds: str) -> list[NDArray[np.int32]]:
-        """Return the owners' numbers by slot, for each of these kinds that any document had."""
-        return [self._columns[kind] for kind in kinds if kind in self._columns]
+    def of(self, slots: Slots) -> NDArray[Any]:
+        """Return for some slots a number that is equal if they have the same user and agent."""
+        users, agents = self._columns.get("user"), self._columns.get("agent")
+        found = np.zeros(len(slots), np.int32) if users is None else users[slots]
+        return found if agents is None else found.astype(np.int64) << 32 | agents[slots]
 
     def lacking(self, size: int, kind: str) -> NDArray[np.bool_]:
         """Return by slot whether the document has no owner of a kind; ``size`` is of ``live``."""
@@ -421,13 +435,14 @@ class Owners:
 
     def mask(self, size: int, owners: Mapping[str, str]) -> NDArray[np.bool_]:
         """Return by slot whether the document has all of these owners; ``size`` is of ``live``."""
-        masks = []
+        mask = None
         for kind, name in owners.items():
             number = self._numbers.get((kind, composed(name)))
             if number is None:
                 return np.zeros(size, np.bool_)
-            masks.append(self._columns[kind] == number)
-        return reduce(np.logical_and, masks) if masks else np.ones(size, np.bool_)
+            is_owned: NDArray[np.bool_] = self._columns[kind] == number
+            mask = is_owned if mask is None else mask & is_owned
+        return np.ones(size, np.bool_) if mask is None else mask
 
 
 _NO_COLUMN: Final = np.zeros(1, np.int32)

@@ -1,31 +1,33 @@
-"""Keeps the facts that a user's prompts have read, with all that was derived from them.
+"""Keeps the facts that a user's prompts and searches have read, with all that was derived from them.
 
-A prompt considers some two hundred facts, and a turn changes three. A write drops only the results
+A prompt reads some fifty facts, and a turn changes three. A write drops only the results
 that depend on its facts. All facts of a user go when the user's table is packed, when one of them
-expires, and when the policy or the whole state is replaced. Beyond the limit, the user with the
-oldest prompt goes.
+expires, and when the policy or the whole state is replaced. Beyond the limit, the user who
+was read longest ago goes.
 
 Invariant: a cached result equals the one that would be computed now.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections import OrderedDict
+from collections.abc import Collection, Hashable, Mapping
 from typing import Final
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.fact import claim_digest
-from crdtmem.crdt.moves import first_dot
 from crdtmem.crdt.policy import Policy
+from crdtmem.crdt.user_spaces import is_user_space, main_space_of
 from crdtmem.crdt.verdicts import Rulings, Value
 from crdtmem.replica.facts.index import FactIndex
 from crdtmem.replica.facts.views import FactViews
 
 _MOST_SCOPES: Final = 32
-"""Each write of a fact visits all cached scopes."""
+"""The most scopes of one table, since each write of a fact to that table visits them all."""
 
 _BYTES_PER_ENCODED: Final = 4
+_EMPTY_BYTES: Final = 1_000
 _RESULT_BYTES: Final = 500
 _ITEM_BYTES: Final = 60
 
@@ -33,28 +35,32 @@ _ITEM_BYTES: Final = 60
 class _Source:
     """Reads the values for a ``Rulings``, to which it has no reference: a cycle is freed late."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_measured: bool) -> None:
+        self._is_measured = is_measured
         self.views: FactViews | None = None
-        self.dots: dict[str, tuple[int, ...]] = {}
+        self.claims: dict[str, tuple[int, ...]] = {}
         self.encoded_bytes = 0
 
     def value(self, key: str) -> Value | None:
         assert self.views is not None
-        if (view := self.views.of(key)) is None:
+        if (found := self.views.stored(key)) is None:
             return self.views.unseen(key)
-        value, self.dots[key] = view.stored(), tuple(map(first_dot, view.claims))
-        self.encoded_bytes += len(pack(value))
+        value, self.claims[key] = found
+        if self._is_measured:
+            self.encoded_bytes += len(pack(value))
         return value
 
 
 class ReadFacts:
     """The facts of one scope that searches have read, valid from ``since_us`` to ``until_us``."""
 
-    def __init__(self, policy: Policy) -> None:
+    def __init__(self, policy: Policy, *, is_kept: bool) -> None:
         self.policy = policy
         self.since_us = 0
         self.until_us: int | None = None
-        self._source = _Source()
+        self.counted_bytes = 0
+        """The size with which these facts count in their cache."""
+        self._source = _Source(is_measured=is_kept)
         self.rulings = Rulings(self._source.value, claim_digest)
 
     def read_from(self, views: FactViews | None) -> None:
@@ -64,7 +70,7 @@ class ReadFacts:
     def with_claim(self, key: str, dot: int) -> Value | None:
         """Return a fact as it is stored, or ``None`` if it lacks a claim."""
         fact = self.rulings.fact(key)
-        return fact if fact is not None and dot in self._source.dots[key] else None
+        return fact if fact is not None and dot in self._source.claims[key] else None
 
     def forget(self, keys: Collection[str]) -> None:
         """Drop some facts, and all results that depend on them."""
@@ -79,45 +85,76 @@ class ReadFacts:
     def size_bytes(self) -> int:
         """An estimate of the size, in which forgotten facts still count."""
         results = _RESULT_BYTES * self.rulings.computed + _ITEM_BYTES * self.rulings.links
-        return _BYTES_PER_ENCODED * self._source.encoded_bytes + results
+        return _EMPTY_BYTES + _BYTES_PER_ENCODED * self._source.encoded_bytes + results
 
 
 class FactCache:
-    """The ``ReadFacts`` of the scopes with the latest prompts, by their searched tables."""
+    """The ``ReadFacts`` of the scopes that were read last, by their searched tables."""
 
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
-        self._scopes: dict[tuple[SpaceName, str], ReadFacts] = {}
-
-    @property
-    def size_bytes(self) -> int:
+        self.size_bytes = 0
         """The estimated size of all scopes."""
-        return sum([one.size_bytes for one in self._scopes.values()])
+        self._index: FactIndex | None = None
+        self._tables: OrderedDict[SpaceName, dict[Hashable, ReadFacts]] = OrderedDict()
 
     def take(
         self, index: FactIndex, space: SpaceName, scopes: Mapping[str, str] | None
     ) -> ReadFacts | None:
         """Remove and return the facts of a scope; ``put`` them back before the next write."""
-        if self._note_change not in index.on_change:
+        if index is not self._index:
             self.clear()  # The replica is new.
+            self._index = index
             index.on_change.append(self._note_change)
-        return self._scopes.pop((space, repr(scopes)), None)
+        facts = self._tables.get(space, {}).pop(scopes and tuple(scopes.items()), None)
+        self.size_bytes -= 0 if facts is None else facts.counted_bytes
+        return facts
 
     def put(self, space: SpaceName, scopes: Mapping[str, str] | None, facts: ReadFacts) -> None:
         """Keep the facts of a scope, unless they exceed the limit."""
-        if facts.size_bytes < self.limit_bytes:
-            self._scopes[space, repr(scopes)] = facts
-        while len(self._scopes) > _MOST_SCOPES or self.size_bytes > self.limit_bytes:
-            del self._scopes[next(iter(self._scopes))]
+        facts.counted_bytes = facts.size_bytes
+        if facts.counted_bytes >= self.limit_bytes:
+            return
+        held = self._tables.setdefault(space, {})
+        self._tables.move_to_end(space)
+        held[scopes and tuple(scopes.items())] = facts
+        self.size_bytes += facts.counted_bytes
+        if len(held) > _MOST_SCOPES:
+            self._drop_oldest(space)
+        while self.size_bytes > self.limit_bytes:
+            self._drop_oldest(next(iter(self._tables)))
+
+    def _drop_oldest(self, space: SpaceName) -> None:
+        if held := self._tables[space]:
+            self.size_bytes -= held.pop(next(iter(held))).counted_bytes
+        if not held:
+            del self._tables[space]
 
     def clear(self) -> None:
         """Drop all scopes."""
-        self._scopes.clear()
+        self._tables.clear()
+        self.size_bytes = 0
 
     def _note_change(self, space: SpaceName | None, keys: Collection[str] | None) -> None:
-        for name, facts in [*self._scopes.items()]:
-            if keys is not None:
-                # A fact may lie both in a main space and in its user's space.
-                facts.forget(keys)
-            elif space in (None, name[0]):
-                del self._scopes[name]
+        if space is None:
+            self.clear()
+        elif keys is None:
+            self.size_bytes -= sum(
+                [one.counted_bytes for one in self._tables.pop(space, {}).values()]
+            )
+        elif self._tables:
+            for table in self._reading(space):
+                for facts in self._tables.get(table, {}).values():
+                    facts.forget(keys)
+
+    def _reading(self, space: SpaceName) -> Collection[SpaceName]:
+        """Return the tables whose scopes may have read a fact of a space.
+
+        A fact may lie both in a main space and in its user's space.
+        """
+        if is_user_space(space):
+            return space, main_space_of(space)
+        assert self._index is not None
+        if not self._index.users.of(space):
+            return (space,)
+        return [table for table in self._tables if main_space_of(table) == space]

@@ -31,6 +31,7 @@ from crdtmem.recall.column_files import load_columns, save_columns
 from crdtmem.recall.documents import Catalogue, SearchDocument
 from crdtmem.recall.embedders import is_quick
 from crdtmem.recall.embedders.base import Attempt, Embedder, attempted
+from crdtmem.recall.embedders.static import StaticEmbedder
 from crdtmem.recall.embedders.traits import Traits, measured_traits, traits_of
 from crdtmem.recall.index_folders import (
     REBUILT_FACTS,
@@ -120,6 +121,8 @@ def question_vector(
     asked = traits.to_embed(question, names)
     if not asked.strip():
         return None, traits, False
+    if type(embedder) is StaticEmbedder:
+        return embedder.row_of(asked), traits, False
     attempt = attempted(embedder, [asked], is_question=True)
     vector = attempt.vectors[0]
     if vector is not None:
@@ -437,7 +440,7 @@ class IndexKeeper:
         live = catalogue.live & filter_of(scopes, only, without)(catalogue)
         if no_turns:
             live &= (catalogue.marks & TURN == 0) & catalogue.unexpired(now_us)
-        (matches,) = self.matches([question], live, now_us)
+        (matches,) = self.matches((question,), live, now_us)
         return self.index.ranked(matches, live, count, least, weights, guesses=guesses, facts=facts)
 
     def matches(
@@ -445,16 +448,19 @@ class IndexKeeper:
     ) -> list[Matches]:
         """Embed some questions, and return how the texts ``within`` some slots match each."""
         self.is_worth_saving = True
-        embedded = [*map(self._question_vector, questions)]
-        self.degraded = degradation(any(failed for *_, failed in embedded), self.is_away)
-        return [
-            Matches(self.index, question, vector, traits, within, now_us)
-            for question, (vector, traits, _) in zip(questions, embedded, strict=True)
-        ]
+        matches, has_failed = [], False
+        for question in questions:
+            vector, traits, failed = self._question_vector(question, is_kept=len(questions) > 1)
+            matches.append(Matches(self.index, question, vector, traits, within, now_us))
+            has_failed |= failed
+        self.degraded = degradation(has_failed, self.is_away)
+        return matches
 
-    def _question_vector(self, question: str) -> _Embedded:
-        """Do as ``question_vector``; keep the vectors of a quick model, which is never away."""
+    def _question_vector(self, question: str, *, is_kept: bool) -> _Embedded:
+        """Do as ``question_vector``; a prompt keeps those of a quick model for the next prompt."""
         names = self.index.catalogue.names
+        if not is_kept:
+            return question_vector(self.embedder, question, names, self._health)
         key = question, *[word for word in question_words(question) if word in names]
         found = self._questions.get(key) or question_vector(
             self.embedder, question, names, self._health

@@ -34,7 +34,7 @@ from functools import partial
 from importlib import import_module
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
 
 from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.crdt.batch import Batch, SpaceName
@@ -105,6 +105,16 @@ _LARGE_MODEL_BYTES: Final = 1 << 30
 _OPENED_AT_START: Final = 8
 _SAVED_AT_CLOSE: Final = 200
 """A memory that closes saves the columns of so many recent users, so that it closes quickly."""
+
+
+class Searched(NamedTuple, Generic[T]):
+    """The result of a search, with the state of its index as ``RecallPage`` has it."""
+
+    found: T
+    context: Context | None
+    behind: int
+    degraded: str
+    model: str
 
 
 class RecallIndexer:
@@ -444,9 +454,12 @@ class RecallIndexer:
         return space in self._indexes
 
     def is_quick(self, space: SpaceName) -> bool:
-        """Return whether the index of a space is open, and searched on the event loop."""
+        """Return whether ``search`` returns at once: the index is up to date, idle and quick."""
         index = self._indexes.get(space)
-        return index is not None and index.complete and index.keeper.is_quick and not index.stale
+        if index is None or index.stale or index.lacks_keys or index.context is None:
+            return False
+        is_idle = not (self._unfinished or index.lock.locked())
+        return is_idle and index.complete and index.keeper.is_quick
 
     def watermark(self, space: SpaceName) -> Context | None:
         """Return the context that a space's index holds exactly, ``None`` if there is none."""
@@ -916,6 +929,30 @@ class RecallIndexer:
         if whole or len(index.stale) <= _MAX_AWAITED_FACTS or not index.complete:
             await self._catch_up(index)
         return index
+
+    async def search(
+        self, space: SpaceName, plan: Callable[[FollowedIndex], Callable[[], T]], *, whole: bool
+    ) -> Searched[T]:
+        """Run a search on the index of a space, after that has read the changes as in ``ready``.
+
+        ``plan`` runs on the event loop, and returns the search, which may run on the thread.
+        """
+        if self.is_quick(space):
+            index = self._indexes[space]
+            index.held_at_us = self.runtime.wall_us()
+            index.context = self.runtime.engine.replica.context
+            self._indexes.note_use(index)
+            return Searched(
+                plan(index)(), index.context, 0, index.keeper.degraded, index.keeper.model
+            )
+        # The hits need the unpacked table anyway, and a new index then reads it at no cost.
+        self.runtime.engine.replica.state.table(space, _FACT.code).slots  # noqa: B018
+        async with self.holding(space):
+            await self.ready(space, whole=whole)
+            async with self.locked_index(space) as index:
+                context, behind = index.context, len(index.stale)
+                found = await self.read(index, plan(index))
+                return Searched(found, context, behind, index.keeper.degraded, index.keeper.model)
 
     @asynccontextmanager
     async def locked_index(self, space: SpaceName) -> AsyncIterator[FollowedIndex]:

@@ -61,15 +61,14 @@ class JudgedHits(NamedTuple):
 
 def current_hits(query: RecallQuery, found: Iterable[Hit], read: ReadFacts) -> JudgedHits:
     """Return the first hits that memory still holds, each once, as it is now by verdicts."""
-    hits: dict[str, RecallHit] = {}
+    hits, count = dict[str, RecallHit](), query.count
     for hit in found:
         key, is_trusted = hit.key, hit.is_trusted_answer
-        if key in hits or not (len(hits) < query.count or is_trusted or hit.is_judged):
+        if key in hits or not (len(hits) < count or is_trusted or hit.is_judged):
             continue
         if (fact := read.with_claim(key, hit.dot)) is not None:
-            hits[key] = RecallHit(
-                key, hit.dot, hit.score, hit.parts, fact, hit.instead_of, is_trusted
-            )
+            scored = sum(hit.values), hit.parts
+            hits[key] = RecallHit(key, hit.dot, *scored, fact, hit.instead_of, is_trusted)
     return with_verdicts([*hits.values()], query, read.rulings)
 
 
@@ -85,7 +84,7 @@ def with_verdicts(hits: Sequence[RecallHit], query: RecallQuery, rulings: Ruling
     ``hits`` may be more than the query asks for, since a verdict or trust may keep another.
     """
     is_judged = any(JUDGED in hit.fact for hit in hits)
-    has_turns = any(hit.fact.get("source") in SPEAKERS for hit in hits)
+    has_turns = not SPEAKERS.keys().isdisjoint([hit.fact.get("source") for hit in hits])
     outdated = outdated_turns([hit.id for hit in hits], rulings) if has_turns else {}
     if not (is_judged or outdated):
         return JudgedHits(_best(hits, query.count))

@@ -239,7 +239,7 @@ class Texts(ABC):
             counts = [statistics.holding[word] for word in asked]
         weights = [word_weight(texts, count) for count in counts]
         for at, word in enumerate(asked):
-            if not counts[at] and is_fragment(word):
+            if not (counts[at] or word.isascii()) and is_fragment(word):
                 weights[at] //= _SPANNING_PAIR
         slots, sums = self._summed(holders, weights, allowed)
         # 4 / (3 + length / average length) in integers, and at least a half.

@@ -90,7 +90,7 @@ class _Reader:
     def _citing(self) -> dict[str, list[str]]:
         """The facts that may have changed, by the turns that they cite; no mark lists these."""
         citing: dict[str, list[str]] = {}
-        for key in dict.fromkeys([*self._ranked.found.facts, *self._ranked.all_judged]):
+        for key in self._ranked.changed:
             for cited in (self._rulings.fact(key) or {}).get("evidence", ()):
                 citing.setdefault(cited, []).append(key)
         return citing

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from crdtmem.api.facts.outdated_turns import ONE_WRITE_US
 from crdtmem.api.facts.prompts.candidates import (
     BY_MEANING,
     PREFERENCE,
@@ -58,13 +59,15 @@ class Ranked(NamedTuple):
     found: Candidates
     preceding: dict[str, str]
     """For each reply among the candidates, the id of the text before it in its conversation."""
-    all_judged: list[str]
-    """The newest facts of the user that have verdicts, also those that are no candidates."""
+    changed: list[str]
+    """The newest facts of the user that have verdicts, and the candidates that were rewritten."""
 
 
-def ranked_for(keeper: IndexKeeper, wanted: PromptRequest, weights: Weights, now_us: int) -> Ranked:
+def ranked_for(
+    keeper: IndexKeeper, wanted: PromptRequest, half_life_days: int, now_us: int
+) -> Ranked:
     """Return the candidates for a request among the documents of its scopes."""
-    return _Ranker(keeper, wanted, weights, now_us).ranked()
+    return _Ranker(keeper, wanted, Weights(half_life_days=half_life_days), now_us).ranked()
 
 
 class _Ranker:
@@ -97,7 +100,6 @@ class _Ranker:
             self._search(found)
         if found.dialogue.resumes:
             found.previous = self._ids(self._previous())
-        found.degraded = self._keeper.degraded
         ids = [name for name in found.ids() if name in self._slots]
         slots = np.array([*map(self._slots.__getitem__, ids)], np.int64)
         marks, before = catalogue.marks[slots], catalogue.before[slots]
@@ -107,7 +109,10 @@ class _Ranker:
         follows = self._is_reply[slots] & (before != NONE)
         preceding = dict(zip(self._keys(slots[follows]), self._keys(before[follows]), strict=True))
         judged = self._facts[catalogue.marks[self._facts] & JUDGED != 0]
-        return Ranked(found, preceding, self._keys(latest(judged, catalogue, FOUND_AT_MOST)))
+        changed = self._keys(latest(judged, catalogue, FOUND_AT_MOST))
+        facts = slots[marks & TURN == 0]
+        ages_us = catalogue.recorded_us[facts] - catalogue.positions_of(facts.tolist())
+        return Ranked(found, preceding, changed + self._keys(facts[ages_us > ONE_WRITE_US]))
 
     def _keys(self, slots: Slots) -> list[str]:
         return self._catalogue.keys_in(slots.tolist())

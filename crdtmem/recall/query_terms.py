@@ -112,6 +112,8 @@ def _ends(asked: list[str], most: int) -> list[str]:
 
 def word_count(asked: Collection[str]) -> int:
     """Return the number of some words, where three pieces are one: so many have two ideographs."""
+    if "".join(asked).isascii():
+        return len(asked)
     return -(-sum([1 if is_piece(word) else 3 for word in asked]) // 3)
 
 
@@ -126,9 +128,11 @@ def meaningful_words(question: str) -> list[str]:
 def is_english(question: str) -> bool:
     """Return whether neither its letters nor its stop words show another language in a question."""
     found = {*words(question)}
+    if question.isascii():
+        return _stop_words_of(found, is_ascii=True) is STOP_WORDS
     foreign = [word for word in found if max(word) > _LAST_LATIN]
     is_latin = 2 * len("".join(foreign)) <= len("".join(found))
-    return is_latin and _stop_words_of(found, is_ascii=question.isascii()) is STOP_WORDS
+    return is_latin and _stop_words_of(found, is_ascii=False) is STOP_WORDS
 
 
 def _stop_words_of(found: Set[str], *, is_ascii: bool) -> frozenset[str]:
@@ -136,6 +140,8 @@ def _stop_words_of(found: Set[str], *, is_ascii: bool) -> frozenset[str]:
 
     One foreign word may be an English one too, as in "Ann's son?", so it takes two, or an accent.
     """
+    if is_ascii and len(_all_foreign_stop_words().intersection(found)) < 2:
+        return STOP_WORDS
     found = {word for word in found if len(word) > 1}
     most = max(STOP_WORDS, *_foreign_stop_words(), key=lambda each: len(each & found))
     return most if len(most & found) > is_ascii else STOP_WORDS
@@ -145,6 +151,11 @@ def _stop_words_of(found: Set[str], *, is_ascii: bool) -> frozenset[str]:
 def _foreign_stop_words() -> list[frozenset[str]]:
     languages = table("stop_words").values()
     return [frozenset(listed_in(each["words"])) for each in languages if "words" in each]
+
+
+@cache
+def _all_foreign_stop_words() -> frozenset[str]:
+    return frozenset([word for each in _foreign_stop_words() for word in each if len(word) > 1])
 
 
 @cache

@@ -1,4 +1,4 @@
-"""Keeps the analysis of the latest questions, which the searches of a turn need many times."""
+"""Keeps the analysis of the latest questions and statements, which searches need many times."""
 
 from __future__ import annotations
 
@@ -9,12 +9,22 @@ from typing import Any, Final, TypeVar, cast
 F = TypeVar("F", bound=Callable[..., Any])
 
 _KEPT: Final = 64
+_KEPT_STATEMENTS: Final = 2_048
 _CLEARERS: Final[list[Callable[[], None]]] = []
 
 
 def kept_for_questions(analyse: F) -> F:
     """Cache the last 64 results of a pure function of a question, until ``forget_questions``."""
-    cached = lru_cache(_KEPT)(analyse)
+    return _kept(analyse, _KEPT)
+
+
+def kept_for_statements(analyse: F) -> F:
+    """Do as ``kept_for_questions`` for 2,048 short texts, whose analysis takes 4 MiB."""
+    return _kept(analyse, _KEPT_STATEMENTS)
+
+
+def _kept(analyse: F, count: int) -> F:
+    cached = lru_cache(count)(analyse)
     _CLEARERS.append(cached.cache_clear)
     return cast("F", cached)
 

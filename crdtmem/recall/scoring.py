@@ -200,9 +200,13 @@ def parts(
     """
     slots, own = found.slots, found.own
     by_words, by_meaning = found.lexical * weights.lexical, found.semantic * weights.semantic
-    matches = by_words + by_meaning
     rows = np.zeros((len(PARTS), len(slots)), np.int64)
     rows[0], rows[1] = by_words[own], by_meaning[own]
+    is_plain = not (catalogue.has_threads or speakers or wanted.when or wanted.wishes)
+    if is_plain and nearness is None and weights is DEFAULT_WEIGHTS:
+        rows[:2] //= _THOUSAND
+        return rows
+    matches = by_words + by_meaning
     if len(found.near):
         rows[2] = _from_neighbours(found, matches, weights.neighbours)
     said = np.maximum(rows[0] + rows[1] + rows[2], 0)
@@ -290,16 +294,22 @@ def related(found: Surroundings, wanted: Wanted, floor: Floor) -> NDArray[np.boo
     any word or any positive part will do. No weight and no bonus counts, so the answer is the same
     for every caller.
     """
-    of_words = found.lexical * _length(wanted) // _SHORT_QUESTION * max(floor.cosine, 1)
+    of_words = found.lexical
+    if wanted.length > _SHORT_QUESTION:
+        of_words = of_words * wanted.length // _SHORT_QUESTION
+    of_words = of_words * max(floor.cosine, 1)
     of_meaning = np.maximum(found.semantic, 0) * _RELATING_SHARE
     share = of_words + of_meaning if floor.adds_words else np.maximum(of_words, of_meaning)
     is_match = share >= max(floor.cosine * _RELATING_SHARE, 1)
-    is_related: NDArray[np.bool_] = is_match[found.own] | is_match.take(found.near).any(axis=0)
-    return is_related
+    is_related: NDArray[np.bool_] = is_match[found.own]
+    return is_related | is_match.take(found.near).any(axis=0) if len(found.near) else is_related
 
 
 def weakness(
-    rows: NDArray[np.int64], scores: NDArray[np.int64], is_related: NDArray[np.bool_]
+    rows: NDArray[np.int64],
+    scores: NDArray[np.int64],
+    is_related: NDArray[np.bool_],
+    weights: Weights,
 ) -> NDArray[np.int64]:
     """Return the part ``weak`` for the other parts: it brings weak texts below 0, in their order.
 
@@ -307,11 +317,13 @@ def weakness(
     a guess, changes no order that the question gives. Recency, trust and confidence say nothing of
     the question, and save no text. ``scores`` are the sums of ``rows``.
     """
-    answering = scores - rows[_UNASKED].sum(axis=0)
-    lowest = answering[is_related & (answering > 0)].min(initial=_HIGHEST)
+    has_unasked = weights.recency or weights.trust or weights.confidence or weights.half_life_days
+    answering = scores - np.add.reduce(rows[_UNASKED]) if has_unasked else scores
+    lowest = np.minimum.reduce(answering, initial=_HIGHEST, where=is_related & (answering > 0))
     is_weak = answering < lowest
-    highest = scores[is_weak].max(initial=-_BELOW_ZERO)
-    return np.where(is_weak, -(highest + _BELOW_ZERO), 0)
+    highest = np.maximum.reduce(scores, initial=-_BELOW_ZERO, where=is_weak)
+    weak: NDArray[np.int64] = is_weak * -(highest + _BELOW_ZERO)
+    return weak
 
 
 def _from_replies(found: Surroundings, matches: NDArray[np.int64]) -> NDArray[np.int64]:

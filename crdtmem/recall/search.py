@@ -11,9 +11,9 @@ index of that user's space, so its scores depend on no other user. A question th
 spaces goes to ``search_spaces``. Answers are cached under the user's space, or else under the main
 space.
 
-A question to a quick index is answered at once, without a task. Other equal questions that arrive
-during a computation share its result. Answers with at least two uses that a change dropped are
-computed again once the index is up to date, before the next question.
+Equal questions that arrive during a computation share its result. Answers with at least two uses
+that a change dropped are computed again once the index is up to date, before the next question. A
+question to the open columns of a user's space is answered at once: without task, thread or cache.
 
 Invariants: a cached answer equals the one that would be computed now. A question after a published
 write never gets an answer whose computation began before that write. Answers are cached as bytes,
@@ -24,10 +24,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from crdtmem.api.wire.values import encode_context
 from crdtmem.common.event_loops import retrieve_error
@@ -53,12 +53,8 @@ from crdtmem.runtime.turns import Turns
 
 # Imported with the first question.
 if TYPE_CHECKING:
-    from crdtmem.api.facts.prompt import Assembled
-    from crdtmem.api.facts.prompts.candidates import Candidates
     from crdtmem.api.facts.search_query import RecallHit, RecallPage, RecallQuery
-    from crdtmem.api.facts.turn_step import PromptRequest
     from crdtmem.api.wire.queries import PlainPage
-    from crdtmem.recall.index_keeper import Search
     from crdtmem.recall.index_state import FollowedIndex
     from crdtmem.recall.judged_hits import JudgedHits
     from crdtmem.recall.scoring import Weights
@@ -127,7 +123,7 @@ class _Pending(NamedTuple):
     """A running computation, and the edition of the facts at its start."""
 
     edition: int
-    task: asyncio.Task[tuple[RecallPage, bytes]]
+    task: asyncio.Task[bytes]
 
 
 class SearchService:
@@ -155,6 +151,10 @@ class SearchService:
         self._to_refresh: dict[SpaceName, dict[Name, RecallQuery]] = {}
         indexer.on_change.append(self._invalidate)
         indexer.on_settled.append(self._refresh)
+
+    def now_us(self) -> int:
+        """Return the time at which facts are read."""
+        return self._now_us()
 
     def resize_cache(self, cache_bytes: int) -> None:
         """Set the limit of each cache in bytes and clear both; 0 switches them off."""
@@ -191,66 +191,21 @@ class SearchService:
         self, space: SpaceName, query: RecallQuery
     ) -> RecallPage | PlainPage:
         """Return the answer to a question: as it was computed, or as the cache holds it."""
-        # A learner asks each question once, and its next write would drop the answer.
-        name = None if _is_for_learner(query) else self._answer_name(space, query)
+        name = self._answer_name(space, query) if self._is_worth_caching(space, query) else None
         if name is None:
             return (await self._compute(space, query)).page
         if (data := self._cache.get(name, self._now_us())) is not None:
             hits, (_, *others) = _decoded(data)
             # No fact has changed since, so the answer also holds for the present context.
             return hits, (encode_context(self._runtime.engine.replica.context), *others)
-        if self._indexer.is_quick(name[0]):
-            return (await self._compute_and_cache(name, self._cache.edition(name[0]), query))[0]
         return _decoded(await self._compute_once(name, query))
 
-    async def choose(
-        self, space: SpaceName, wanted: PromptRequest, select: Callable[[Candidates], Assembled]
-    ) -> Assembled | None:
-        """See ``LocalPrompts``."""
-        self._runtime.check_alive()
-        space = self._runtime.engine.replica.names.space(space)
-        try:
-            return await self._choose(space, wanted, select)
-        except (StoreCorrupt, StoreFailed, StoreVersion):
-            # The failed index was discarded; this call builds it again.
-            return await self._choose(space, wanted, select)
-
-    async def _choose(
-        self, space: SpaceName, wanted: PromptRequest, select: Callable[[Candidates], Assembled]
-    ) -> Assembled | None:
-        from crdtmem.api.facts.prompts.candidates import Candidates
-        from crdtmem.api.facts.prompts.dialogue import Dialogue
-
-        indexer, replica = self._indexer, self._runtime.engine.replica
-        query, began = FactQuery(wanted.scopes), replica.context
-        searched = await self._searched_space(space, query)
-        if searched is None:
-            return None
-        if not indexer.has_facts(searched):
-            joined, _ = await indexer.nothing_found(searched)
-            return select(Candidates(Dialogue(wanted.messages, ()), context=joined))
-        # An older member may have written a label or a verdict into the other of two tables.
-        if replica.facts.users.of(space) and not replica.facts.has_whole_facts(space, query):
-            return None
-        self._unpack(searched)
-        async with indexer.holding(searched):
-            await indexer.ready(searched, whole=False)
-            from crdtmem.api.facts.hits import note_on_backlog
-            from crdtmem.recall.prompt_facts import with_facts
-            from crdtmem.recall.prompt_ranking import ranked_for
-            from crdtmem.recall.scoring import Weights
-
-            weights = Weights(half_life_days=replica.policy(space).half_life_days or 0)
-            async with indexer.locked_index(searched) as index:
-                context, behind = index.context, len(index.stale)
-                asked = index.keeper, wanted, weights, self._now_us()
-                ranked = await indexer.read(index, ranked_for, *asked)
-            ranked.found.context = context
-            # The user's message is stored meanwhile, and no answer is missing because of that.
-            if context is None or not began <= context:
-                ranked.found.degraded = ranked.found.degraded or note_on_backlog(behind)
-            with self._reading(space, query, _Validity(), keeps=True) as read:
-                return select(with_facts(ranked, read.rulings))
+    def _is_worth_caching(self, space: SpaceName, query: RecallQuery) -> bool:
+        """Return false for a learner's question, and for a question that is answered at once."""
+        if _is_for_learner(query):
+            return False
+        own = self._own_space(space, query)
+        return own is None or bool(query.where) or not self._indexer.is_quick(own)
 
     async def best_facts(
         self, space: SpaceName, query: RecallQuery, further_claims: int
@@ -263,32 +218,16 @@ class SearchService:
         from crdtmem.recall.space_index import MOST_HITS
 
         indexer = self._indexer
-        if (
-            indexer.has_facts(space)
-            and await self._searched_space(space, query, whole=True) == space
-        ):
+        if indexer.has_facts(space) and await self.searched_space(space, query) == space:
             # A failed index is discarded, and the search below builds it again.
             with suppress(StoreCorrupt, StoreFailed, StoreVersion):
-                async with indexer.holding(space):
-                    index = await indexer.ready(space, whole=True)
-                    wanted = min(MOST_HITS, 2 * query.count + further_claims // 2)
-                    plain = await self._search_for(space, index, query, _Validity())
-                    asked = plain._replace(wanted=wanted, facts=query.count), query.scopes
-                    async with indexer.locked_index(space) as index:
-                        search = partial(index.keeper.search, *asked, self._now_us(), guesses=False)
-                        hits = await indexer.read(index, search)
-                        return {hit.key: hit.score for hit in hits}, index.keeper.degraded
+                wanted = min(MOST_HITS, 2 * query.count + further_claims // 2)
+                plan = await self._plan(space, space, query, _Validity())
+                plan = partial(plan, wanted=wanted, facts=query.count, guesses=False)
+                hits, *_, degraded, _ = await indexer.search(space, plan, whole=True)
+                return {hit.key: hit.score for hit in hits}, degraded
         page = await self.search(space, query)
         return {hit.id: hit.score for hit in page.hits}, page.degraded
-
-    def existing(self, space: SpaceName, scopes: Mapping[str, str], ids: Iterable[str]) -> set[str]:
-        """See ``LocalPrompts``."""
-        replica = self._runtime.engine.replica
-        space = replica.names.space(space)
-        reader = SpaceReader(self._now_us(), replica.policy(space))
-        return {
-            *filter(FactViews(replica.facts.users.finder(space, scopes), scopes, reader).of, ids)
-        }
 
     async def _compute_once(self, name: Name, query: RecallQuery) -> bytes:
         """Compute an answer, or wait for the equal question that is being computed."""
@@ -303,19 +242,17 @@ class SearchService:
             self._pending[requested] = pending
             pending.task.add_done_callback(partial(self._finished, requested))
         # Shielded, because other callers may wait for it when this one is cancelled.
-        return (await asyncio.shield(pending.task))[1]
+        return await asyncio.shield(pending.task)
 
-    def _finished(self, requested: tuple[Name, str], task: asyncio.Task[Any]) -> None:
+    def _finished(self, requested: tuple[Name, str], task: asyncio.Task[bytes]) -> None:
         pending = self._pending.get(requested)
         if pending is not None and pending.task is task:
             del self._pending[requested]
         # All callers may have been cancelled.
         retrieve_error(task)
 
-    async def _compute_and_cache(
-        self, name: Name, edition: int, query: RecallQuery
-    ) -> tuple[RecallPage, bytes]:
-        """Compute an answer with its encoding, and cache that if the next one would be equal."""
+    async def _compute_and_cache(self, name: Name, edition: int, query: RecallQuery) -> bytes:
+        """Compute an answer, and cache it if the next one would be equal."""
         from crdtmem.api.wire.queries import encode_page
 
         page, validity, is_settled = await self._compute(main_space_of(name[0]), query)
@@ -323,7 +260,7 @@ class SearchService:
         if is_settled:
             answer = EncodedAnswer(query, data, validity.since_us, validity.until_us)
             self._cache.put(name, edition, answer)
-        return page, data
+        return data
 
     # ------------------------------------------------------------------ changes
 
@@ -396,21 +333,21 @@ class SearchService:
         return _Computed(page, validity, is_settled)
 
     async def _find(self, space: SpaceName, query: RecallQuery, validity: _Validity) -> RecallPage:
-        searched = await self._searched_space(space, query, whole=query.at_least is not None)
+        searched = await self.searched_space(space, query)
         if searched is None:
             return await self._find_in_several(space, query, validity)
         if not self._indexer.has_facts(searched):
             return await self._find_nothing(searched, query, validity)
-        self._unpack(searched)
-        async with self._indexer.holding(searched):
-            return await self._find_in(space, searched, query, validity)
+        plan, whole = await self._plan(space, searched, query, validity), query.at_least is not None
+        for wanted in _requested_counts(query.count):
+            done = await self._indexer.search(searched, partial(plan, wanted=wanted), whole=whole)
+            judged = self._look_up(space, query, done.found, validity)
+            if len(judged.hits) >= query.count or len(done.found) < wanted:
+                break
+        return _page(judged, done.context, done.behind, done.model, done.degraded)
 
-    def _unpack(self, space: SpaceName) -> None:
-        # The hits need the unpacked table anyway, and a new index then reads it at no cost.
-        self._runtime.engine.replica.state.table(space, _FACT.code).slots  # noqa: B018
-
-    async def _searched_space(
-        self, main_space: SpaceName, query: RecallQuery | FactQuery, *, whole: bool = False
+    async def searched_space(
+        self, main_space: SpaceName, query: RecallQuery | FactQuery
     ) -> SpaceName | None:
         """Return the one space with all facts that a question asks for; ``None`` if several."""
         indexer = self._indexer
@@ -422,7 +359,7 @@ class SearchService:
         if not indexer.has_facts(main_space):
             return own
         async with indexer.holding(main_space):
-            await indexer.ready(main_space, whole=whole)
+            await indexer.ready(main_space, whole=getattr(query, "at_least", None) is not None)
             async with indexer.locked_index(main_space) as index:
                 scopes = {"user": (query.scopes or {})["user"]}
                 if not (await indexer.read(index, index.keeper.holds_any, scopes) or index.stale):
@@ -444,36 +381,27 @@ class SearchService:
             validity.until_us = (time_us // DAY_US + 1) * DAY_US
         return chosen(query, half_life_days)
 
-    async def _find_in(
+    async def _plan(
         self, space: SpaceName, searched: SpaceName, query: RecallQuery, validity: _Validity
-    ) -> RecallPage:
-        """Answer a question to a space from one index: its own, or that of a user's space."""
-        indexer = self._indexer
-        index = await indexer.ready(searched, whole=query.at_least is not None)
-        search = await self._search_for(space, index, query, validity)
-        for wanted in _requested_counts(query.count):
-            async with indexer.locked_index(searched) as index:
-                context, behind = index.context, len(index.stale)
-                without = tuple(index.dots_of(_excluded_ids(query)))
-                asked = search._replace(wanted=wanted, without=without), query.scopes
-                found = await indexer.read(index, index.keeper.search, *asked, self._now_us())
-                degraded = index.keeper.degraded
-            judged = self._look_up(space, query, found, validity)
-            if len(judged.hits) >= query.count or len(found) < wanted:
-                break
-        return _page(judged, context, behind, index.keeper.model, degraded)
+    ) -> Callable[..., Callable[[], list[Hit]]]:
+        """Return the plan of a search in one index. A filter that masks answer looks at no fact."""
+        no_turns, excluded = _is_for_learner(query), _excluded_ids(query)
+        is_masked = not query.where or no_turns or excluded
+        keys = None if is_masked else await self._matching(searched, query, validity)
 
-    async def _search_for(
-        self, space: SpaceName, index: FollowedIndex, query: RecallQuery, validity: _Validity
-    ) -> Search:
-        """Return the search for a question. A filter that labels answer looks at no fact."""
-        from crdtmem.recall.index_keeper import Search
+        def plan(
+            index: FollowedIndex, wanted: int, facts: int = 0, *, guesses: bool = True
+        ) -> Callable[[], list[Hit]]:
+            from crdtmem.recall.index_keeper import Search
 
-        weights, only = self._weights(space, query, validity), None
-        no_turns = _is_for_learner(query)
-        if query.where and not (no_turns or _excluded_ids(query)):
-            only = index.dots_of(await self._matching(index.space, query, validity))
-        return Search(query.question, query.count, query.least, weights, only, no_turns=no_turns)
+            dots = None if keys is None else index.dots_of(keys), tuple(index.dots_of(excluded))
+            weights = self._weights(space, query, validity)
+            search = Search(query.question, wanted, query.least, weights, *dots, facts, no_turns)
+            return partial(
+                index.keeper.search, search, query.scopes, self.now_us(), guesses=guesses
+            )
+
+        return plan
 
     async def _find_in_several(
         self, main_space: SpaceName, query: RecallQuery, validity: _Validity
@@ -524,21 +452,27 @@ class SearchService:
     def _look_up(
         self, space: SpaceName, query: RecallQuery, found: Iterable[Hit], validity: _Validity
     ) -> JudgedHits:
-        """Look up hits in memory, or among the facts that the user's prompts have kept."""
+        """Look up hits in memory; those of one user are kept for later searches and prompts."""
         from crdtmem.recall.judged_hits import current_hits
 
-        with self._reading(space, query, validity, keeps=_is_for_learner(query)) as read:
+        with self.reading(space, query, validity, keeps="user" in (query.scopes or ())) as read:
             return current_hits(query, found, read)
 
     @contextmanager
-    def _reading(
-        self, space: SpaceName, query: RecallQuery | FactQuery, validity: _Validity, *, keeps: bool
+    def reading(
+        self,
+        space: SpaceName,
+        query: RecallQuery | FactQuery,
+        validity: _Validity | None = None,
+        *,
+        keeps: bool,
     ) -> Iterator[ReadFacts]:
         """Lend the facts of a query's scopes to a block without ``await``. An error drops them."""
+        validity = validity or _Validity()
         replica, scopes, time_us = self._runtime.engine.replica, query.scopes, self._now_us()
         policy, own = replica.policy(space), self._own_space(space, query) or space
         kept = self.fact_cache.take(replica.facts, own, scopes)
-        read = kept if kept and kept.holds_at(time_us, policy) else ReadFacts(policy)
+        read = kept if kept and kept.holds_at(time_us, policy) else ReadFacts(policy, is_kept=keeps)
         validity.note_expiry(read.until_us)
         reader = validity.reader(time_us, policy)
         read.read_from(FactViews(replica.facts.users.finder(space, scopes), scopes, reader))

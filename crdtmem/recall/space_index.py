@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from crdtmem.api.facts.search_query import ANY_SCORE
 from crdtmem.api.facts.trusted_answers import kept_hits, trusted_answers
 from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.errors import InvalidValue
@@ -71,6 +72,7 @@ _COMPARED_HITS: Final = 50
 """The number of best hits that are compared, to find those that replace another."""
 
 
+_LARGE_PLACES: Final = 20_000
 _BYTES: Final = 8_000
 _BYTES_PER_DOCUMENT: Final = 650
 """The memory of the catalogue and of the event loop's notes, as measured."""
@@ -187,8 +189,9 @@ class Matches:
         self, found: Surroundings, places: Slots, cosines: NDArray[np.int64] | None
     ) -> Surroundings:
         """Return the result of ``unmatched`` with the scores by words, and with some cosines."""
-        lexical, semantic = np.zeros((2, len(found.marks)), np.int64)
-        lexical.put(places.take(self.by_words[0]), self.by_words[1])
+        size = len(found.marks)
+        lexical, semantic = np.zeros(size, np.int64), np.zeros(size, np.int64)
+        lexical[places[self.by_words[0]]] = self.by_words[1]
         lexical[0] = 0
         if cosines is not None:
             semantic[1:] = self._traits.standardised(cosines)
@@ -208,11 +211,16 @@ def unmatched(
     ``slots`` are the candidates with the admitted ones of their neighbours ``near``.
     """
     size = len(slots) + 1
-    places = np.zeros(len(catalogue.live), np.min_scalar_type(size))
-    places[slots] = np.arange(1, size)
+    # The array is as long as the index, so in a large one its type is as small as can be.
+    is_large = len(catalogue.live) > _LARGE_PLACES
+    places = np.zeros(len(catalogue.live), np.min_scalar_type(size) if is_large else np.int64)
+    places[slots] = own = np.arange(1, size)
     marks = np.zeros(size, np.uint16)
     marks[1:] = catalogue.marks.take(slots)
-    own, near = places.take(candidates).astype(np.int64), places.take(near).astype(np.int64)
+    if candidates is not slots:
+        own = places.take(candidates).astype(np.int64, copy=False)
+    if len(near):
+        near = places.take(near).astype(np.int64, copy=False)
     return Surroundings(candidates, own, near, marks, own, own), places
 
 
@@ -370,14 +378,15 @@ class SpaceIndex:
         """
         catalogue, pool = self.catalogue, matches.pool(live, count, weights)
         candidates, rows = pool.found.slots, self.parts(matches, pool, weights)
-        scores = rows.sum(axis=0)
+        scores = np.add.reduce(rows)
         if facts:
             order = ranked(candidates, scores, catalogue.dots, len(candidates))[::-1]
             keys = catalogue.keys_in(candidates[order].tolist())
             kept = np.fromiter(dict(zip(keys, order.tolist(), strict=True)).values(), np.int64)
             candidates, scores, rows = candidates[kept], scores[kept], rows.take(kept, 1)
         best, answers = self._best(matches, candidates, scores, facts or count)
-        best = best[scores[best] >= least]
+        if least > ANY_SCORE:
+            best = best[scores[best] >= least]
         return self._hits(candidates[best], rows.take(best, 1), answers, guesses)
 
     def pools(
@@ -403,9 +412,9 @@ class SpaceIndex:
         catalogue, asked, sought = self.catalogue, matches.asked, matches.sought
         live, found, nearness = pool
         periods, now_us, candidates = matches.periods, matches.now_us, found.slots
-        speakers = set().union(*catalogue.named(asked).values())
+        speakers = catalogue.named_speakers(asked)
         rows = parts(catalogue, found, speakers, now_us, weights, sought, live, nearness)
-        scores = rows.sum(axis=0)
+        scores = np.add.reduce(rows)
         is_related = related(found, sought, matches.floor if weights.has_floor else Floor())
         is_earlier = False
         if periods and nearness is not None:
@@ -416,15 +425,20 @@ class SpaceIndex:
             is_related[best_wishes(catalogue, candidates, scores, live)] = True
         # "Where did I live in 2023?" asks for no update.
         if sought.latest and weights.update and not is_earlier:
-            changed = self._changed(candidates, sought)
+            changed = self._changed(candidates, sought) if sought.changes else None
             compared = Candidates(candidates, scores, rows[LEXICAL], changed)
-            bonuses, updated = update_bonuses(catalogue, matches.read, sought, compared)
-            is_related |= changed
-            is_related[[later for at, later in updated.items() if is_related[at]]] = True
-            rows[UPDATE] = bonuses * weights.update // 1000
-            scores += rows[UPDATE]
+            updates = update_bonuses(catalogue, matches.read, sought, compared)
+            if changed is not None:
+                is_related |= changed
+            if updates:
+                is_related[[at for earlier, (at, _) in updates.items() if is_related[earlier]]] = (
+                    True
+                )
+                for at, bonus in updates.values():
+                    rows[UPDATE, at] = max(rows[UPDATE, at], bonus * weights.update // 1000)
+                scores += rows[UPDATE]
         if weights.lexical or weights.semantic:
-            rows[WEAK] = weakness(rows, scores, is_related)
+            rows[WEAK] = weakness(rows, scores, is_related, weights)
         return rows
 
     def _best(
@@ -433,7 +447,7 @@ class SpaceIndex:
         """Return the indexes of the best candidates, and the slots of the trusted answers."""
         catalogue = self.catalogue
         trusts = catalogue.trust[candidates]
-        if not np.count_nonzero(trusts != trusts[:1]):
+        if not (catalogue.has_trusts and np.count_nonzero(trusts != trusts[:1])):
             return ranked(candidates, scores, catalogue.dots, count), []
         best = ranked(candidates, scores, catalogue.dots, len(candidates))
         is_answer = np.isin(candidates[best], self.answers(matches, *matches.by_words))
@@ -460,10 +474,9 @@ class SpaceIndex:
     def _changed(self, candidates: Slots, sought: Wanted) -> NDArray[np.bool_]:
         """Return which candidates are statements with a cue for a change of what is asked for."""
         found = np.zeros(len(candidates), np.bool_)
-        if sought.changes:
-            allowed = np.zeros(len(self.catalogue.live), np.bool_)
-            allowed[candidates[self.catalogue.marks[candidates] & STATEMENT != 0]] = True
-            found[candidates.searchsorted(self.texts.scores(sought.changes, allowed)[0])] = True
+        allowed = np.zeros(len(self.catalogue.live), np.bool_)
+        allowed[candidates[self.catalogue.marks[candidates] & STATEMENT != 0]] = True
+        found[candidates.searchsorted(self.texts.scores(sought.changes, allowed)[0])] = True
         return found
 
     def seeds(
@@ -532,15 +545,15 @@ class SpaceIndex:
         self, slots: Slots, rows: NDArray[np.int64], answers: list[int], guesses: bool
     ) -> list[Hit]:
         """Return the hits in some slots, with the parts of their scores."""
-        listed, first = slots.tolist(), slots[:_COMPARED_HITS]
+        listed, marks = slots.tolist(), self.catalogue.marks[slots].tolist()
         keys, dots = self.catalogue.names_in(listed)
         earlier = [""] * len(listed)
         if guesses:
-            for later, at in replaced(self.catalogue, self.texts, self.vectors, first).items():
+            first = slots[:_COMPARED_HITS], marks[:_COMPARED_HITS]
+            for later, at in replaced(self.catalogue, self.texts, self.vectors, *first).items():
                 earlier[later] = keys[at]
-        are_answers = map(answers.__contains__, listed)
-        are_judged = (self.catalogue.marks[slots] & JUDGED != 0).tolist()
-        return [*map(Hit, keys, dots, rows.T.tolist(), earlier, are_answers, are_judged)]
+        flags = map(answers.__contains__, listed), [one & JUDGED != 0 for one in marks]
+        return [*map(Hit, keys, dots, rows.T.tolist(), earlier, *flags)]
 
     def to_embed(self, question: str, traits: Traits = PLAIN) -> str:
         """Return the text of a question that a model with these traits embeds."""

@@ -22,6 +22,7 @@ from typing import Final
 from crdtmem.crdt.text.look_alikes import searchable
 from crdtmem.recall.cues import listed, reports_change
 from crdtmem.recall.query_terms import STOP_WORDS
+from crdtmem.recall.recent_questions import kept_for_statements
 from crdtmem.recall.terms import spaced_terms
 
 Terms = frozenset[bytes]
@@ -92,62 +93,79 @@ def subject_phrase(words: list[str]) -> list[str]:
     ]
 
 
+class _Wording:
+    """The words of a short text, as far as they are the same for every question."""
+
+    def __init__(self, text: str) -> None:
+        self.words = plain_words(text)
+        self.terms = _terms_in(self.words)
+        self.meaningful = frozenset(self.terms) - _stop_terms()
+
+    @cached_property
+    def names(self) -> Terms:
+        return meaningful_terms(filter(is_name, self.words))
+
+    @cached_property
+    def inner_names(self) -> Terms:
+        """The names but for those that end the text, which are its value."""
+        value = len([*takewhile(is_name, reversed(self.words))])
+        return meaningful_terms(filter(is_name, self.words[: len(self.words) - value]))
+
+    @cached_property
+    def possessed(self) -> Terms:
+        """What the text begins with after a possessive: *sister* in "My sister moved"."""
+        pairs = zip(self.words[:3], self.words[1:], strict=False)
+        return meaningful_terms([word for before, word in pairs if before.lower() in _POSSESSIVES])
+
+    @cached_property
+    def subject(self) -> Terms:
+        """The terms of ``subject_phrase``; "Moved to Rome" has none."""
+        if not self.words or _is_cue(self.words[0]):
+            return frozenset()
+        return meaningful_terms(subject_phrase(self.words))
+
+
+_wording_of: Final = kept_for_statements(_Wording)
+
+
 class Statement:
     """A short text, as it relates to the ``meaningful_terms`` of a question (``asked``)."""
+
+    __slots__ = ("_asked", "_held", "_is_own", "_meaningful", "_said")
 
     def __init__(self, text: str, asked: Terms, *, is_own: bool) -> None:
         """``is_own`` says whether the text is about its author."""
         self._is_own = is_own
-        self._words = plain_words(text)
-        self._terms = _terms_in(self._words)
-        self._meaningful = frozenset(self._terms) - _stop_terms()
+        self._said = _wording_of(text)
+        self._meaningful = self._said.meaningful
         self._asked = asked
         self._held = self._meaningful & asked
 
-    @cached_property
-    def _names(self) -> Terms:
-        return meaningful_terms(filter(is_name, self._words))
-
-    @cached_property
-    def _subject(self) -> Terms:
-        """The names that the question has too. Those that end the text are its value instead."""
-        value = len([*takewhile(is_name, reversed(self._words))])
-        before = self._words[: len(self._words) - value]
-        return meaningful_terms(filter(is_name, before)) & self._held
-
     def has_subject_of(self, earlier: Statement) -> bool:
         """Return whether the text has the names by which the question refers to ``earlier``."""
-        return earlier._subject <= self._meaningful
+        return earlier._said.inner_names & earlier._held <= self._meaningful
 
     def is_about_other(self, earlier: Statement) -> bool:
         """Return whether the text begins with someone or something that ``earlier`` lacks.
 
         "My sister moved" says nothing about where I live, and "Bob moved" nothing about Peru.
         """
-        subjects = self._possessed
+        subjects = self._said.possessed
         if not self._is_own:
-            names = earlier._names & earlier._held
+            names = earlier._said.names & earlier._held
             if names and names.isdisjoint(self._meaningful):
                 return True
             subjects |= self._leading(earlier)
-        elif not earlier._possessed & self._asked <= self._meaningful:
+        elif not earlier._said.possessed & self._asked <= self._meaningful:
             return True
         return not subjects <= earlier._meaningful | self._asked
-
-    @cached_property
-    def _possessed(self) -> Terms:
-        """What the text begins with after a possessive: *sister* in "My sister moved"."""
-        pairs = zip(self._words[:3], self._words[1:], strict=False)
-        return meaningful_terms([word for before, word in pairs if before.lower() in _POSSESSIVES])
 
     def _leading(self, earlier: Statement) -> Terms:
         """Return the subject of the text, unless it has none, or only turns ``earlier`` around.
 
-        "Moved to Rome" has none, and "Lima is the capital of Peru" begins with its value.
+        "Lima is the capital of Peru" begins with its value.
         """
-        if not self._words or _is_cue(self._words[0]):
-            return frozenset()
-        subject = meaningful_terms(subject_phrase(self._words))
+        subject = self._said.subject
         rest = self._meaningful - subject
         return frozenset() if rest and rest <= earlier._meaningful else subject
 
@@ -156,7 +174,7 @@ class Statement:
 
         It is true too if the question names nobody.
         """
-        names = earlier._names & earlier._held
+        names = earlier._said.names & earlier._held
         return not names or (names <= self._meaningful and bool(self._topic(earlier)))
 
     def restates(self, earlier: Statement) -> bool:
@@ -173,14 +191,14 @@ class Statement:
 
     def _topic(self, earlier: Statement) -> Terms:
         """Return the meaningful words of both texts that are not names."""
-        return (self._meaningful & earlier._meaningful) - earlier._names
+        return (self._meaningful & earlier._meaningful) - earlier._said.names
 
     def _has_other_roles(self, earlier: Statement, topic: Terms) -> bool:
         """Return whether the text says of somebody else what ``earlier`` says of its subject.
 
         "Cem's boss is Ann" has all words of "Ann's boss", but "'s boss" follows another name.
         """
-        terms, names = earlier._terms, earlier._names & earlier._held
+        terms, names = earlier._said.terms, earlier._said.names & earlier._held
         named = [at for at, term in enumerate(terms) if term in names]
         if not named:
             return False
@@ -193,4 +211,4 @@ class Statement:
         return self._has(terms[word:name]) and not self._has(terms[word : name + 1])
 
     def _has(self, phrase: list[bytes]) -> bool:
-        return b" %b " % b" ".join(phrase) in b" %b " % b" ".join(self._terms)
+        return b" %b " % b" ".join(phrase) in b" %b " % b" ".join(self._said.terms)

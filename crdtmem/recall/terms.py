@@ -88,8 +88,11 @@ def spaced_terms(texts: Sequence[str]) -> list[bytes]:
     """
     # Without capitals and punctuation, which the tokenizer drops too, more words are cached.
     by_text = [words(text) if text.isascii() else text.split(" ") for text in texts]
-    spaced = _spaced(set().union(*by_text))
-    return [b" " + b"".join(map(spaced.__getitem__, each)) for each in by_text]
+    try:
+        return [b" " + b"".join(map(_SPACED.__getitem__, each)) for each in by_text]
+    except KeyError:
+        spaced = _spaced(set().union(*by_text))
+        return [b" " + b"".join(map(spaced.__getitem__, each)) for each in by_text]
 
 
 def terms_of_words(asked: Sequence[str]) -> list[list[bytes]]:
@@ -100,6 +103,8 @@ def terms_of_words(asked: Sequence[str]) -> list[list[bytes]]:
 
 def _spaced(wanted: Collection[str]) -> dict[str, bytes]:
     spaced = {word: held for word in wanted if (held := _SPACED.get(word)) is not None}
+    if len(spaced) == len(wanted):
+        return spaced
     new = [word for word in wanted if word not in spaced]
     for word, terms in zip(new, terms_of(new), strict=True):
         spaced[word] = b" ".join([*terms, b""])

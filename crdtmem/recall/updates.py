@@ -22,9 +22,9 @@ later one needs at least the trust of the earlier one.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Sequence
 from functools import cached_property
-from itertools import chain
+from itertools import chain, repeat
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -42,7 +42,7 @@ from crdtmem.recall.cues import (
     is_past_tense,
     reports_change,
 )
-from crdtmem.recall.documents import NONE, ONE, Catalogue, Slots, ranked
+from crdtmem.recall.documents import ONE, Catalogue, Slots, ranked
 from crdtmem.recall.lexical import Texts
 from crdtmem.recall.query_terms import STOP_WORDS, words
 from crdtmem.recall.statements import (
@@ -60,6 +60,9 @@ _UPDATED_TEXTS: Final = 5
 
 _READ_TEXTS: Final = 50
 """The most later texts that are compared by their words with an earlier one."""
+
+_MANY_CANDIDATES: Final = 200
+"""Among more, it pays to drop beforehand those whose marks rule an update out."""
 
 _LEAD: Final = ONE // 1000
 """The margin by which an update outranks the text that it updates."""
@@ -79,7 +82,7 @@ class Candidates(NamedTuple):
     slots: Slots
     scores: NDArray[np.int64]
     lexical: NDArray[np.int64]
-    changed: NDArray[np.bool_]
+    changed: NDArray[np.bool_] | None
     """Whether the text is a statement with a cue for a change of what the question asks for."""
 
 
@@ -91,6 +94,7 @@ class ReadTexts:
         self._asked = asked
         self._read: dict[int, str] = {}
         self._statements: dict[int, Statement] = {}
+        self._asked_terms: Terms | None = None
 
     def text(self, slot: int) -> str:
         """Return the text in a slot."""
@@ -101,184 +105,178 @@ class ReadTexts:
     def statement(self, slot: int, *, is_own: bool) -> Statement:
         """Return the text in a slot as it relates to the question."""
         if slot not in self._statements:
+            self._asked_terms = self._asked_terms or meaningful_terms(self._asked)
             self._statements[slot] = Statement(self.text(slot), self._asked_terms, is_own=is_own)
         return self._statements[slot]
 
-    @cached_property
-    def _asked_terms(self) -> Terms:
-        return meaningful_terms(self._asked)
+
+class _Text(NamedTuple):
+    """A text that may update another or be updated. Texts sort by time, the earliest first."""
+
+    since_us: int
+    dot: list[int]
+    slot: int
+    marks: int
+    trust: int
+    speaker: int
+    owners: int
+    before: int
+
+    def may_update(self, earlier: _Text) -> bool:
+        """Return whether the text is newer, has at least equal trust, and the same user and agent.
+
+        It must also have the same speaker, unless neither text is about its own author, and must
+        not be the assistant's reply to the other.
+        """
+        _, _, _, marks, trust, speaker, owners, before = self
+        return (
+            self > earlier
+            and trust >= earlier.trust
+            and owners == earlier.owners
+            and (speaker == earlier.speaker or not (marks | earlier.marks) & OWN)
+            and not (before == earlier.slot and marks & REPLY and not earlier.marks & REPLY)
+        )
+
+
+def _texts_in(catalogue: Catalogue, slots: Slots) -> list[_Text]:
+    columns = (
+        catalogue.since_us[slots], catalogue.dots.take(slots, 0), slots, catalogue.marks[slots],
+        catalogue.trust[slots], catalogue.speaker[slots], catalogue.owners.of(slots),
+        catalogue.before[slots],
+    )  # fmt: skip
+    rows = zip(*map(np.ndarray.tolist, columns), strict=True)
+    return [*map(tuple.__new__, repeat(_Text), rows)]
 
 
 def update_bonuses(
     catalogue: Catalogue, texts: ReadTexts, wanted: Wanted, candidates: Candidates
-) -> tuple[NDArray[np.int64], dict[int, int]]:
-    """Return for each candidate the bonus with which it outranks the text that it updates.
+) -> dict[int, tuple[int, int]]:
+    """Return the indexes of the updated candidates, each with that of its update and a bonus.
 
-    Also returns the indexes of the updated candidates, each with that of its update.
-    Unless the question asks for the present, only a statement that answers in the same words gets
-    a bonus.
+    With the bonus the update outranks the text. Unless the question asks for the present, only a
+    statement that answers in the same words is an update.
     """
-    slots, scores = candidates.slots, candidates.scores
-    bonus = np.zeros(len(slots), np.int64)
-    best = ranked(slots, scores, catalogue.dots, _UPDATED_TEXTS)
-    best = best[scores[best] > 0]
-    if len(slots) < 2 or not len(best):
-        return bonus, {}
-    updated: dict[int, int] = {}
-    lexical, first = candidates.lexical, int(best[0])
-    is_kept = candidates.changed | _is_close(lexical, lexical[best].min())
-    is_kept[best] = True
-    (kept,) = is_kept.nonzero()
-    updates = _Updates(
-        catalogue, texts, wanted, Candidates._make([one[kept] for one in candidates])
-    )
-    for earlier, at in zip(best.tolist(), updates.newest_of(kept.searchsorted(best)), strict=True):
-        if at is not None:
-            newest = int(kept[at])
-            score = scores[earlier] + _LEAD
-            score = score if earlier == first else min(score, scores[first] - 1)
-            bonus[newest] = max(bonus[newest], score - scores[newest])
-            updated[earlier] = newest
-    return bonus, updated
+    slots, scores, lexical, changed = candidates
+    ranks = ranked(slots, scores, catalogue.dots, _UPDATED_TEXTS)
+    best = {
+        at: one for at, one in zip(ranks.tolist(), scores[ranks].tolist(), strict=True) if one > 0
+    }
+    if not best:
+        return {}
+    least = _least_close(min(lexical[ranks[: len(best)]].tolist()))
+    is_kept = lexical >= least if changed is None else (lexical >= least) | changed
+    if len(slots) > _MANY_CANDIDATES:
+        is_kept &= catalogue.marks[slots] & (STATEMENT | CHANGE) != 0
+    if not (later := is_kept.nonzero()[0].tolist()):
+        return {}
+    kept = [*dict.fromkeys([*best, *later])]
+    updates = _Updates(catalogue, texts, wanted, candidates, np.array(kept))
+    found, (first, highest) = dict[int, tuple[int, int]](), next(iter(best.items()))
+    for place, (earlier, score) in enumerate(best.items()):
+        if (at := updates.newest_of(place)) is not None:
+            lead = score + _LEAD if earlier == first else min(score + _LEAD, highest - 1)
+            found[earlier] = kept[at], max(lead - int(scores[kept[at]]), 0)
+    return found
 
 
-def _is_close(
-    lexical: NDArray[np.int64], earlier: NDArray[np.int64] | np.int64
-) -> NDArray[np.bool_]:
-    """Return which scores by words are high enough for an update of a text that has ``earlier``."""
-    return (4 * lexical >= 3 * earlier) & (lexical > 0)
+def _least_close(earlier: int) -> int:
+    """Return the lowest score by words for an update of a text that has the score ``earlier``."""
+    return max(-(-3 * earlier // 4), 1)
 
 
 class _Updates:
-    """Finds the updates among the candidates of one search; texts are named by their index."""
+    """Finds the updates among the ``kept`` candidates of a search, and names each by its place."""
 
     def __init__(
-        self, catalogue: Catalogue, texts: ReadTexts, wanted: Wanted, candidates: Candidates
-    ) -> None:
-        self._catalogue = catalogue
-        self._marks = marks = catalogue.marks[candidates.slots]
-        self._texts = texts
-        self._wanted = wanted
-        self._candidates = candidates
-        self._is_statement = marks & STATEMENT != 0
-        self._reports_change = (marks & CHANGE != 0) & wanted.present
-        if wanted.people:
-            # Advice is no state that a person updates.
-            self._reports_change &= marks & (REPLY | STATEMENT) != REPLY
-
-    def newest_of(self, earlier: Slots) -> Iterator[int | None]:
-        """Yield the newest update of each of some texts."""
-        slots, _, lexical, changed = self._candidates
-        ages = _ages(self._catalogue, slots)
-        is_close = _is_close(lexical, lexical[earlier][:, None])
-        is_compared = self._is_statement & self._is_statement[earlier][:, None]
-        follows = _may_update_matrix(self._catalogue, slots, earlier, ages)
-        follows &= changed | (is_close & (is_compared | self._reports_change))
-        order = (-ages).argsort()
-        for row, at in enumerate(earlier.tolist()):
-            later = order[follows[row][order]][:_READ_TEXTS].tolist()
-            yield self._first_update(at, later, is_close[row], is_compared[row]) if later else None
-
-    def _first_update(
         self,
-        earlier: int,
-        later: list[int],
-        is_close: NDArray[np.bool_],
-        is_compared: NDArray[np.bool_],
-    ) -> int | None:
-        # "Where was Ann born?" asks for the last word on an event, "Where did Ann live?" does not.
-        if self._wanted.tense and not is_past_tense(self._text(earlier)):
-            return None
-        for at in later:
-            if not is_compared[at] or self._updates(at, earlier, is_close[at]):
-                # If the last word only repeats the earlier text, that may stay.
-                return None if self._text(at) == self._text(earlier) else at
+        catalogue: Catalogue,
+        texts: ReadTexts,
+        wanted: Wanted,
+        candidates: Candidates,
+        kept: Slots,
+    ) -> None:
+        self._read = texts
+        self._wanted = wanted
+        self._texts = _texts_in(catalogue, candidates.slots[kept])
+        self._lexical: list[int] = candidates.lexical[kept].tolist()
+        changed = candidates.changed
+        self._changed: list[bool] = (
+            [False] * len(kept) if changed is None else changed[kept].tolist()
+        )
+        self._newest = sorted(range(len(kept)), key=self._texts.__getitem__, reverse=True)
+
+    def newest_of(self, earlier: int) -> int | None:
+        """Return the newest update of a text."""
+        texts, lexical, old, read = self._texts, self._lexical, self._texts[earlier], 0
+        least = _least_close(lexical[earlier])
+        for at in self._newest:
+            if at == earlier or read == _READ_TEXTS:
+                break
+            new, is_close = texts[at], lexical[at] >= least
+            if not (is_close or self._changed[at]):
+                continue
+            is_compared = new.marks & old.marks & STATEMENT
+            if (is_compared or self._changed[at] or self._reports_change(new)) and new.may_update(
+                old
+            ):
+                # Unlike "Where did Ann live?", "Where was Ann born?" asks for the last word.
+                if not read and self._wanted.tense and not is_past_tense(self._read.text(old.slot)):
+                    break
+                read += 1
+                if not is_compared or self._updates(at, earlier, is_close):
+                    # If the last word only repeats the earlier text, that may stay.
+                    return None if self._read.text(new.slot) == self._read.text(old.slot) else at
         return None
+
+    def _reports_change(self, text: _Text) -> bool:
+        # Advice is no state that a person updates.
+        is_advice = self._wanted.people and text.marks & (REPLY | STATEMENT) == REPLY
+        return bool(self._wanted.present and text.marks & CHANGE and not is_advice)
 
     def _updates(self, at: int, earlier: int, is_close: bool) -> bool:
         """Return whether a statement restates an earlier one, or reports its change."""
-        text, other = self._statement(at), self._statement(earlier)
+        new, old = self._texts[at], self._texts[earlier]
+        text = self._read.statement(new.slot, is_own=bool(new.marks & OWN))
+        other = self._read.statement(old.slot, is_own=bool(old.marks & OWN))
         is_update = (is_close and text.restates(other)) or (
-            bool(
-                self._candidates.changed[at]
-                or (self._reports_change[at] and text.shares_topic(other))
-            )
+            (self._changed[at] or (self._reports_change(new) and text.shares_topic(other)))
             and text.has_subject_of(other)
         )
         # Last, because finding the subject of a text takes longest.
-        return bool(is_update) and not text.is_about_other(other)
-
-    def _statement(self, at: int) -> Statement:
-        slot = int(self._candidates.slots[at])
-        return self._texts.statement(slot, is_own=bool(self._marks[at] & OWN))
-
-    def _text(self, at: int) -> str:
-        return self._texts.text(int(self._candidates.slots[at]))
-
-
-def _ages(catalogue: Catalogue, slots: Slots) -> NDArray[np.int64]:
-    """Return for each slot its place in the order of time, the earliest first."""
-    dots = catalogue.dots.take(slots, 0)
-    return np.lexsort((dots[:, 1], dots[:, 0], catalogue.since_us[slots])).argsort()
-
-
-def _may_update_matrix(
-    catalogue: Catalogue,
-    slots: Slots,
-    earlier: Slots,
-    ages: NDArray[np.int64],
-) -> NDArray[np.bool_]:
-    """Return a matrix that is true at ``[i, j]`` if text ``j`` may update text ``earlier[i]``.
-
-    Both are indexes into ``slots``. Text ``j`` must be newer, have at least the same trust, and
-    belong to the same user and agent. It must also have the same speaker, unless neither text is
-    about its own author, and must not be the assistant's reply to the other.
-    """
-    follows: NDArray[np.bool_] = ages > ages[earlier][:, None]
-    speakers, own = catalogue.speaker[slots], catalogue.marks[slots] & OWN != 0
-    if np.count_nonzero(own):
-        follows &= (speakers == speakers[earlier][:, None]) | ~(own | own[earlier][:, None])
-    if catalogue.has_threads:
-        is_reply = catalogue.marks[slots] & REPLY != 0
-        answered = np.where(is_reply, catalogue.before[slots], NONE)
-        follows &= (answered != slots[earlier][:, None]) | is_reply[earlier][:, None]
-    trusts = catalogue.trust[slots]
-    follows &= trusts >= trusts[earlier][:, None]
-    for column in catalogue.owners.columns("user", "agent"):
-        owners = column[slots]
-        follows &= owners == owners[earlier][:, None]
-    return follows
+        return is_update and not text.is_about_other(other)
 
 
 def replaced(
-    catalogue: Catalogue, texts: Texts, vectors: VectorIndex, slots: Slots
+    catalogue: Catalogue, texts: Texts, vectors: VectorIndex, slots: Slots, marks: Sequence[int]
 ) -> dict[int, int]:
     """Return the indexes of hits that replace an earlier hit, each with the index of that hit."""
-    is_change = catalogue.marks[slots] & CHANGE != 0
-    if len(slots) < 2 or not np.count_nonzero(is_change):
+    changes = [at for at, one in enumerate(marks) if one & CHANGE]
+    if len(slots) < 2 or not changes:
         return {}
-    alike = np.zeros((len(slots), len(slots)), np.int64)
-    alike[:, is_change] = vectors.alike(slots, slots[is_change])
-    follows = _may_update_matrix(catalogue, slots, np.arange(len(slots)), _ages(catalogue, slots))
-    pairs = (alike >= _LEAST_COSINE) & follows & is_change
-    if not np.count_nonzero(pairs):
+    near = {
+        later: sorted(
+            [(-one, at) for at, one in enumerate(row) if one >= _LEAST_COSINE and at != later]
+        )
+        for later, row in zip(changes, vectors.alike(slots, changes).tolist(), strict=True)
+    }
+    if not any(near.values()):
         return {}
-    written = texts.texts(slots.tolist())
-    compared, found = _ComparedTexts(written, is_change.tolist()), dict[int, int]()
-    for later in pairs.any(axis=0).nonzero()[0].tolist():
-        (earlier,) = pairs[:, later].nonzero()
-        nearest_first = earlier[(-alike[earlier, later]).argsort(kind="stable")]
-        if (at := compared.first_replaced(later, nearest_first.tolist())) is not None:
-            found[later] = at
+    hits, found = _texts_in(catalogue, slots), dict[int, int]()
+    compared: _ComparedTexts | None = None
+    for later, nearest_first in near.items():
+        if earlier := [at for _, at in nearest_first if hits[later].may_update(hits[at])]:
+            compared = compared or _ComparedTexts(texts.texts(slots.tolist()), changes)
+            if (at := compared.first_replaced(later, earlier)) is not None:
+                found[later] = at
     return found
 
 
 class _ComparedTexts:
     """The texts of some hits. Fifty make over a thousand pairs, so each is analysed only once."""
 
-    def __init__(self, texts: list[str], is_change: list[bool]) -> None:
+    def __init__(self, texts: list[str], changes: Collection[int]) -> None:
         self._texts = texts
-        self._is_change = is_change
+        self._changes = changes
         # A long text has no words here, so it shares none.
         self._words = [each if len(each) <= STATEMENT_WORDS else [] for each in map(words, texts)]
         self._subjects: dict[int, set[str]] = {}
@@ -294,7 +292,7 @@ class _ComparedTexts:
         for at in earlier:
             if (
                 not self._stems[at].isdisjoint(rare)
-                and (not self._is_change[at] or self._subject(at).issubset(all_words[later]))
+                and (at not in self._changes or self._subject(at).issubset(all_words[later]))
                 and self._matter(later).is_that_of(self._matter(at))
             ):
                 return at

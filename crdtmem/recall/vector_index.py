@@ -27,7 +27,7 @@ from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.crdt.entries import pack_dot
 from crdtmem.errors import InvalidValue
 from crdtmem.recall.documents import Slots, dot_rows, grown, highest, ranked, room_for
-from crdtmem.recall.vectors import Rows, cosines, inverse_lengths
+from crdtmem.recall.vectors import Rows, alike, cosines, inverse_lengths
 
 COMPARED: Final = 400
 """At least so many vectors are compared exactly, and six more for each requested hit.
@@ -154,9 +154,9 @@ class VectorIndex:
         """Return a row of ``cosines`` for each of some questions, by one matrix product."""
         return cosines(*self._taken(slots), questions, inverse_lengths(questions))
 
-    def alike(self, some: Slots, slots: Slots) -> NDArray[np.int64]:
-        """Return a matrix of cosines: a row for each of ``some``, a column for each slot."""
-        return cosines(*self._taken(slots), *self._taken(some))
+    def alike(self, slots: Slots, some: Sequence[int]) -> NDArray[np.int64]:
+        """Return a matrix of cosines: a column for each slot, a row for ``some`` indexes."""
+        return alike(*self._taken(slots), some)
 
     def _taken(self, slots: Slots) -> tuple[Rows, NDArray[np.float64]]:
         """Return vectors and inverse lengths; a slot beyond the last has the zeros of ``NONE``."""

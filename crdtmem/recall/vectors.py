@@ -15,6 +15,7 @@ it finds 99.3 % of the ten nearest by the model's own numbers.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from math import inf, sqrt
 from typing import Any, Final
 
@@ -31,6 +32,8 @@ _LARGEST: Final = 127
 # Up to so many dimensions a 32-bit float holds every sum of products exactly.
 _EXACT_IN_32: Final = (1 << 24) // _LARGEST**2
 _BLOCK: Final = 512
+_FEW_ROWS: Final = 64
+_FEW_DIMENSIONS: Final = 63
 _ON_ONE_THREAD: Final = 200_000
 """The most multiplications that OpenBLAS does without waking its threads."""
 
@@ -69,6 +72,13 @@ def quantised(vectors: Any, dimensions: int) -> Vectors:
     return Vectors(np.rint(given / scales[:, None]).astype(np.int8), scales)
 
 
+def quantised_row(vector: NDArray[Any]) -> Rows | None:
+    """Return the row of ``quantised`` for one finite vector; ``None`` if it is zero throughout."""
+    given = vector.astype(np.float32)
+    largest = np.maximum.reduce(np.abs(given))
+    return np.rint(given / (largest / np.float32(_LARGEST))).astype(np.int8) if largest else None
+
+
 def packed(model: str, row: Rows, scale: float) -> tuple[str, float, bytes]:
     """Encode a vector for replication: the model's name, the scale, and a byte per component."""
     return model, float(scale), row.tobytes()
@@ -98,6 +108,8 @@ def products(questions: NDArray[Any], rows: NDArray[Any]) -> Any:
     After a large product, the threads of OpenBLAS spin on all other cores for a tenth of a second.
     """
     if questions.size * len(rows) <= _ON_ONE_THREAD:
+        if questions.shape[-1] > _FEW_DIMENSIONS:
+            return questions.dot(rows.T)
         # For five dimensions, OpenBLAS may report stale NaNs on its stack; its result is right.
         with np.errstate(invalid="ignore"):
             return questions.dot(rows.T)
@@ -117,16 +129,27 @@ def cosines(
     """
     exact: Any = np.float32 if questions.shape[-1] <= _EXACT_IN_32 else np.float64
     asked = questions.astype(exact)
-    # In blocks, so that the copy, four times as large as the rows, stays in the cache.
-    blocks = [
-        products(asked, rows[first : first + _BLOCK].astype(exact))
-        for first in range(0, len(rows) or 1, _BLOCK)
-    ]
-    found = (blocks[0] if len(blocks) == 1 else np.concatenate(blocks, -1)) * inverse
+    # In blocks, so that the copy, four times as large as the rows, stays in the cache, and so that
+    # BLAS, which is many times faster than ``einsum``, keeps to this thread.
+    step = min(_BLOCK, max(_ON_ONE_THREAD // asked.size, _FEW_ROWS))
+    if len(rows) <= step:
+        found = products(asked, rows.astype(exact)) * inverse
+    else:
+        firsts = range(0, len(rows), step)
+        blocks = [products(asked, rows[first : first + step].astype(exact)) for first in firsts]
+        found = np.concatenate(blocks, -1) * inverse
     if of_questions is None:
         square = float(asked.dot(asked))
         found *= 1.0 / sqrt(square) * ONE if square else 0.0
     else:
         found *= (of_questions * ONE)[:, None]
+    rounded: NDArray[np.int64] = np.rint(found).astype(np.int64)
+    return rounded
+
+
+def alike(rows: Rows, inverse: NDArray[np.float64], some: Sequence[int]) -> NDArray[np.int64]:
+    """Return the ``cosines`` of all rows with those at ``some`` indexes."""
+    exact = rows.astype(np.float32 if rows.shape[1] <= _EXACT_IN_32 else np.float64)
+    found = products(exact.take(some, 0), exact) * inverse.take(some)[:, None] * (inverse * ONE)
     rounded: NDArray[np.int64] = np.rint(found).astype(np.int64)
     return rounded

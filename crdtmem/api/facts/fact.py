@@ -10,6 +10,7 @@ from typing import Any, Final, Self
 from crdtmem.api.facts.kinds import stored_kind
 from crdtmem.common.html_tables import Row, Tabular
 from crdtmem.common.older_pickles import reads_older_pickles
+from crdtmem.common.thawed import thawed
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.verdicts import CONFLICTS, REPLACED_BY
@@ -207,25 +208,26 @@ def _plain(value: Any) -> Any:
 
 @cache
 def _maker(kind: type[Claim]) -> Callable[[Mapping[str, Any]], Any]:
-    """Return ``Claim.of`` for a class. Filling the slots takes half the time of its constructor."""
+    """Return ``Claim.of`` for a class, by the quickest way that suits the class."""
     own = fields(kind)
     is_plain = all("__slots__" in vars(one) for one in kind.__mro__ if is_dataclass(one))
     if not is_plain or hasattr(kind, "__post_init__"):
         return partial(_constructed, kind)
-    slots = [(one.name, one.default, getattr(kind, one.name).__set__) for one in own]
-    factories = {one.name: one.default_factory for one in own if one.default_factory is not MISSING}
+    names, unfrozen = frozenset([one.name for one in own]), thawed(kind)
+    required = [one.name for one in own if one.default is one.default_factory is MISSING]
 
     def make(value: Mapping[str, Any]) -> Any:
-        made, get = object.__new__(kind), value.get
-        for name, default, fill in slots:
-            item = get(name, default)
-            if type(item) is list:
-                item = _frozen(name, item)
-            elif item is MISSING:
-                if name not in factories:
-                    raise TypeError(f"a {kind.__name__} needs the field {name!r}")
-                item = factories[name]()
-            fill(made, item)
+        if not names.issuperset(value):
+            value = {name: item for name, item in value.items() if name in names}
+        for name in required:
+            if name not in value:
+                raise TypeError(f"a {kind.__name__} needs the field {name!r}")
+        made = unfrozen(**value)
+        for name, item in value.items():
+            # An object may be any value, and so may be a list.
+            if type(item) is list and name != "object":
+                setattr(made, name, _frozen(name, item) if item else ())
+        made.__class__ = kind
         return made
 
     return make
@@ -242,7 +244,6 @@ def _frozen(name: str, value: list[Any]) -> Any:
         return tuple([Claim.of(claim) for claim in value])
     if name == "verdicts":
         return tuple([Verdict.of(verdict) for verdict in value])
-    # An object may be any value, and so may be a list.
     return value if name == "object" else tuple(value)
 
 

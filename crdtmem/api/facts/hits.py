@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Final, overload
+from typing import TYPE_CHECKING, Any, Final, cast, overload
 
 from crdtmem.api.facts.fact import Fact, listing
 from crdtmem.api.facts.shared_fact import own_fact
 from crdtmem.common.html_tables import Row, Tabular, table
 from crdtmem.common.older_pickles import reads_older_pickles
-from crdtmem.crdt.entries import unpack_dot
+from crdtmem.common.thawed import thawed
+from crdtmem.crdt.entries import dot_text
 from crdtmem.crdt.fact_ids import citation
 from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.crdt.version_vector import Context
@@ -21,24 +22,29 @@ if TYPE_CHECKING:
 MILLION: Final = 1_000_000
 
 
-class _LateFact(Tabular):
-    """Fills the slot ``fact`` at its first use, from the id, the value and the context of a hit."""
+class _Unread(Tabular):
+    """Fills the slots ``fact`` and ``parts`` at their first use, from a hit and its context."""
 
     __slots__ = ("_stored",)
-    _stored: tuple[str, Mapping[str, Any], Context | None]
+    _stored: tuple[RecallHit, Context | None]
 
     if not TYPE_CHECKING:  # A type checker would accept every misspelled attribute.
 
-        def __getattr__(self, name: str) -> Fact:
-            if name != "fact":
+        def __getattr__(self, name: str) -> Any:
+            if name not in ("fact", "parts"):
                 raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
-            object.__setattr__(self, name, fact := own_fact(*self._stored))
-            return fact
+            hit, context = self._stored
+            if name == "fact":
+                value = own_fact(hit.id, hit.fact, context)
+            else:
+                value = {part: share / MILLION for part, share in hit.parts.items() if share}
+            object.__setattr__(self, name, value)
+            return value
 
 
 @reads_older_pickles
 @dataclass(frozen=True, slots=True, repr=False)
-class Recollection(_LateFact):
+class Recollection(_Unread):
     """One hit of ``Facts.recall``: a fact that answers the question, with its score.
 
     A hit is not weak if it has two fifths of a short question's words (about two of a long one's),
@@ -102,30 +108,34 @@ class Recollection(_LateFact):
         }
 
 
+def turn_groups(facts: Sequence[Fact]) -> dict[int, list[int]]:
+    """Return the indexes of each fact and of the turns that it was learned from, in order.
+
+    A turn goes with the first such fact. The key of a group is its lowest index.
+    """
+    turns = {citation(fact.id): at for at, fact in enumerate(facts) if fact.source in SPEAKERS}
+    groups: dict[int, list[int]] = {}
+    for at, fact in enumerate(facts):
+        if fact.source not in SPEAKERS:
+            # A replaced fact must not gain the rank of its turn, and pass its replacement.
+            evidence = () if fact.verdicts and fact.replaced_by else fact.evidence
+            group = [at, *[turns.pop(name) for name in evidence if name in turns]]
+            groups[min(group)] = group
+    return dict(sorted([*groups.items(), *[(at, [at]) for at in turns.values()]]))
+
+
 def folded(hits: Sequence[Recollection]) -> list[Recollection]:
     """Return the hits with each turn within the best fact that was learned from it.
 
     The two stand in the place of the better one, and have its score.
     """
-    turns = {citation(hit.fact.id): hit for hit in hits if hit.fact.source in SPEAKERS}
-    if not turns:
-        return list(hits)
-    places = {hit.fact.id: at for at, hit in enumerate(hits)}
-    merged: dict[int, Recollection] = {}
-    for at, hit in enumerate(hits):
-        if hit.fact.source in SPEAKERS:
-            continue
-        # A replaced fact must not gain the rank of its turn, and pass its replacement.
-        evidence = () if hit.fact.replaced_by else hit.fact.evidence
-        own = [turns.pop(name) for name in evidence if name in turns]
-        first = min([at, *[places[turn.fact.id] for turn in own]])
-        found = tuple([turn.fact for turn in own])
-        best = hits[first]
-        merged[first] = Recollection(
-            hit.fact, best.score, best.parts, hit.dot, hit.instead_of, found
+    merged = []
+    for first, (at, *turns) in turn_groups([hit.fact for hit in hits]).items():
+        hit, best, found = hits[at], hits[first], tuple([hits[one].fact for one in turns])
+        merged.append(
+            replace(hit, score=best.score, parts=best.parts, turns=found) if turns else hit
         )
-    merged |= {places[turn.fact.id]: turn for turn in turns.values()}
-    return [merged[at] for at in sorted(merged)]
+    return merged
 
 
 def unfolded(hits: Iterable[Recollection]) -> list[Recollection]:
@@ -195,6 +205,9 @@ class Recalled:
         }
 
 
+_THAWED: Final = thawed(Recollection)
+
+
 def recalled_from(page: RecallPage) -> Recalled:
     """Return the result of a page. Each hit makes its fact when that is first used."""
     hits = [_unread(hit, page.context) for hit in page.hits]
@@ -204,14 +217,12 @@ def recalled_from(page: RecallPage) -> Recalled:
 
 
 def _unread(hit: RecallHit, context: Context | None) -> Recollection:
-    made, fill, value = object.__new__(Recollection), object.__setattr__, hit.fact
-    fill(made, "_stored", (hit.id, value, context))
-    fill(made, "score", hit.score / MILLION)
-    fill(made, "parts", {name: part / MILLION for name, part in hit.parts.items() if part})
-    fill(made, "dot", str(unpack_dot(hit.dot)) if value.get("claims") else value.get("dot", ""))
-    fill(made, "instead_of", hit.instead_of)
-    fill(made, "turns", ())
-    return made
+    value = hit.fact
+    dot = dot_text(hit.dot) if "claims" in value else value.get("dot", "")
+    made = _THAWED(None, hit.score / MILLION, None, dot, hit.instead_of)
+    del made.fact, made.parts
+    made._stored, made.__class__ = (hit, context), Recollection
+    return cast("Recollection", made)
 
 
 def note_on_backlog(behind: int) -> str:

@@ -36,7 +36,7 @@ MOST_CHANGES: Final = 8
 """The most facts that are shown with one outdated turn."""
 
 _MOST_LEARNED: Final = 64
-_ONE_WRITE_US: Final = 60_000_000
+ONE_WRITE_US: Final = 60_000_000
 """A claim that was written longer than this after its fact's creation is an update."""
 
 _VALUE: Final = re.compile(r"\d+(?:[.,]\d+)*|(?<=[\w,] )[A-Z]\w+")
@@ -187,7 +187,7 @@ def _is_corrected(key: str, fact: Value, turn: Value) -> bool:
     written_us: int = fact["recorded_at_us"]
     # An import writes both the turn and the fact again.
     first_us: int = max(fact.get("created_at_us", written_us), turn["recorded_at_us"])
-    return written_us - first_us > _ONE_WRITE_US
+    return written_us - first_us > ONE_WRITE_US
 
 
 def _is_echo(turn: Value, said: set[str], change: Change) -> bool:

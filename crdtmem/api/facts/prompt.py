@@ -24,13 +24,15 @@ from __future__ import annotations
 
 import json
 from bisect import bisect_right
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
+from itertools import starmap
 from numbers import Real
 from typing import Any, Final, NamedTuple, cast
 
 from crdtmem.api.facts.fact import Claim, Fact, began_us, one_line, until
-from crdtmem.api.facts.hits import Recalled, Recollection, folded, unfolded
+from crdtmem.api.facts.hits import Recalled, turn_groups
 from crdtmem.api.facts.outdated_turns import BY_EVIDENCE, changes_of
 from crdtmem.api.facts.quoting import quoted_name, quoted_note, quoted_text
 from crdtmem.api.facts.repetitions import same_groups
@@ -39,6 +41,7 @@ from crdtmem.api.facts.tokens import about_tokens, quarters_in, tokens_of
 from crdtmem.api.facts.trusted_answers import trusted_answers
 from crdtmem.api.taken_back import without_undone
 from crdtmem.common.older_pickles import reads_older_pickles
+from crdtmem.common.thawed import thawed
 from crdtmem.crdt.codec import plain
 from crdtmem.crdt.fact_ids import citation
 from crdtmem.crdt.streams.event import Event
@@ -67,6 +70,7 @@ REASONS: Final = {
 }
 """The reasons for which a prompt lacks a fact, with their descriptions for users."""
 
+_DAY_US: Final = 86_400_000_000
 _QUOTED_LETTERS: Final = 300
 _MOST_QUOTED: Final = 3
 """The most rivals, and the most replaced facts, in the line of a fact."""
@@ -94,6 +98,14 @@ class LeftOut:
     def as_value(self) -> dict[str, Any]:
         """Return the fields as a plain dict."""
         return {"id": self.id, "text": self.text, "reason": self.reason, "other_id": self.other_id}
+
+
+def left_out_of(rows: Iterable[Sequence[str]]) -> list[LeftOut]:
+    """Return a ``LeftOut`` for each row of its fields; a prompt has over a hundred."""
+    made = [*starmap(thawed(LeftOut), rows)]
+    for one in made:
+        one.__class__ = LeftOut
+    return made
 
 
 @reads_older_pickles
@@ -171,15 +183,26 @@ def assembled(
             hint="pass a number",
         )
     count = count if count is about_tokens else _checked(count)
-    # Each turn follows its fact, and so finds that line.
-    recalled = replace(recalled, hits=unfolded(folded(unfolded(recalled.hits))))
-    events = without_undone(events)
+    facts = [fact for hit in recalled.hits for fact in (hit.fact, *hit.turns)]
+    return assembled_from(facts, recalled, budget_tokens, count, without_undone(events))
+
+
+def assembled_from(
+    facts: Sequence[Fact],
+    recalled: Recalled,
+    budget_tokens: int,
+    count: Callable[[str], int] = about_tokens,
+    events: Sequence[Event] = (),
+) -> Assembled:
+    """Do as ``assembled`` for some facts in place of the hits, with checked arguments."""
     recent = _recent_event_lines(events, budget_tokens // 2, count)
-    hits = {hit.fact.id: hit.fact for hit in recalled.hits}
+    # Each turn follows its fact, and so finds that line.
+    hits = {facts[at].id: facts[at] for group in turn_groups(facts).values() for at in group}
     holders = holders_among(hits)
     order = _in_order_of_lines(hits, holders)
-    draft = _Draft(order, recent, budget_tokens, count, same_groups(hits.values()))
-    for name in _in_order_of_offers(order, holders, recalled.hits, recalled.trusted):
+    judged = [fact for fact in hits.values() if fact.verdicts]
+    draft = _Draft(order, recent, budget_tokens, count, same_groups(judged))
+    for name in _in_order_of_offers(order, holders, [*hits.values()], recalled.trusted):
         if holders[name] == name:
             draft.offer(hits[name])
         else:
@@ -195,7 +218,7 @@ def assembled(
         "\n".join([*[line.text for line in lines], *recent]), draft.tokens,
         [line.fact for line in lines], recalled.context,
         len([one for one in left_out if one.reason == BUDGET]), draft.is_cut,
-        list(events[len(events) - len(recent) :]), quoted, [*left_out, *_filtered(recalled)],
+        list(events[len(events) - len(recent) :]), quoted, [*left_out, *_filtered(recalled, hits)],
         recalled.degraded,
     )  # fmt: skip
 
@@ -225,11 +248,10 @@ def places_in(prompt: Assembled) -> dict[str, str]:
     }
 
 
-def _filtered(recalled: Recalled) -> Iterator[LeftOut]:
+def _filtered(recalled: Recalled, hits: Mapping[str, Fact]) -> Iterator[LeftOut]:
     """Yield the facts that the filter has kept from replacing or contradicting a hit."""
     for name in recalled.filtered:
-        judged = (hit.fact for hit in recalled.hits)
-        related = [fact.id for fact in judged if any(v.fact_id == name for v in fact.verdicts)]
+        related = [one.id for one in hits.values() if any(v.fact_id == name for v in one.verdicts)]
         yield LeftOut(name, "", FILTER, related[0] if related else "")
 
 
@@ -305,7 +327,10 @@ def _in_order_of_lines(hits: Mapping[str, Fact], holders: Mapping[str, str]) -> 
         order.setdefault(fact.id)
 
     ranks = {name: at for at, name in enumerate(hits)}
-    for name in hits:
+    for name, fact in hits.items():
+        if not fact.verdicts:
+            order.setdefault(name)
+            continue
         place(hits[holders[name]])
         if ranks[name] < ranks[holders[name]]:
             order[name] = None
@@ -315,14 +340,14 @@ def _in_order_of_lines(hits: Mapping[str, Fact], holders: Mapping[str, str]) -> 
 def _in_order_of_offers(
     order: Sequence[str],
     holders: Mapping[str, str],
-    hits: Sequence[Recollection],
+    hits: Sequence[Fact],
     trusted: Sequence[str],
 ) -> list[str]:
     """Return ``order`` with each trusted answer before the first hit of lower trust."""
-    trusts = {hit.fact.id: hit.fact.trust for hit in hits}
     offers = [*order]
+    trusts = {fact.id: fact.trust for fact in hits} if trusted else {}
     for at in trusted_answers([*trusts.values()], [name in trusted for name in trusts]):
-        answer = hits[at].fact
+        answer = hits[at]
         name = holders[answer.id]
         lower = [one for one in offers[: offers.index(name)] if trusts[one] < answer.trust]
         if lower:
@@ -347,9 +372,14 @@ def _line(
     before: tuple[Fact, ...] = (),
     turns: tuple[Fact, ...] = (),
 ) -> _Line:
-    said = "".join([f"; {SPEAKERS[one.source]} said: {quoted_text(str(one))}" for one in turns])
-    text = f"- {quoted_text(str(fact))} ({_notes(fact, rivals, before)}{said})"
+    said = "".join([f"; {SPEAKERS[one.source]} said: {_quoted(one)}" for one in turns])
+    text = f"- {_quoted(fact)} ({_notes(fact, rivals, before)}{said})"
     return _Line(fact, rivals, before, turns, text)
+
+
+@once_per_fact
+def _quoted(fact: Fact) -> str:
+    return quoted_text(str(fact))
 
 
 @once_per_fact
@@ -367,7 +397,9 @@ def shortened(fact: Fact, tokens: int) -> Fact:
 
 def _other_claims(fact: Fact) -> tuple[Claim, ...]:
     """Return the claims that a resolver has passed over, although they have as much trust."""
-    claims = [one for one in fact.claims if fact.contested and one.trust >= fact.trust]
+    if not fact.contested:
+        return ()
+    claims = [one for one in fact.claims if one.trust >= fact.trust]
     other = {str(one): one for one in claims if str(one) != str(fact)}
     if len(other) > _MOST_QUOTED:
         from crdtmem.api.facts.claim_order import by_support
@@ -412,15 +444,18 @@ class _Draft:
 
     def offer(self, fact: Fact) -> None:
         """Add a fact that holds, or note why it is left out."""
-        equals = [one.fact_id for one in fact.verdicts if one.relation == SAME]
-        if equals:
-            equals += [one for one in self._said if self._groups[one] == self._groups[fact.id]]
-        if said := [one for one in equals if self._said.get(one, fact.trust - 1) >= fact.trust]:
+        if fact.verdicts and (said := self._said_equals(fact)):
             self.left_out[fact.id] = LeftOut(fact.id, str(fact), SAME, said[0])
         elif not (self._quote(fact) or self._take_line(fact) or self._take_cut(fact)):
             self.left_out[fact.id] = LeftOut(fact.id, str(fact), BUDGET)
             return
         self._said[fact.id] = fact.trust
+
+    def _said_equals(self, fact: Fact) -> list[str]:
+        """Return the facts in the text that are the same as a fact, and of at least its trust."""
+        if equals := [one.fact_id for one in fact.verdicts if one.relation == SAME]:
+            equals += [one for one in self._said if self._groups.get(one) == self._groups[fact.id]]
+        return [one for one in equals if self._said.get(one, fact.trust - 1) >= fact.trust]
 
     def offer_as_former(self, fact: Fact, holder: str) -> None:
         """Quote a replaced fact in the line of the fact that holds, if there is room."""
@@ -446,7 +481,7 @@ class _Draft:
 
     def _quote_as_rival(self, fact: Fact) -> bool:
         """Quote a fact in the line of a rival; return whether all of it stands there."""
-        if self.is_cut or fact.contested:
+        if self.is_cut or fact.contested or not fact.verdicts:
             return False
         for name in [name for name in fact.rivals if name in self._lines]:
             line = self._lines[name]
@@ -499,6 +534,8 @@ class _Draft:
 
 def _notes(fact: Fact, rivals: Sequence[Claim], before: Sequence[Fact]) -> str:
     """Return the brackets behind a fact: its origin and state, its rivals, and what it replaced."""
+    if not (fact.verdicts or rivals or before) and fact.object is None:
+        return _provenance_text(fact)
     notes = [_provenance_text(fact)]
     if fact.text is not None and fact.object is not None:
         # ``update`` may have changed the object alone.
@@ -521,17 +558,23 @@ def _cited(claim: Claim) -> tuple[str, str]:
     return quoted_note(said), _origin_text(claim, (quoted_name(claim.author),))
 
 
+@lru_cache(1_024)
+def _day_text(day: int) -> str:
+    return as_text(day * _DAY_US)[:10]
+
+
 def _origin_text(claim: Claim, authors: Sequence[str]) -> str:
     """Return the authors and the dates of a claim."""
-    when = as_text(began_us(claim))[:10]
+    when = _day_text(began_us(claim) // _DAY_US)
     return ", ".join((*filter(None, authors), when + until(claim)))
 
 
+@once_per_fact
 def _provenance_text(fact: Fact) -> str:
     """Return a line with a fact's authors, its dates, and ``contested`` if its claims differ."""
     contested = ", contested" if fact.contested else ""
-    authors = [*map(quoted_name, fact.authors)]
-    speakers = [f"{SPEAKERS[fact.source]} said"] if fact.source in SPEAKERS else authors
+    speaker = SPEAKERS.get(fact.source)
+    speakers = [f"{speaker} said"] if speaker else [*map(quoted_name, fact.authors)]
     return one_line(_origin_text(fact, speakers) + contested)
 
 

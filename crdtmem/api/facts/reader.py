@@ -387,7 +387,7 @@ class FactsRead:
         """Return the hits with each turn within its fact; search again if too few remain."""
         page, count = await self._backend.recall(self._space, query), query.count
         found = recalled_from(page)
-        if not any(hit.fact.get("source") in SPEAKERS for hit in page.hits):
+        if SPEAKERS.keys().isdisjoint([hit.fact.get("source") for hit in page.hits]):
             return found
         hits = folded(found.hits)
         if len(hits) < len(found.hits) == count < HITS_AT_MOST:
@@ -657,7 +657,9 @@ def _filter(where: Mapping[str, Any] | None) -> dict[str, Any]:
             f"a filter must be a dict, not a {type(where).__name__}",
             hint='pass a dict like {"predicate": "likes"}',
         )
-    wanted = plain_recursively(where or {})
+    if not where:
+        return {}
+    wanted = plain_recursively(where)
     return {name: _plain_times(name, condition) for name, condition in wanted.items()}
 
 

@@ -9,15 +9,17 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields, replace
 from functools import wraps
 from operator import attrgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 from crdtmem.api.facts.fact import Claim, Fact, Verdict
+from crdtmem.common.thawed import thawed
 from crdtmem.crdt.version_vector import Context
 
 T = TypeVar("T")
 
 _NAMES: Final = [one.name for one in fields(Fact)]
-_CHANGEABLE: Final = ("object", "metadata", "decision", "claims", "verdicts")
+_SELDOM_SET: Final = ("object", "decision", "claims", "verdicts")
+"""The fields beside ``metadata`` that may hold values which a caller can change."""
 _values_of: Final = attrgetter(*_NAMES)
 
 
@@ -47,28 +49,35 @@ def own_copy(fact: Fact, context: Context | None) -> Fact:
     """Return a shared fact as a plain one that was read at a context; any other fact unchanged."""
     if type(fact) is not SharedFact:
         return fact
-    value = dict(zip(_NAMES, _values_of(fact), strict=True), context=context)
-    for name in _CHANGEABLE:
-        if value[name] not in (None, ()):
-            value[name] = _copied(value[name])
-    return Fact.of(value)
+    own = thawed(Fact)(*_values_of(fact))
+    own.context, own.metadata = context, _copied(fact.metadata) if fact.metadata else {}
+    if not (fact.object is fact.decision is None and fact.claims == fact.verdicts == ()):
+        for name in _SELDOM_SET:
+            setattr(own, name, _copied(getattr(fact, name)))
+    own.__class__ = Fact
+    return cast("Fact", own)
 
 
 def own_fact(fact_id: str, value: Mapping[str, Any], context: Context | None) -> Fact:
     """Return the fact of a value that a cache may hold too."""
-    own = {**value, "id": fact_id, "context": context}
-    for name in _CHANGEABLE:
-        if name in value:
-            own[name] = _copied(value[name])
+    metadata = value.get("metadata")
+    own = {
+        **value,
+        "id": fact_id,
+        "context": context,
+        "metadata": _copied(metadata) if metadata else {},
+    }
+    if not value.keys().isdisjoint(_SELDOM_SET):
+        own |= {name: _copied(value[name]) for name in _SELDOM_SET if name in value}
     return Fact.of(own)
 
 
 def _copied(value: Any) -> Any:
     kind = type(value)
     if kind is dict:
-        return {name: _copied(item) for name, item in value.items()}
+        return {name: item if type(item) is str else _copied(item) for name, item in value.items()}
     if kind is list or kind is tuple:
-        return kind(map(_copied, value))
+        return kind([item if type(item) is str else _copied(item) for item in value])
     if kind is Verdict and value.claim.object is not None:
         return replace(value, claim=_copied(value.claim))
     return replace(value, object=_copied(value.object)) if kind is Claim else value

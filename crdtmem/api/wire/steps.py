@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from crdtmem.api.facts.fact import Claim, Fact, Verdict
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
-from crdtmem.api.facts.prompt import Assembled, LeftOut
+from crdtmem.api.facts.prompt import Assembled, left_out_of
 from crdtmem.api.facts.turn_step import PromptRequest, Step, StepOutcome
 from crdtmem.api.wire.values import checked, decode_context, encode_context, require
 from crdtmem.crdt.codec import thaw
@@ -174,7 +174,7 @@ _CONTEXT: Final = (_flat, lru_cache(1)(decode_context))
 """The facts of a prompt mostly have the same context."""
 _LEFT_OUT: Final = (
     lambda hits: tuple(map(attrgetter("id", "text", "reason", "other_id"), hits)),
-    lambda rows: [LeftOut(*row[:4]) for row in rows],
+    lambda rows: left_out_of([row[:4] for row in rows]),
 )
 _CLAIM: Final = _Record(Claim, object=_VALUE)
 _VERDICT: Final = _Record(Verdict, claim=(_CLAIM.encode, _CLAIM.decode))

@@ -36,6 +36,7 @@ from crdtmem.crdt.entries import (
     Field,
     FieldSlots,
     as_siblings,
+    dot_text,
     unpack_dot,
 )
 from crdtmem.crdt.fact_ids import is_id_of_statement, is_same_statement, normalised
@@ -549,14 +550,14 @@ def _differ(entries: tuple[Entry, ...]) -> bool:
 
 def with_provenance(claim: Mapping[str, Any], entry: Entry) -> dict[str, Any]:
     """Return a copy of a claim with the author, origin, time and certainty of its entry."""
-    stamp = entry[2]
+    stamp, dot = entry[2], first_dot(entry)
     said = {
         **claim,
         "author": stamp.author,
         "region": stamp.region,
         "recorded_at_us": stamp.recorded_us,
         "trust": stamp.trust,
-        "dot": str(unpack_dot(first_dot(entry))),
+        "dot": dot_text(dot),
     }
     # A resolver may have put a list in place of the text.
     if claim is not entry[1] or not claim.keys() <= _SCALAR_NAMES:

@@ -24,6 +24,7 @@ from numpy.typing import NDArray
 
 from crdtmem.recall.embedders.base import FunctionEmbedder
 from crdtmem.recall.embedders.static_files import TOKENIZER, WEIGHTS, model_files
+from crdtmem.recall.vectors import Rows, quantised_row
 
 _CACHED_WORDS: Final = 65_536
 _LONGEST_WORD: Final = 100  # characters; longer runs are no words, and slow to tokenize
@@ -78,12 +79,20 @@ class StaticEmbedder(FunctionEmbedder):
         """Return the sum of each text's token vectors, which has the direction of their average."""
         sums = np.zeros((len(texts), self.dimensions), np.int64)
         for at, text in enumerate(texts):
-            words = text.split()
-            if len(text) > _LONGEST_WORD:
-                words = [word[:_LONGEST_WORD] for word in words]
-            tokens = list(chain.from_iterable(map(self._tokens, words)))
-            np.add.reduce(self._table.take(tokens, 0), 0, dtype=np.int64, out=sums[at])
+            sums[at] = self._sum(text)
         return sums
+
+    def _sum(self, text: str) -> NDArray[np.int64]:
+        words = text.split()
+        if len(text) > _LONGEST_WORD:
+            words = [word[:_LONGEST_WORD] for word in words]
+        tokens = list(chain.from_iterable(map(self._tokens, words)))
+        summed: NDArray[np.int64] = np.add.reduce(self._table.take(tokens, 0), 0, dtype=np.int64)
+        return summed
+
+    def row_of(self, question: str) -> Rows | None:
+        """Return the row that ``embed`` gives a question. This model never fails."""
+        return quantised_row(self._sum(question))
 
 
 class HashedEmbedder(FunctionEmbedder):

@@ -460,6 +460,8 @@ class UserSpaces:
             return lambda key: united((in_main.get(key), own[key])) if key in own else None
         if scopes is not None and "user" in scopes:
             own = slots(user_space(main_space, scopes["user"]))
+            if not in_main:
+                return own.get
             return lambda key: united((in_main.get(key), own.get(key)))
         return lambda key: united(
             [in_main.get(key), *[slots(one).get(key) for one in self.candidates(main_space, key)]]

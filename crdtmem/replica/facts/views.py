@@ -14,7 +14,7 @@ from crdtmem.crdt.datatypes.fact import (
     tags_of,
 )
 from crdtmem.crdt.entries import CONFIDENCE, EVIDENCE, SUBJECTS, Entry, Slot, as_siblings, as_slot
-from crdtmem.crdt.moves import first_position, without_pending
+from crdtmem.crdt.moves import MOVING, first_dot, first_position, without_pending
 from crdtmem.crdt.text.spelling import is_within
 from crdtmem.crdt.verdicts import COMPATIBLE, HIDDEN, Rulings, may_conflict, other_of
 from crdtmem.replica.facts.rows import INDEXED
@@ -172,6 +172,17 @@ class FactViews:
         place = without_pending(self._find(key))
         entries = self._claimed(None if place is None else place.get(CLAIM))
         return FactView(key, place, entries, self._reader, self) if entries else None
+
+    def stored(self, key: str) -> tuple[dict[str, Any], tuple[int, ...]] | None:
+        """Return ``FactView.stored`` with the first dots of the claims; ``None`` as ``of`` does."""
+        place, scopes = self._find(key), self._scopes
+        entry = None if place is None or MOVING in place else place.get(CLAIM)
+        if type(entry) is tuple and (scopes is None or is_within(scopes, entry[1])):
+            # A single claim needs no view.
+            value = _FACT.value(place, self._reader)
+            return None if value is None else (value, (first_dot(entry),))
+        view = self.of(key)
+        return None if view is None else (view.stored(), tuple(map(first_dot, view.claims)))
 
     @property
     def rulings(self) -> Rulings:

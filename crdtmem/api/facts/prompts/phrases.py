@@ -56,6 +56,8 @@ def topic_words(text: str, *ignored: Purpose) -> int:
 
 
 def _folded(text: str) -> str:
+    if text.isascii():
+        return " ".join(text.lower().replace("'", "").replace("-", " ").split())
     bare = _IGNORED.sub("", unicodedata.normalize("NFD", searchable(text)))
     return " ".join(unicodedata.normalize("NFC", bare).replace("-", " ").split())
 

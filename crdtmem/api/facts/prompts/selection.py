@@ -19,7 +19,7 @@ from itertools import chain, zip_longest
 from typing import Final, NamedTuple
 
 from crdtmem.api.facts.fact import Fact, began_us, one_line
-from crdtmem.api.facts.hits import Recalled, Recollection
+from crdtmem.api.facts.hits import Recalled
 from crdtmem.api.facts.kinds import ALWAYS, stored_kind
 from crdtmem.api.facts.outdated_turns import changes_of
 from crdtmem.api.facts.prompt import (
@@ -30,8 +30,9 @@ from crdtmem.api.facts.prompt import (
     Assembled,
     Holders,
     LeftOut,
-    assembled,
+    assembled_from,
     hiding_ending,
+    left_out_of,
     line_of,
     shortened,
 )
@@ -364,13 +365,11 @@ class _Selection:
 
     def _others(self, offered: set[str]) -> list[LeftOut]:
         """Account for the candidates that were not offered; most of them have not been read."""
-        others, texts = [], self._found.texts
-        for name in [name for name in self._ranks if name not in offered]:
-            if name in texts and name not in self._read:
-                others.append(LeftOut(name, texts[name], BUDGET))
-            elif (fact := self._uncut.get(name) or self._fact(name)) is not None:
-                others.append(self._left_out(fact))
-        return others
+        others, texts = [name for name in self._ranks if name not in offered], self._found.texts
+        unread = texts.keys() - self._read.keys()
+        read = self.read([name for name in others if name not in unread])
+        passed = left_out_of([(name, texts[name], BUDGET) for name in others if name in unread])
+        return [*[self._left_out(self._uncut.get(one.id, one)) for one in read], *passed]
 
     def prompt(self) -> Assembled:
         """Return the text of the selection; if no line fits, the beginning of the best fact."""
@@ -378,8 +377,8 @@ class _Selection:
         if not facts:
             best = self.standing[:1] or self.read(found.hits[:1])
             facts = [one for one in best if self.holds(one) and not self._needless(one)]
-        hits = [Recollection(one, 0, {}, one.dot) for one in facts]
-        prompt = assembled(Recalled(hits, found.context, 0, "", found.degraded), self._budget)
+        notes = Recalled([], found.context, 0, "", found.degraded)
+        prompt = assembled_from(facts, notes, self._budget)
         offered = {one.id for one in facts}
         left_out = [*prompt.left_out, *self._others(offered)]
         lacking = {one.id for one in left_out if one.reason == BUDGET}
