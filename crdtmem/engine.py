@@ -27,7 +27,7 @@ from crdtmem.coordination.tasks import TaskHome
 from crdtmem.crdt.batch import Batch, decode_batch
 from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.entries import SUBJECTS
-from crdtmem.crdt.features import FEATURES, TASK_SCHEDULING, WORKER_NAMES
+from crdtmem.crdt.features import FEATURES, PACKED_IDS, TASK_SCHEDULING, WORKER_NAMES
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.placement import shard_of_replica
 from crdtmem.crdt.snapshot import LATEST_ORDER, SnapshotHeader
@@ -107,6 +107,7 @@ class Engine:
         self.task_index = TaskIndex(self.replica.erased)
         # Whether a member may lack features of tasks, so that each write of tasks is checked.
         self._has_earlier_members = True
+        self.may_pack_ids = False
         account = None if self.node.account is None else Account.decode(self.node.account)
         self.reclaimer = Reclaimer(self.epoch, account)
         self.eraser = SubjectEraser(
@@ -416,6 +417,7 @@ class Engine:
             self.silence.members_changed(now_us)
             self.departure.note_system_change()
             self._has_earlier_members = bool(self.epoch.lacking((TASK_SCHEDULING, WORKER_NAMES)))
+            self._decide_on_packing()
         if self.sync.sessions:
             effects += self._dismiss_former_members(now_us)
         if self.retries.is_waiting:
@@ -462,8 +464,13 @@ class Engine:
         self._has_earlier_members = not self.epoch.members or bool(
             self.epoch.lacking((TASK_SCHEDULING, WORKER_NAMES))
         )
+        self._decide_on_packing()
         self.reclaimer.recover(self.state)
         self.eraser.recover()
+
+    def _decide_on_packing(self) -> None:
+        """Keep the store open to the release of each member, so that an upgrade can be undone."""
+        self.may_pack_ids = bool(self.epoch.members) and not self.epoch.lacking([PACKED_IDS])
 
     def _decide(self, now_us: int, published: Iterable[Batch] = ()) -> list[Effect]:
         """Submit the removals of erased entries, and the decisions about tasks and rights.

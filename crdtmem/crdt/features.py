@@ -118,6 +118,9 @@ AWAY_PREFIX: Final = "away:"
 FOLDED_TOKENS: Final = "folded-tokens"
 """Announced by members that read the marks of ``crdt.fold_index``."""
 
+PACKED_IDS: Final = "packed-ids"
+"""Announced by members that open a store with the rows of ``store.packed_ids``."""
+
 
 class Feature(NamedTuple):
     """A row of the table of features."""
@@ -199,6 +202,9 @@ _TOPIC_SETTINGS: Final = Trace(
 
 _NO_DATA: Final[Sequence[Trace]] = ()
 """The traces of a feature that only tells members what to expect of each other."""
+
+_IN_ROWS: Final[Sequence[Trace]] = ()
+"""The traces of a form of a store's rows, which no delta has: any version may join the cluster."""
 
 _IN_STAMPS: Final[Sequence[Trace]] = ()
 """The traces of prolongations, which may be in any table: the searches below read their stamps."""
@@ -299,6 +305,9 @@ FEATURE_TABLE: Final[Mapping[str, Feature]] = {
         "0.7.0",
         "keeps a silent short-lived member, decides about its tasks, and evicts without its vote",
         [_record(SYSTEM_SPACE, lambda key, _: key.startswith(AWAY_PREFIX))],
+    ),
+    PACKED_IDS: Feature(
+        "0.7.0", "opens a store in which the fact ids of an event's basis are packed", _IN_ROWS
     ),
 }
 """The features that this program reads, by name."""

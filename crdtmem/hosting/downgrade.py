@@ -1,4 +1,6 @@
-"""Hands a store back to release 0.4.0.
+"""Hands a store back to release 0.4.0, or to a later one.
+
+A store packs the ids in its rows unasked (``store.packed_ids``), so every downgrade unpacks them.
 
 Two calls of 0.4.0 store a later feature without asking for it: a claim with a worker's name, and a
 rule with a ``format``. A downgrade gives that data the form which the same call has in 0.4.0. It
@@ -21,7 +23,9 @@ from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import Entry, as_siblings
 from crdtmem.crdt.features import (
     KEY_AUTHOR,
+    PACKED_IDS,
     WORKER_NAMES,
+    later_than,
     used_features,
 )
 from crdtmem.crdt.policy import TASK_HANDOVER, TASK_RETENTION
@@ -36,7 +40,7 @@ from crdtmem.replica.subjects.derived_writes import DerivedWrite
 from crdtmem.replica.tasks import TASK_PREFIX, holder_of, latest_task
 from crdtmem.replica.transaction import Operation, Options, Transaction, WriteOptions
 from crdtmem.store import open_store
-from crdtmem.store.held_features import require_readable
+from crdtmem.store.held_features import LAST_WITHOUT_LIST, require_readable
 
 _REVERSIBLE: Final = frozenset({WORKER_NAMES, LENIENT_RULES, TASK_HANDOVER, TASK_RETENTION})
 """The features that 0.4.0 would misread only in live entries, and not in the log."""
@@ -45,23 +49,25 @@ _PASSES: Final = 5
 """The most passes over the tasks, since the home may end a lease or grant a claim meanwhile."""
 
 
-async def downgrade(url: str | Path) -> dict[str, Any]:
-    """Let 0.4.0 open a store that no process has open, and return a report.
+async def downgrade(url: str | Path, release: str = LAST_WITHOUT_LIST) -> dict[str, Any]:
+    """Let a release open a store that no process has open, and return a report.
 
-    The report counts the rewritten ``tasks`` and ``rules``. Raises ``ConditionFailed`` if 0.4.0
-    would misread the store, and ``StoreError``s.
+    The report counts the rewritten ``tasks`` and ``rules``. Raises ``ConditionFailed`` if the
+    release would misread the store, and ``StoreError``s.
     """
     # Unlike a writer, a reader creates no store at a mistyped path.
     with closing(open_store(url, read_only=True)) as store:
-        cleared, where = store.features & _REVERSIBLE, store.where
-        require_readable(store.features - cleared, where)
+        cleared, where = frozenset(later_than(release, store.features & _REVERSIBLE)), store.where
+        require_readable(store.features - cleared - {PACKED_IDS}, where, release)
     tasks = rules = 0
     if cleared:
         async with Memory.open(url, archive=os.environ.get("CRDTMEM_ARCHIVE", "")) as memory:
             require_readable(_requested_features(memory.engine.state), where)
             tasks, rules = await _rewrite_tasks(memory), await _rewrite_rules(memory)
     with closing(open_store(url)) as store:
-        store.downgrade(cleared)
+        store.unpack_ids()
+        if release == LAST_WITHOUT_LIST:
+            store.downgrade(cleared)
     return {"store": store.url, "features": sorted(store.features), "tasks": tasks, "rules": rules}
 
 

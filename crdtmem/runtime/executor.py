@@ -24,7 +24,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.batch import Batch, SpaceName
-from crdtmem.crdt.features import features_in, unread_features
+from crdtmem.crdt.features import PACKED_IDS, features_in, unread_features
 from crdtmem.crdt.hybrid_clock import SteadyClock
 from crdtmem.crdt.streams.event import event_rows
 from crdtmem.crdt.table import Table
@@ -39,6 +39,7 @@ from crdtmem.runtime.commit_pace import CommitPace
 from crdtmem.runtime.histogram import Histogram
 from crdtmem.runtime.holes import open_hole
 from crdtmem.store import LogRecord, Store
+from crdtmem.store.packed_ids import lists_ids
 from crdtmem.store.streams.archive import Archive
 from crdtmem.store.streams.table import EventTable
 
@@ -578,7 +579,7 @@ class Executor(ABC):
     def _write(self, flight: Flight, arrived_at_us: int) -> None:
         began_us = self.elapsed_us()
         try:
-            write_flight(self.store, flight, arrived_at_us)
+            write_flight(self.store, flight, arrived_at_us, may_pack_ids=self.engine.may_pack_ids)
         finally:
             self._pace.note(self.elapsed_us() - began_us)
 
@@ -766,8 +767,13 @@ def answer(reply: Reply) -> None:
         ticket.set_result(reply.result)
 
 
-def write_flight(store: Store, flight: Flight, arrived_at_us: int) -> None:
-    """Make a flight durable: one transaction, one fsync. Raises ``StoreError``s."""
+def write_flight(
+    store: Store, flight: Flight, arrived_at_us: int, *, may_pack_ids: bool = False
+) -> None:
+    """Make a flight durable: one transaction, one fsync. Raises ``StoreError``s.
+
+    With ``may_pack_ids``, the first event that lists fact ids lets the store pack all later ones.
+    """
     if flight.batches:
         store.append(
             [
@@ -786,6 +792,9 @@ def write_flight(store: Store, flight: Flight, arrived_at_us: int) -> None:
         store.change_events(partial(EventTable.insert, rows=rows))
     noted = store.features
     features = features_in(flight.batches, noted)
+    may_begin_packing = rows and may_pack_ids and PACKED_IDS not in noted
+    if may_begin_packing and lists_ids(b"".join([row.data for row in rows])):
+        features |= {PACKED_IDS}
     if flight.installation is not None:
         open_hole(store, flight.overlay.state.vector, flight.vector, arrived_at_us)
         store.append_markers(flight.markers, arrived_at_us=arrived_at_us)

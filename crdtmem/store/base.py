@@ -220,6 +220,12 @@ class Store(Protocol):
         ``ConditionFailed`` if the store has another feature that 0.4.0 lacks.
         """
 
+    def unpack_ids(self) -> None:
+        """Remove the feature ``packed-ids`` and its form of rows, durably, until it is noted again.
+
+        After a crash in between, the store still lists the feature and reads both forms.
+        """
+
     def append(self, records: Sequence[LogRecord], *, arrived_at_us: int) -> None:
         """Add batches to the open transaction, all or none.
 

@@ -90,11 +90,11 @@ def read_held(metadata: Mapping[str, bytes], where: str) -> HeldFeatures:
     return held
 
 
-def require_readable(features: Iterable[str], where: str) -> None:
-    """Raise ``ConditionFailed`` if 0.4.0 lacks one of the features of a store."""
-    if later := later_than(LAST_WITHOUT_LIST, features):
+def require_readable(features: Iterable[str], where: str, release: str = LAST_WITHOUT_LIST) -> None:
+    """Raise ``ConditionFailed`` if a release lacks one of the features of a store."""
+    if later := later_than(release, features):
         raise ConditionFailed(
-            f"{where} holds data that {LAST_WITHOUT_LIST} would misread: {', '.join(later)}",
+            f"{where} holds data that {release} would misread: {', '.join(later)}",
             hint="if a policy or a rule has such a setting, remove it; otherwise restore a backup "
             "from before the upgrade",
             features=later,

@@ -16,6 +16,7 @@ from dataclasses import replace
 from hashlib import blake2b
 from typing import TypeVar
 
+from crdtmem.crdt.features import PACKED_IDS
 from crdtmem.errors import Closed, InvalidValue, StoreError, StoreLocked
 from crdtmem.store.base import (
     KIND_BATCH,
@@ -174,6 +175,11 @@ class MemoryStore(StoreEngine):
     def downgrade(self, cleared: frozenset[str] = frozenset()) -> None:
         """Do nothing: no other version opens a disk in memory."""
         self._require_writable()
+
+    def unpack_ids(self) -> None:
+        """Take the feature from the list: a disk in memory packs no rows."""
+        self._require_writable()
+        self.disk.features -= {PACKED_IDS}
 
     def _commit(self) -> None:
         disk, pending = self.disk, self._pending

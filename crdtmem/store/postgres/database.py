@@ -31,7 +31,7 @@ from crdtmem.store.base import LogRecord
 from crdtmem.store.error_translation import ServerError
 from crdtmem.store.held_features import POSTGRES_FORMAT, postgres_format, read_held
 from crdtmem.store.postgres.connection import PostgresConnection
-from crdtmem.store.sql.database import INSERT, RECORD_COLUMNS, SqlDatabase, row_of
+from crdtmem.store.sql.database import INSERT, RECORD_COLUMNS, SqlDatabase
 from crdtmem.store.streams.table import EventTable
 
 UNSAMPLED: Final = (
@@ -201,7 +201,7 @@ class PostgresDatabase(SqlDatabase):
             self._table_id, self._server_start, self._is_standby = self.rows(_FALLBACK_IDENTITY)[0]
             self._server = self._value_if_permitted(_SERVER)
             self._timeline = None if self._is_standby else self._value_if_permitted(_TIMELINE)
-            self.events = PostgresEvents(self.connection)
+            self.events = PostgresEvents(self.connection, self.packs_ids)
             if not read_only:
                 with self.transaction():
                     self.events.index_operations()
@@ -342,7 +342,7 @@ class PostgresDatabase(SqlDatabase):
 
     def insert_records(self, records: Iterable[LogRecord]) -> None:
         """Insert records into the log, inside a transaction, by one statement."""
-        if columns := list(zip(*map(row_of, records), strict=True)):
+        if columns := list(zip(*map(self.row_of, records), strict=True)):
             *numbers, digests, datas = columns
             # Lists of plain numbers get the type of the smallest one.
             lists = [[Int8(number) for number in column] for column in numbers]
@@ -350,7 +350,7 @@ class PostgresDatabase(SqlDatabase):
 
     def commit_record(self, record: LogRecord) -> None:
         """Insert one record into the log, durably: the statement is a transaction by itself."""
-        self.connection.execute(INSERT, row_of(record))
+        self.connection.execute(INSERT, self.row_of(record))
 
     def sizes(self) -> dict[str, int]:
         """Return the bytes of the tables and their indexes, by kind."""

@@ -12,11 +12,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
+from crdtmem.crdt.features import PACKED_IDS
 from crdtmem.errors import StoreCorrupt
 from crdtmem.store.base import LogRecord
 from crdtmem.store.columns import signed, unsigned
 from crdtmem.store.held_features import HELD, HeldFeatures
 from crdtmem.store.open_transaction import seal_of
+from crdtmem.store.packed_ids import packed, unpacked
 from crdtmem.store.streams.table import EventTable
 
 BOOT = "store.boot"
@@ -30,6 +32,7 @@ RECORD_COLUMNS = (
 INSERT = f"INSERT INTO log({RECORD_COLUMNS}) VALUES (?,?,?,?,?,?,?,?,?)"
 
 _PAGE_BYTES = 1 << 20
+_UNPACKED_AT_ONCE = 512  # rows
 
 
 def typed(row: Sequence[Any], types: tuple[type, ...], what: str) -> Sequence[Any]:
@@ -45,27 +48,13 @@ def typed(row: Sequence[Any], types: tuple[type, ...], what: str) -> Sequence[An
     return row
 
 
-def row_of(record: LogRecord) -> tuple[Any, ...]:
-    """Return the values of ``RECORD_COLUMNS`` for a record, with its seal."""
-    return (
-        record.ordinal,
-        signed(record.replica),
-        record.first_sequence,
-        record.last_sequence,
-        record.arrived_at_us,
-        record.kind,
-        seal_of(record),
-        record.digest,
-        record.data,
-    )
-
-
 def record_of(row: Sequence[Any]) -> tuple[LogRecord, int]:
     """Return the record in a row of ``RECORD_COLUMNS``, and the seal to verify it with."""
     ordinal, replica, first, last, arrived_at_us, kind, seal, digest, data = row
     if not (isinstance(replica, int) and isinstance(data, bytes) and isinstance(seal, int)):
         # This record fails every verification, and so reports the damage at its ordinal.
         return LogRecord(0, 0, 0, b"", b"", ordinal, 0, kind), -1
+    data = unpacked(data)
     record = LogRecord(unsigned(replica), first, last, digest, data, ordinal, arrived_at_us, kind)
     return record, seal
 
@@ -176,9 +165,46 @@ class SqlDatabase(ABC):
             cursor.close()
         return page
 
+    def packs_ids(self) -> bool:
+        """Return whether new rows are packed: only once the list of features durably says so."""
+        return PACKED_IDS in self.held.names
+
+    def stored(self, data: bytes) -> bytes:
+        """Return the data of a record as its row holds it."""
+        return packed(data) if self.packs_ids() else data
+
+    def row_of(self, record: LogRecord) -> tuple[Any, ...]:
+        """Return the values of ``RECORD_COLUMNS`` for a record, with its seal."""
+        return (
+            record.ordinal,
+            signed(record.replica),
+            record.first_sequence,
+            record.last_sequence,
+            record.arrived_at_us,
+            record.kind,
+            seal_of(record),
+            record.digest,
+            self.stored(record.data),
+        )
+
+    def unpack_ids(self) -> Iterator[None]:
+        """Give all packed rows their original data, in slices. Their checksums stay valid."""
+        keys = {"log": "ordinal", "quarantine": "id"}
+        if self.events.exists:
+            keys["event"] = "position"
+        for table, key in keys.items():
+            change = f"UPDATE {table} SET data = ? WHERE {key} = ?"
+            for page in self.pages(f"{key}, data", table, key, 0, _UNPACKED_AT_ONCE):
+                rows = [(whole, name) for name, data in page if (whole := unpacked(data)) != data]
+                if rows:
+                    size = sum([len(data) for data, _ in rows])
+                    with self.transaction(durable=False, payload_bytes=size):
+                        self.connection.executemany(change, rows)
+                    yield
+
     def insert_records(self, records: Iterable[LogRecord]) -> None:
         """Insert records into the log, inside a transaction."""
-        self.connection.executemany(INSERT, map(row_of, records))
+        self.connection.executemany(INSERT, map(self.row_of, records))
 
     def put_metadata(self, items: Iterable[tuple[str, bytes | None]]) -> None:
         """Set or delete rows of the metadata table, inside a transaction."""

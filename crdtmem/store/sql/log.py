@@ -161,7 +161,10 @@ class SqlLog:
         with database.transaction(durable=False, payload_bytes=size):
             database.connection.executemany(
                 "UPDATE log SET digest = ?, seal = ?, data = ? WHERE ordinal = ?",
-                [(each.digest, seal_of(each), each.data, each.ordinal) for each in changed],
+                [
+                    (each.digest, seal_of(each), database.stored(each.data), each.ordinal)
+                    for each in changed
+                ],
             )
 
     def counts(self) -> tuple[int, int, int]:

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import TypeVar
 
+from crdtmem.crdt.features import PACKED_IDS
 from crdtmem.errors import InvalidValue, StoreError, StoreFull, StoreReadOnly
 from crdtmem.store.base import (
     RESERVED_PREFIX,
@@ -123,6 +124,19 @@ class SqlStore(StoreEngine):
         require_readable(held.names, self.where)
         with self._guard("lowering the format"), self._database.transaction():
             self._database.put_features(held)
+        self._database.held = held
+
+    def unpack_ids(self) -> None:
+        """Give all packed rows their original data, then take the feature from the list."""
+        self._require_writable()
+        if PACKED_IDS not in self.features:
+            return
+        held = self._database.held._replace(names=self.features - {PACKED_IDS})
+        with self._guard("unpacking ids"):
+            for _ in self._database.unpack_ids():
+                self._settle()
+            with self._database.transaction():
+                self._database.put_features(held)
         self._database.held = held
 
     @abstractmethod

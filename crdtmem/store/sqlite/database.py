@@ -28,7 +28,7 @@ from pathlib import Path
 from crdtmem.errors import StoreCorrupt, StoreFailed, StoreReadOnly, StoreVersion
 from crdtmem.store.base import LogRecord
 from crdtmem.store.held_features import SQLITE_FORMAT, read_held, sqlite_format
-from crdtmem.store.sql.database import INSERT, SqlDatabase, row_of
+from crdtmem.store.sql.database import INSERT, SqlDatabase
 from crdtmem.store.sqlite.connection import SqliteConnection
 from crdtmem.store.sqlite.remains import empty_wal, overwrite_gaps, pages_in
 from crdtmem.store.streams.table import FORMAT as EVENTS_FORMAT
@@ -129,7 +129,7 @@ class SqliteDatabase(SqlDatabase):
             self._check_application()
             self._migrate()
             self.held = read_held(self.get_metadata(), self.where)
-            self.events = EventTable(self.connection)
+            self.events = EventTable(self.connection, self.packs_ids)
             if not read_only:
                 with self.transaction():
                     self.events.upgrade()
@@ -218,7 +218,7 @@ class SqliteDatabase(SqlDatabase):
         """Insert one record into the log, durably: the statement is a transaction by itself."""
         if self._relaxed:
             self._set_durability(True)
-        self.connection.execute(INSERT, row_of(record))
+        self.connection.execute(INSERT, self.row_of(record))
         self.unsettled_bytes += len(record.data) + _COMMIT_OVERHEAD_BYTES
 
     @contextmanager

@@ -27,6 +27,7 @@ from crdtmem.crdt.operation_ids import fingerprint
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.streams.event import content_of, operation_of, order_of, time_of
 from crdtmem.store.columns import signed, unsigned
+from crdtmem.store.packed_ids import unpacked
 
 _CREATE: Final = (
     """CREATE TABLE event_operation(
@@ -155,7 +156,8 @@ class EventCopies:
         )
         operation = None
         with closing(self._connection.execute(find, (stream, replica, first))) as rows:
-            for sequence, data in rows:
+            for sequence, stored in rows:
+                data = unpacked(stored)
                 operation = operation or operation_of(data)
                 if not operation or operation_of(data) != operation:
                     return
@@ -229,7 +231,7 @@ class EventCopies:
             selected = set(wanted) if rows else ()
             for sequence, other, its_sequence, position, data in rows:
                 if sequence in selected:
-                    copy = Copy(unsigned(other), its_sequence, position, order_of(data))
+                    copy = Copy(unsigned(other), its_sequence, position, order_of(unpacked(data)))
                     found.setdefault((replica, sequence), []).append(copy)
         return found
 

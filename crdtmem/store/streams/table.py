@@ -46,6 +46,7 @@ from crdtmem.crdt.streams.event import (
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import StoreCorrupt
 from crdtmem.store.columns import SIGN, signed, unsigned
+from crdtmem.store.packed_ids import MARK, packed, unpacked
 from crdtmem.store.streams.copies import CANONICAL, Copy, EventCopies, Rank
 from crdtmem.store.streams.subjects import EventSubjects
 
@@ -112,12 +113,16 @@ _arrival_rank: Final[_Rank] = itemgetter(0)
 
 
 class EventTable:
-    """The events in one open database. Methods raise the errors of its library untranslated."""
+    """The events in one open database. Methods raise the errors of its library untranslated.
+
+    ``packs_ids`` tells whether new rows take the form of ``store.packed_ids``.
+    """
 
     _INDEX_TABLE_OPTIONS = " WITHOUT ROWID"
 
-    def __init__(self, connection: Any) -> None:
+    def __init__(self, connection: Any, packs_ids: Callable[[], bool] = lambda: False) -> None:
         self.connection = connection
+        self._packs_ids = packs_ids
         self._ids: dict[tuple[SpaceName, str], int] = {}
         self.exists = self._has_table("event")
         self._next = 1
@@ -179,8 +184,9 @@ class EventTable:
             values,
         )
         return [
-            EventRow(unpack(space), name, unsigned(replica), last, b"", "", "", operation_of(data))
+            EventRow(unpack(space), name, unsigned(replica), last, b"", "", "", operation)
             for space, name, replica, last, data in rows
+            for operation in [operation_of(unpacked(data))]
         ]
 
     def _operations_at(self, positions: Collection[int]) -> list[EventRow]:
@@ -337,8 +343,13 @@ class EventTable:
         if first is None:
             return {}, None
         last = min(self._value("SELECT max(position) FROM event"), first + _WALKED_AT_ONCE)
-        chosen = f"position BETWEEN ? AND ? {'' if every else 'AND substr(data, 1, 1) = ?'}"
-        return self._where(chosen, (first, last, *([] if every else [WITH_SUBJECTS]))), last
+        chosen = "position BETWEEN ? AND ?"
+        if every:
+            return self._where(chosen, (first, last)), last
+        # Only unpacking shows whether a packed row names subjects.
+        chosen += " AND substr(data, 1, 1) IN (?, ?)"
+        found = self._where(chosen, (first, last, WITH_SUBJECTS, MARK[:1]))
+        return {at: row for at, row in found.items() if row.data[:1] == WITH_SUBJECTS}, last
 
     def _where(self, condition: str, values: Sequence[Any]) -> dict[int, EventRow]:
         """Return the events for which a condition holds, by position."""
@@ -389,8 +400,8 @@ class EventTable:
         self.connection.executemany(
             "UPDATE event SET data = ?, seal = ? WHERE stream = ? AND replica = ? AND sequence = ?",
             [
-                (row.data, zlib.crc32(row.data), self._id(row.space, row.stream),
-                 signed(row.replica), row.sequence)
+                (packed(row.data) if self._packs_ids() else row.data, zlib.crc32(row.data),
+                 self._id(row.space, row.stream), signed(row.replica), row.sequence)
                 for row in rows
             ],
         )  # fmt: skip
@@ -438,13 +449,14 @@ class EventTable:
     def _insert(self, rows: Iterable[tuple[int, EventRow]]) -> None:
         """Insert rows at their positions; an event that is there already keeps its place."""
         values: list[Any] = []
+        packs_ids = self._packs_ids()
         for (space, name, replica), same in groupby(rows, _writer_of):
             stream, writer = self._id(space, name), signed(replica)
             for position, row in same:
                 data = row.data
                 # ``sqlite3`` searches an adapter for ``bytes`` and ``None``, which takes longer
                 # than this copy and the statement's ``NULLIF``.
-                blob = bytearray(data)
+                blob = bytearray(packed(data) if packs_ids else data)
                 values += position, stream, writer, row.sequence, zlib.crc32(data), blob, row.key
                 if data[:1] == WITH_SUBJECTS:
                     self._subjects.add(position, data)
@@ -532,7 +544,8 @@ class EventTable:
             self._value(last, (stream, replica, stable.get(unsigned(replica), 0)))
             for replica in self._replicas(stream)
         ]
-        return _canonical_rank, (max([order_of(data) for data in joined if data], default=-1) + 1,)
+        orders = [order_of(unpacked(data)) for data in joined if data]
+        return _canonical_rank, (max(orders, default=-1) + 1,)
 
     def _next_gap(
         self, stream: int, after: Mapping[int, int], through: Mapping[int, int] | None
@@ -719,7 +732,9 @@ class EventTable:
             given = stream, replica, after.get(name, 0), last
             rows += [self.connection.execute(find, (*given, one) if key else given) for one in keys]
         try:
-            yield rows[0] if len(rows) == 1 else merge(*rows, key=rank, reverse=newest_first)
+            yield _with_unpacked_data(
+                rows[0] if len(rows) == 1 else merge(*rows, key=rank, reverse=newest_first)
+            )
         finally:
             # An open cursor keeps a read transaction open, which blocks the store.
             for one in rows:
@@ -780,6 +795,13 @@ def _writer_of(positioned: tuple[int, EventRow]) -> tuple[SpaceName, str, int]:
     return row.space, row.stream, row.replica
 
 
+def _with_unpacked_data(rows: Iterable[_Row]) -> Iterator[_Row]:
+    """Yield rows with their original data; a row that is not packed costs no call."""
+    first = MARK[:1]
+    for row in rows:
+        yield (*row[:4], unpacked(row[4])) if row[4][:1] == first else row
+
+
 def _take(rows: Iterable[_Row], limit: int, limit_bytes: int) -> tuple[list[_Row], _Row | None]:
     """Return the first rows up to either limit, and the row that follows them."""
     rest, taken = iter(rows), []
@@ -804,7 +826,7 @@ def _all_checked(space: SpaceName, stream: str, rows: Sequence[_Row]) -> list[Ev
 
 def _checked(space: SpaceName, stream: str, row: Sequence[Any]) -> EventRow:
     _, stored, sequence, seal, data = row
-    replica = unsigned(stored)
+    replica, data = unsigned(stored), unpacked(data)
     if zlib.crc32(data) != seal:
         raise StoreCorrupt(
             f"event {replica:016x}:{sequence} of the stream {stream!r} fails its checksum",
@@ -814,7 +836,7 @@ def _checked(space: SpaceName, stream: str, row: Sequence[Any]) -> EventRow:
 
 
 def _canonical_rank(row: _Row) -> tuple[int, int, int]:
-    return order_of(row[4]), unsigned(row[1]), row[2]
+    return order_of(unpacked(row[4])), unsigned(row[1]), row[2]
 
 
 def _vector(packed: bytes) -> VersionVector:
