@@ -16,8 +16,8 @@ from crdtmem.crdt.features import PACKED_IDS
 from crdtmem.store import open_store
 from tests.compatibility.released_node import ReleasedNode, folder, unpacked
 from tests.compatibility.snapshot_joins import wait_for_equal_digests
-from tests.store.test_packed_ids import answer, packed_rows
 from tests.support.capabilities import needs
+from tests.support.packed_answers import answer, packed_rows
 from tests.support.processes import NodeProcess, crdtmem
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]

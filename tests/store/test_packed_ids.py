@@ -26,6 +26,7 @@ from crdtmem.store.packed_ids import MARK, packed, unpacked
 from crdtmem.store.sql.database import SqlDatabase
 from crdtmem.store.streams.table import EventTable
 from tests.store.streams.event_rows import LIMITS, SPACE, insert
+from tests.support.packed_answers import answer, packed_rows
 from tests.support.store_places import A, B, checkpoint, place_of, put
 from tests.support.waiting import wait_until
 
@@ -51,29 +52,6 @@ def event(replica: int, sequence: int, order: int, *about: str, operation: Any =
 def data_of_events(store: Store, **selected: Any) -> list[bytes]:
     read = partial(EventTable.read, space=SPACE, stream="calls", after={}, **LIMITS | selected)
     return [row.data for row in store.read_events(read).rows]
-
-
-def packed_rows(store: Store) -> list[int]:
-    """Return the number of packed rows in the log, the quarantine and the table of events."""
-
-    def count(table: EventTable) -> list[int]:
-        find = "SELECT count(*) FROM {} WHERE substr(data, 1, 4) = ?"
-        names = "log", "quarantine", "event"
-        return [table.connection.execute(find.format(one), (MARK,)).fetchone()[0] for one in names]
-
-    return store.read_events(count)
-
-
-def answer(memory: SyncMemory, user: str, times: int = 3) -> None:
-    """Give a user 30 facts, and publish some answers that are based on them."""
-    space = memory.session(about=[user]).space("app")
-    facts = space.facts.of(user=user)
-    for number in range(30):
-        facts.add(f"The user stayed in hotel {number}.", key=f"hotel {number}")
-    basis = facts.recall("Which hotel?", count=30)
-    assert len(basis.hits) == 30
-    for _ in range(times):
-        space.stream("answers").publish("Booked.", kind="answer", key=user, basis=basis)
 
 
 def downgrade(path: Path, *options: str) -> dict[str, Any]:
