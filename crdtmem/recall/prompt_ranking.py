@@ -11,6 +11,7 @@ is equal whether the columns were kept up to date, loaded or rebuilt.
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -176,7 +177,9 @@ class _Ranker:
         for (_, weight), match, pool, count in zip(
             questions, matches[1:], pools, counts[1:], strict=True
         ):
-            parts = self._index.parts(match, pool, self._weights)
+            # The guess of an update is dear, and too fine for a minor question.
+            weights = self._weights if weight >= MAJOR else replace(self._weights, update=0)
+            parts = self._index.parts(match, pool, weights)
             scores = parts.sum(axis=0)
             # Without a vector, only a word or a neighbour relates a text to the question.
             is_found = np.ones(len(rows), np.bool_) if match.has_vector else scores != parts[WEAK]

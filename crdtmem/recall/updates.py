@@ -62,7 +62,7 @@ _READ_TEXTS: Final = 50
 """The most later texts that are compared by their words with an earlier one."""
 
 _MANY_CANDIDATES: Final = 200
-"""Among more, it pays to drop beforehand those whose marks rule an update out."""
+"""Among more, it pays to drop beforehand those that cannot be updates."""
 
 _LEAD: Final = ONE // 1000
 """The margin by which an update outranks the text that it updates."""
@@ -163,11 +163,11 @@ def update_bonuses(
     }
     if not best:
         return {}
-    least = _least_close(min(lexical[ranks[: len(best)]].tolist()))
-    is_kept = lexical >= least if changed is None else (lexical >= least) | changed
     if len(slots) > _MANY_CANDIDATES:
-        is_kept &= catalogue.marks[slots] & (STATEMENT | CHANGE) != 0
-    if not (later := is_kept.nonzero()[0].tolist()):
+        is_kept = _possible_updates(catalogue, wanted, candidates, ranks[: len(best)])
+    else:
+        is_kept = lexical >= _least_close(min(lexical[ranks[: len(best)]].tolist()))
+    if not (later := (is_kept if changed is None else is_kept | changed).nonzero()[0].tolist()):
         return {}
     kept = [*dict.fromkeys([*best, *later])]
     updates = _Updates(catalogue, texts, wanted, candidates, np.array(kept))
@@ -177,6 +177,21 @@ def update_bonuses(
             lead = score + _LEAD if earlier == first else min(score + _LEAD, highest - 1)
             found[earlier] = kept[at], max(lead - int(scores[kept[at]]), 0)
     return found
+
+
+def _possible_updates(
+    catalogue: Catalogue, wanted: Wanted, candidates: Candidates, best: Slots
+) -> NDArray[np.bool_]:
+    """Return which candidates may update one of the ``best``, by their words, marks and times."""
+    marks, since_us = catalogue.marks[candidates.slots], catalogue.since_us[candidates.slots]
+    is_statement = marks & STATEMENT != 0
+    is_possible = is_statement & is_statement[best][:, None]
+    if wanted.present:
+        is_advice = (marks & (REPLY | STATEMENT) == REPLY) & wanted.people
+        is_possible |= (marks & CHANGE != 0) & ~is_advice
+    least = np.array([*map(_least_close, candidates.lexical[best].tolist())])
+    is_possible &= (candidates.lexical >= least[:, None]) & (since_us >= since_us[best][:, None])
+    return np.asarray(is_possible.any(axis=0))
 
 
 def _least_close(earlier: int) -> int:

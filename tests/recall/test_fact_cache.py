@@ -13,7 +13,7 @@ from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.crdt.pack_tables import pack_table
 from crdtmem.crdt.turns import USER_TURN
 from crdtmem.recall.fact_cache import FactCache
-from crdtmem.replica.facts.views import FactView
+from crdtmem.replica.facts.views import FactViews
 from tests.support.inside import run
 
 QUESTION = "Which locker does Alice have?"
@@ -34,6 +34,11 @@ def with_lockers(count, body):
     run(main)
 
 
+def cached(memory):
+    tables = memory.search_service.fact_cache._tables.values()
+    return [read for scopes in tables for read in scopes.values()]
+
+
 async def prompt_of(facts):
     return await facts.prompt(QUESTION, conversation="new", budget_tokens=300)
 
@@ -45,12 +50,12 @@ async def assert_prompt_equals_uncached(memory, facts):
     """
     while True:
         before = dict(memory.engine.state.vector.items())
-        cached = await prompt_of(facts)
+        kept = await prompt_of(facts)
         with patch.object(memory.search_service, "fact_cache", FactCache(0)):
             fresh = await prompt_of(facts)
         if dict(memory.engine.state.vector.items()) == before:
             break
-    assert cached == fresh
+    assert kept == fresh
 
 
 @pytest.mark.slow
@@ -78,10 +83,12 @@ def test_unchanged_chain_is_neither_read_nor_judged_again():
         for old, new in pairwise(ids):
             await facts.relate(new, "replaces", old)
         await prompt_of(facts)
-        (read,) = memory.search_service.fact_cache._scopes.values()
+        (read,) = cached(memory)
         first = read.rulings.computed
         await facts.add("Alice has a key for her locker.")
-        with patch.object(FactView, "stored", autospec=True, side_effect=FactView.stored) as reads:
+        with patch.object(
+            FactViews, "stored", autospec=True, side_effect=FactViews.stored
+        ) as reads:
             assert "key" in (await prompt_of(facts)).text
         assert reads.call_count == 1
         assert 0 < read.rulings.computed - first < 20 < first / 20
@@ -114,8 +121,7 @@ def test_expired_replacement_is_gone_from_the_verdict_of_a_cached_fact():
 def test_erasure_leaves_no_text_in_the_cache():
     async def body(memory, facts, ids):
         def held():
-            scopes = memory.search_service.fact_cache._scopes.values()
-            return repr([(one.rulings._facts, one.rulings._results) for one in scopes])
+            return repr([(one.rulings._facts, one.rulings._results) for one in cached(memory)])
 
         await facts.relate(ids[1], "replaces", ids[0])
         await prompt_of(facts)

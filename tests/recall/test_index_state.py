@@ -1,18 +1,18 @@
-"""Tests that filters, term lists and cosines which an index keeps follow the changes of facts."""
+"""Tests that the labels, postings and cosines which an index keeps follow the changes of facts."""
 
 from __future__ import annotations
 
 from random import Random
+from unittest.mock import patch
 
 import pytest
 
 from crdtmem import Memory
 from crdtmem.api.facts.kinds import KINDS, WISH, of_kind
 from crdtmem.crdt.turns import NO_TURNS, USER_TURN
-from crdtmem.recall import growing_list, small_texts, vector_index
-from crdtmem.recall.documents import Catalogue
-from crdtmem.recall.index_state import FollowedIndex
+from crdtmem.recall import vector_index
 from crdtmem.recall.query_terms import question_words
+from crdtmem.replica.facts.index import FactIndex
 from tests.support.inside import run
 from tests.support.waiting import eventually, set_clock_ahead
 
@@ -35,10 +35,7 @@ async def found(facts, where):
 
 @pytest.mark.slow
 def test_used_index_answers_like_a_new_one_that_tests_each_fact(monkeypatch):
-    monkeypatch.setattr(growing_list, "_KEPT_LENGTHS", range(1, 100))
     monkeypatch.setattr(vector_index, "_FEWEST_KEPT", 1)
-    monkeypatch.setattr(small_texts, "_ALWAYS_SCANNED_BYTES", 0)
-    monkeypatch.setattr(small_texts, "_SCANS_PER_LISTING", 0)
     draw, filters = Random(1), [NO_TURNS, {**NO_TURNS, **of_kind(WISH)}]
 
     async def main():
@@ -59,24 +56,17 @@ def test_used_index_answers_like_a_new_one_that_tests_each_fact(monkeypatch):
     run(main)
 
 
-@pytest.mark.parametrize(("owner", "name"), [(FollowedIndex, "_dots"), (Catalogue, "_slots_of")])
-def test_filter_looks_up_only_the_facts_added_since_the_last_question(monkeypatch, owner, name):
-    monkeypatch.setattr(growing_list, "_KEPT_LENGTHS", range(1, 100))
-    looked_up, look_up = [], getattr(owner, name)
-
-    def counted(self, items):
-        looked_up.extend(items)
-        return look_up(self, items)
-
-    monkeypatch.setattr(owner, name, counted)
-
+def test_learners_filter_looks_at_no_fact_and_admits_the_same():
     async def main():
         async with Memory.open("memory:", tune_gc=False) as memory:
-            facts = memory.session(author="a").space("t").facts.of(user="alice")
-            for count in range(1, 11):
-                await facts.add(f"garden {count}")
-                assert len((await facts.recall("garden", count=20, where=NO_TURNS)).hits) == count
-            assert len(looked_up) == 10
+            facts, draw = memory.session(author="a").space("t").facts.of(user="alice"), Random(2)
+            for _ in range(20):
+                await write(facts, facts, draw)
+            asked = {"count": 50, "at_least": await memory.joined()}
+            tested = await facts.recall("garden", where={"AND": [NO_TURNS]}, **asked)
+            with patch.object(FactIndex, "matching_in", side_effect=AssertionError):
+                assert (await facts.recall("garden", where=NO_TURNS, **asked)).hits == tested.hits
+            assert 0 < len(tested) < await facts.count()
 
     run(main)
 

@@ -18,7 +18,7 @@ from crdtmem.recall.cues import OWN, PINNED, PREFERENCE, STATEMENT, WISH
 from crdtmem.recall.documents import ONE, SearchDocument
 from crdtmem.recall.lexical import LexicalIndex, Texts, word_weight
 from crdtmem.recall.query_terms import question_words
-from crdtmem.recall.small_texts import SmallTexts
+from crdtmem.recall.text_columns import TextColumns
 from tests.support.depth import examples
 
 WORDS = ["lake", "lakes", "boat", "cold", "swim", "the"]
@@ -252,8 +252,8 @@ _odd_texts = st.lists(st.sampled_from(_ODD) | st.text(max_size=3), max_size=6).m
 @given(st.lists(_odd_texts, max_size=8), st.sets(st.integers(0, 8)), _odd_texts)
 @example(["x y", "y x", "耀ed", "!"], set(), "x\u19b0y \u19b0 耀ed")
 @settings(max_examples=examples(60))
-def test_small_texts_score_as_sqlite_does(texts: list[str], gone: set[int], question: str) -> None:
-    large, small = filled(texts), SmallTexts()
+def test_text_columns_score_as_sqlite_does(texts: list[str], gone: set[int], question: str) -> None:
+    large, small = filled(texts), TextColumns()
     small.add(large.documents())
     assert scores(small, question, 9) == scores(large, question, 9)
     for index in (large, small):

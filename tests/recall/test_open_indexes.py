@@ -14,7 +14,7 @@ import pytest
 from crdtmem.api.facts import Facts
 from crdtmem.crdt.policy import Policy
 from crdtmem.memory import Memory
-from crdtmem.recall import index_scrubber, open_indexes, small_texts
+from crdtmem.recall import index_scrubber, open_indexes, text_columns
 from tests.recall.embedding_models import MODELS, TEXTS, blind, count_all_as_large, remember, told
 from tests.support.fact_samples import facts_of
 from tests.support.memories import file_contents, fresh_url, with_memory
@@ -235,7 +235,7 @@ def test_index_that_outgrows_memory_moves_into_files_with_equal_scores(
 
     url = f"sqlite:///{tmp_path}/m.db"
     with monkeypatch.context() as patched:
-        patched.setattr(small_texts, "SMALL_FACTS", 4)
+        patched.setattr(text_columns, "SMALL_FACTS", 4)
         with_memory(url, body)
     with_memory(url, body)
     assert _has(tmp_path, "thunder")
@@ -256,8 +256,8 @@ def test_only_tiny_index_of_quick_model_is_read_on_loop_while_thread_is_idle(
     case: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if case.endswith("texts"):
-        limit = "_TINY_TEXTS" if case == "many texts" else "_TINY_CHARACTERS"
-        monkeypatch.setattr(small_texts, limit, 0)
+        limit = "_QUICK_TEXTS" if case == "many texts" else "_QUICK_CHARACTERS"
+        monkeypatch.setattr(text_columns, limit, 0)
 
     async def body(memory: Memory) -> None:
         recall, may_end = memory.recall_indexer, threading.Event()

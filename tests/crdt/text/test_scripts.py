@@ -15,7 +15,7 @@ from crdtmem.crdt.text.scripts import as_indexed
 from crdtmem.recall.documents import SearchDocument
 from crdtmem.recall.lexical import LexicalIndex
 from crdtmem.recall.query_terms import QUESTION_PIECES, question_words
-from crdtmem.recall.small_texts import SmallTexts
+from crdtmem.recall.text_columns import TextColumns
 
 # Written by a model; no native speaker has checked them.
 ASKED = {
@@ -48,7 +48,7 @@ def _filled(texts):
     return texts
 
 
-@pytest.mark.parametrize("kind", [SmallTexts, LexicalIndex])
+@pytest.mark.parametrize("kind", [TextColumns, LexicalIndex])
 def test_text_is_found_by_a_word_of_its_script_until_it_is_removed(kind):
     texts = _filled(kind())
     for text, question in ASKED.items():

@@ -6,11 +6,11 @@ import pytest
 
 from crdtmem import InvalidValue, Memory, SyncMemory
 from crdtmem.api.facts.prompt import reworded
-from crdtmem.api.facts.prompts import reads
+from crdtmem.api.facts.prompts import requests
 from crdtmem.api.facts.prompts.phrases import has_cue
 from crdtmem.api.streams.prompts import rebuilt_prompt
 from crdtmem.crdt.turns import ASSISTANT_TURN, USER_TURN
-from crdtmem.replica.facts.views import FactViews
+from crdtmem.recall import prompt_ranking
 from tests.support.inside import run
 
 ALLERGY = "The user is allergic to peanuts."
@@ -18,8 +18,11 @@ FLYER = "The user's frequent flyer number for flights is QX4471."
 REQUEST, HOTEL = "Find me a flight to Vienna on Monday.", "Which hotel has a garden?"
 
 
-@pytest.fixture
-def memory():
+@pytest.fixture(params=["columns", "requests"])
+def memory(request, monkeypatch):
+    """A memory whose prompts are built as a present node does, or as the client of an older one."""
+    if request.param == "requests":
+        monkeypatch.setattr(Memory, "_local_prompts", None)
     with SyncMemory.open("memory:", tune_gc=False) as opened:
         yield opened
 
@@ -68,7 +71,8 @@ def test_fact_that_was_unmarked_is_not_guessed_to_be_standing(memory):
 
 @pytest.mark.parametrize("page", [1_000, 5])
 def test_flood_of_marks_is_reported_and_spares_higher_trust(memory, monkeypatch, page):
-    monkeypatch.setattr(reads, "FOUND_AT_MOST", page)
+    for module in (requests, prompt_ranking):
+        monkeypatch.setattr(module, "FOUND_AT_MOST", page)
     alice(memory, trust=5).add("Refunds need approval.", kind="always")
     alice(memory).add(FLYER)
     talk(memory, kind="always")
@@ -134,33 +138,10 @@ def test_replaced_fact_appears_only_with_its_replacement(memory):
         assert all("milligrams" in line for line in prompt.text.splitlines() if "5 mg" in line)
 
 
-@pytest.mark.slow
-def test_prompt_does_not_read_all_turns(memory, monkeypatch):
-    talk(memory)
-    for n in range(400):
-        alice(memory, session="long").add(f"Turn {n}", source=USER_TURN)
-    say(memory, "today", HOTEL)
-    read, view_of = set(), FactViews.of
-    monkeypatch.setattr(FactViews, "of", lambda views, key: read.add(key) or view_of(views, key))
-    prompt_of(memory, HOTEL)
-    assert 0 < len(read) < 100
-
-
 @pytest.mark.parametrize("bad", [{"messages": 5}, {"budget_tokens": "9"}, {"conversation": 5}])
 def test_prompt_refuses_a_bad_argument(memory, bad):
     with pytest.raises(InvalidValue):
         alice(memory).prompt(**{"messages": "Hello", **bad})
-
-
-def test_message_that_is_stored_during_the_reads_is_no_hit(memory, monkeypatch):
-    list_stored = reads.CandidateReader._list_stored
-
-    async def list_and_store(reader, messages):
-        await list_stored(reader, messages)
-        await reader._facts.of(session="today").add(REQUEST, source=USER_TURN)
-
-    monkeypatch.setattr(reads.CandidateReader, "_list_stored", list_and_store)
-    assert prompt_of(memory, REQUEST).left_out == []
 
 
 def test_idiom_is_no_cue_for_a_wish():

@@ -1,0 +1,163 @@
+"""Tests that saved columns spare the work of a rebuild, and keep no text that the memory has lost."""
+
+from __future__ import annotations
+
+import pytest
+
+from crdtmem import Memory, Policy
+from crdtmem.crdt.datatypes.fact import FactType
+from crdtmem.crdt.pack_tables import pack_table
+from crdtmem.crdt.user_spaces import user_space
+from crdtmem.recall import column_files, index_keeper, indexer, text_columns
+from crdtmem.recall.embedders.static import StaticEmbedder
+from tests.recall.embedding_models import Model, told
+from tests.support.inside import run
+from tests.support.waiting import eventually
+
+SECRET, QUESTION = "Alice takes zolpidem at night.", "What does Alice take?"
+OWN = user_space(("t",), "alice")
+
+
+@pytest.fixture
+def store(tmp_path, monkeypatch):
+    monkeypatch.setattr(index_keeper, "_FEWEST_SAVED_TEXTS", 3)
+    return Store(tmp_path, monkeypatch)
+
+
+class Store:
+    """A store with the facts of two users, and the texts that the default model has embedded."""
+
+    def __init__(self, folder, monkeypatch):
+        self.folder, self.embedded, self.model = folder, [], None
+        embed = StaticEmbedder.embed
+        monkeypatch.setattr(
+            StaticEmbedder, "embed", lambda *given: self.embedded.extend(given[1]) or embed(*given)
+        )
+
+    def use(self, body):
+        async def main():
+            async with Memory.open(f"sqlite:///{self.folder}/m.db", tune_gc=False) as memory:
+                if self.model:
+                    self.model.used_by(memory)
+                return await body(memory, memory.space("t").facts.of(user="alice"))
+
+        return run(main)
+
+    async def fill(self, memory, facts):
+        await memory.space("t").set_policy(Policy(facts_per_user=True))
+        for user in ("alice", "bob"):
+            own = memory.session(author="carol").space("t").facts.of(user=user)
+            for number in range(20):
+                await own.add(f"{user} has locker {number}.")
+        await memory.space("t").facts.of(user="alice").add(SECRET, key="secret", about=["dave"])
+        await memory.space("t").facts.of(user="bob").recall(QUESTION)
+        return await ask(memory, facts)
+
+    def files(self):
+        return [*(self.folder / "m.db-recall").glob("*/*")]
+
+    def has(self, word):
+        try:
+            return any(word.encode() in file.read_bytes() for file in self.files())
+        except FileNotFoundError:
+            return self.has(word)
+
+
+async def ask(_, facts):
+    return told(await facts.recall(QUESTION))
+
+
+async def pack(memory):
+    """Let Alice be idle until her table is packed and her index closed."""
+    assert pack_table(memory.engine.state.table(OWN, FactType.code))
+    memory.recall_indexer._close_idle(memory.now_us() + 1)
+    await eventually(lambda: not memory.recall_indexer.is_open(OWN), "a closed index")
+    async with memory.recall_indexer._opening:
+        pass
+
+
+def test_returning_user_gets_equal_hits_and_only_new_texts_are_embedded(store):
+    async def body(memory, facts):
+        first = await store.fill(memory, facts)
+        await pack(memory)
+        assert store.has("zolpidem")
+        store.embedded.clear()
+        assert await ask(memory, facts) == first
+        await pack(memory)
+        await facts.add("Alice takes the train.")
+        assert "Alice takes the train." in [text for text, *_ in await ask(memory, facts)]
+        assert store.embedded == ["Alice takes the train."]
+
+    store.use(body)
+
+
+@pytest.mark.parametrize("state", ["packed", "returned", "restarted"])
+@pytest.mark.parametrize("costly", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("loss", ["erasure", "author", "delete"])
+def test_removed_text_leaves_the_saved_columns(store, monkeypatch, state, costly, loss):
+    word = "carol" if loss == "author" else "zolpidem"
+    if costly:
+        monkeypatch.setattr(indexer, "REBUILT_FACTS", 3)
+
+    async def lose(memory, facts):
+        assert store.has(word)
+        if loss == "delete":
+            await facts.delete(key="secret")
+            await eventually(lambda: not store.has(word), "files without the text")
+        else:
+            await memory.erase("carol" if loss == "author" else "dave", reason="asked")
+            await eventually(lambda: not store.has(word), "files without the erased")
+        assert any("locker" in text for text, *_ in await ask(memory, facts))
+
+    async def body(memory, facts):
+        await store.fill(memory, facts)
+        if state != "restarted":
+            await pack(memory)
+            if state == "returned":
+                await ask(memory, facts)
+            await lose(memory, facts)
+
+    store.use(body)
+    if state == "restarted":
+        store.use(lose)
+    assert not store.has(word)
+
+
+@pytest.mark.parametrize("fault", ["flipped", "cut", "empty", "other release"])
+def test_unusable_file_is_replaced_by_a_rebuild(store, monkeypatch, fault):
+    first = store.use(store.fill)
+    for file in [one for one in store.files() if one.name == "texts"]:
+        data = file.read_bytes()
+        spoiled = {"flipped": data.replace(b"locker", b"rocker"), "cut": data[:-9], "empty": b""}
+        file.write_bytes(spoiled.get(fault, data))
+    if fault == "other release":
+        monkeypatch.setattr(column_files, "__version__", "99.0.0")
+    store.embedded.clear()
+    assert store.use(ask) == first
+    assert SECRET in store.embedded
+
+
+def test_slow_model_embeds_nothing_again_after_a_deletion_took_the_columns(store):
+    async def delete(_, facts):
+        await facts.delete(key="secret")
+        await eventually(lambda: not store.has("zolpidem"), "files without the text")
+
+    store.model = Model()
+    store.use(store.fill)
+    store.use(delete)
+    store.model = Model()
+    assert store.use(ask)
+    assert not [text for text in store.model.texts if "locker" in text]
+
+
+def test_loaded_columns_that_outgrow_memory_move_into_a_database(store, monkeypatch):
+    async def grow(memory, facts):
+        await ask(memory, facts)
+        await facts.add("Alice takes the train.")
+        return await ask(memory, facts)
+
+    store.use(store.fill)
+    monkeypatch.setattr(text_columns, "SMALL_FACTS", 22)
+    grown = store.use(grow)
+    assert store.has("SQLite format")
+    assert store.use(ask) == grown
