@@ -9,10 +9,10 @@ server that refuses one question from one that refuses all.
 from __future__ import annotations
 
 import asyncio
-import json
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from http import HTTPStatus
+from json.encoder import encode_basestring
 from typing import Any, Final
 
 from crdtmem.common.callbacks import run_callback
@@ -43,9 +43,11 @@ _THOUGHTS: Final = re.compile(
 def quoted(text: object, most_characters: int) -> str:
     """Return the beginning of a text as a JSON string in which no special token is left."""
     valid = str(text)[:most_characters].encode("utf-8", "replace").decode()
-    return _TOKEN_START.sub(
-        lambda found: f"\\u{ord(found[0]):04x}", json.dumps(valid, ensure_ascii=False)
-    )
+    return _TOKEN_START.sub(_escaped, encode_basestring(valid))
+
+
+def _escaped(found: re.Match[str]) -> str:
+    return f"\\u{ord(found[0]):04x}"
 
 
 class ChatModel:

@@ -226,13 +226,11 @@ class ModelExtractor:
         """
         known, room = _fitting(known), _room_before(text)
         nearest = known[:NEAREST_FIRST]
-        questions = {
-            _question(text, at_us, before, known, room): known,
-            _question(text, at_us, before[-2:], nearest): nearest,
-            _question(text, at_us, (), nearest): nearest,
-        }
-        refusal = self._unreadable()
-        for question, shown in questions.items():
+        refusal, asked = self._unreadable(), set[str]()
+        for said, shown, most in (before, known, room), (before[-2:], nearest, 0), ((), nearest, 0):
+            if (question := _question(text, at_us, said, shown, most)) in asked:
+                continue
+            asked.add(question)
             try:
                 # Frameworks return an empty text for an answer that was blocked.
                 if answer := await self._complete(_INSTRUCTIONS, question):
