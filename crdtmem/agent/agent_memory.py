@@ -167,7 +167,7 @@ class AgentMemory:
         )
         link = MemoryLink(self._memory, options, self._work)
         self.parts = AgentParts(
-            options, link, OpenTurns(), PreferredAuthor(author), in_team, self._work.tasks
+            options, link, OpenTurns(), PreferredAuthor(author), in_team, self._work
         )
         """The collaborators that this object's conversations share."""
 

@@ -16,7 +16,7 @@ import atexit
 import logging
 import threading
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import cache, partial
 from typing import Any, Final
@@ -24,19 +24,22 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from crdtmem.agent.team_state import TeamState
 from crdtmem.api.jobs.job import start_task
+from crdtmem.api.session import Session
 from crdtmem.common.event_loops import running_loop
 from crdtmem.common.ownership import in_children
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.errors import (
     ConditionFailed,
     CrdtmemError,
+    Forbidden,
 )
 from crdtmem.learning.backlog import open_tasks
 from crdtmem.learning.counts import Learned
 from crdtmem.learning.extractor import Extractor
 from crdtmem.learning.failed_turns import failed_turns, has_failed
 from crdtmem.learning.learner import Learner
-from crdtmem.learning.turns import LEARNING
+from crdtmem.learning.own_turns import FreeSlot
+from crdtmem.learning.turns import LEARNING, StoredTurn
 from crdtmem.synchronous.reach import AdapterMemory, sync_method
 from crdtmem.teams.arbiter import arbitrate
 
@@ -49,6 +52,8 @@ _EXIT_S: Final = 10
 
 _MOST_ALIKE: Final = 4
 _RETIRING_MS: Final = 60_000
+
+StoreTurns = Callable[[FreeSlot | None], Awaitable[Sequence[StoredTurn]]]
 
 
 class BackgroundWork:
@@ -71,6 +76,7 @@ class BackgroundWork:
         self._team = team
         self._kind = (space, bool(groups), extractor is None, team and team.team.space)
         self._is_closed = False
+        self._may_claim = True
         self.counts = Learned()
         self.tasks: deque[tuple[SpaceName, str]] = deque(maxlen=_AWAITED_TASKS)
         """The tasks of the turns that were stored here or handed over, until they are awaited."""
@@ -117,6 +123,32 @@ class BackgroundWork:
             if age >= _MOST_ALIKE or former._retiring is not None:
                 del self._alike[former]
                 former._hand_over(self)
+
+    async def store(
+        self, session: Session, space: SpaceName, user: str, write: StoreTurns
+    ) -> Sequence[StoredTurn]:
+        """Call a function that stores one turn of a user, with the learner's free slot if any."""
+        if self._learner is None or not self._may_claim or self._stop.is_set():
+            return await write(None)
+        with self._learner.free_slot(session, space, user) as slot:
+            if slot is None:
+                return await write(None)
+            slot.on_learned = partial(self._drop_learned, space)
+            try:
+                stored = await write(slot)
+            except Forbidden as error:
+                _log.debug("a turn is stored again, with a task that waits: %s", error)
+            else:
+                slot.is_stored = bool(stored)
+                return stored
+        stored = await write(None)
+        self._may_claim = False  # The node knows this client by another author than the client.
+        return stored
+
+    def note_turn(self, turn_id: str) -> None:
+        """Tell the learner of a turn that is about to be stored."""
+        if self._learner is not None:
+            self._learner.own_writes.note_turn(turn_id)
 
     def _hand_over(self, successor: BackgroundWork) -> None:
         """End after the turns that are being learned; the successor waits for the other turns."""
@@ -184,13 +216,20 @@ class BackgroundWork:
         ends_s = clock.time() + timeout_ms / 1_000
         names, failed = [*self.tasks, *(self.old_tasks if spaces else ())], []
         self._has_dropped_tasks |= any(len(one) == one.maxlen for one in own)
+        slots = {} if self._learner is None else self._learner.own_slots()
         for space in spaces:
             tasks = memory.space(*space, LEARNING).tasks
             names += [(space, task.id) async for task in open_tasks(tasks)]
         for space, name in dict.fromkeys(names):
+            if (slot := slots.get((space, name))) is not None:
+                with suppress(TimeoutError):  # The task below then tells how far the turn has come.
+                    async with asyncio.timeout_at(ends_s):
+                        await slot.ended.wait()
+                if slot.is_learned:
+                    continue
             tasks = memory.space(*space, LEARNING).tasks
             left_ms = max(1, int((ends_s - clock.time()) * 1_000))
-            # A task is missing if its user was erased, or a week after it was done.
+            # A task is missing if its slot or an erasure deleted it, or a week after it was done.
             with suppress(ConditionFailed):
                 task = await tasks.wait(name, timeout_ms=left_ms)
                 if task.state in ("waiting", "claimed"):
@@ -209,6 +248,10 @@ class BackgroundWork:
         if is_lacking:
             _log.warning("a turn could not be learned: see failed_turns(), and call relearn()")
         return not is_lacking
+
+    def _drop_learned(self, space: SpaceName, name: str) -> None:
+        self._has_dropped_tasks |= len(self.tasks) == self.tasks.maxlen
+        self._drop(space, name)
 
     def _drop(self, space: SpaceName, name: str) -> None:
         for tasks in (self.tasks, self.old_tasks):

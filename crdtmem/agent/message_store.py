@@ -22,7 +22,8 @@ from crdtmem.learning.dated_writes import unless_erased
 from crdtmem.learning.edits import Edits, identified, may_return
 from crdtmem.learning.forget_requests import ForgetRequests, is_request
 from crdtmem.learning.message_steps import MessageSteps
-from crdtmem.learning.turns import parts_of, store_turns
+from crdtmem.learning.own_turns import FreeSlot
+from crdtmem.learning.turns import StoredTurn, parts_of, store_turns
 
 
 class MessageStore:
@@ -84,19 +85,24 @@ class MessageStore:
             return
         if mark and speaker.conversation:
             options["metadata"] = {MESSAGE: mark}
+        options |= {"learn": agent.options.learns, "note_turn": agent.work.note_turn}
         write = partial(store_turns, space=speaker.space, scopes=self._scopes)
-        store = partial(
-            steps.store if steps else write, parts=parts, learn=agent.options.learns, **options
-        )
+        store = partial(steps.store if steps else write, parts=parts, **options)
         # Undoing an agent must leave the user's own words.
         author = agent.author if message.role == USER else speaker.author
-        stored = await unless_erased(
-            session, message.at_us, lambda writer: author.write(writer, store)
-        )
+
+        async def store_for(slot: FreeSlot | None) -> list[StoredTurn]:
+            attempt = partial(author.write, call=partial(store, slot=slot))
+            return await unless_erased(session, message.at_us, attempt) or []
+
+        if message.role == USER and len(parts) == 1:
+            stored = await agent.work.store(session, speaker.space, speaker.user, store_for)
+        else:
+            stored = await store_for(None)
         if stored and message.role == USER:
             self._turns.take_edit(self._scopes, message)
             self._turns.note_deleted(self._scopes, mark, False)
-        for task in [one.task for one in stored or () if one.task is not None]:
+        for task in [one.task for one in stored if one.task is not None]:
             agent.tasks.append((speaker.space, task.id))
 
     async def store_transcript(self, said: list[Message], turn: OpenTurn | None) -> None:

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import NamedTuple, TypeVar
 
+from crdtmem.agent.background_work import BackgroundWork
 from crdtmem.agent.link import MemoryLink
 from crdtmem.agent.open_turns import OpenTurns, earliest
 from crdtmem.agent.options import AgentOptions
@@ -37,8 +38,12 @@ class AgentParts(NamedTuple):
     author: PreferredAuthor
     """The author of the users' messages, and of agents without a name."""
     team: TeamState | None
-    tasks: deque[tuple[SpaceName, str]]
-    """Gets the learning task of each stored turn, for ``wait_for_learning``."""
+    work: BackgroundWork
+
+    @property
+    def tasks(self) -> deque[tuple[SpaceName, str]]:
+        """Gets the learning task of each stored turn, for ``wait_for_learning``."""
+        return self.work.tasks
 
 
 class Participant:

@@ -31,6 +31,12 @@ MESSAGE: Final = "_message"
 RESENT: Final = "resent"
 """The judge of the ending that a reused id gives an earlier message."""
 
+LEARNING: Final = "learning"
+"""The subspace with the turns' tasks, where no worker of the program takes them."""
+
+FEED_LEASE: Final = "following "
+"""The prefix of the keys in that subspace that say which learner follows the changes."""
+
 LEARNED: Final = "_learned"
 """The metadata of a turn that lists the ``facts`` learned from it, and their ``digests``."""
 

@@ -92,6 +92,11 @@ def open_tasks(tasks: Tasks[Any]) -> AsyncIterator[Task]:
     return tasks_in(tasks, "waiting", "claimed", "waiting")
 
 
+async def claimed_tasks(tasks: Tasks[Any]) -> list[Task]:
+    """Return the tasks that workers hold."""
+    return [task async for task in tasks_in(tasks, "claimed")]
+
+
 class Backlog:
     """The open tasks of a queue."""
 
@@ -121,15 +126,15 @@ class Backlog:
         async for task in tasks_in(self._tasks, "waiting", after=self._last):
             is_old = lane_of(task).is_old
             if self._sizes[is_old] < _MOST_TASKS:
-                self._add(task)
+                self.add(task)
             elif not is_old:
                 break
             self._last = task.id
 
     async def _add_claimed(self) -> list[Task]:
-        claimed = [task async for task in tasks_in(self._tasks, "claimed")]
+        claimed = await claimed_tasks(self._tasks)
         for task in claimed:
-            self._add(task)
+            self.add(task)
         return claimed
 
     async def oldest(self, lane: Lane, avoided: Container[str]) -> Task | None:
@@ -184,7 +189,8 @@ class Backlog:
         """Return the home of a new turn's task, if the view has that task."""
         return self.by_lane.get(Lane(user), {}).get(name)
 
-    def _add(self, task: Task) -> None:
+    def add(self, task: Task) -> None:
+        """Add an open task."""
         homes = self.by_lane.setdefault(lane := lane_of(task), {})
         self._sizes[lane.is_old] += task.id not in homes
         homes[task.id] = task.home

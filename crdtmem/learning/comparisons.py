@@ -35,7 +35,9 @@ from crdtmem.learning.concurrent_facts import (
     Lesson,
     Lessons,
 )
+from crdtmem.learning.feed_lease import Following, Progress
 from crdtmem.learning.jobs import job_of
+from crdtmem.learning.own_writes import OwnWrites
 
 _log = logging.getLogger("crdtmem.learning")
 
@@ -63,20 +65,32 @@ class Comparer(Lessons, Protocol):
 
 @asynccontextmanager
 async def comparing(
-    session: Session, comparers: Mapping[SpaceName, Comparer]
-) -> AsyncIterator[None]:
-    """Compare the concurrent lessons of some spaces in the background, until the block ends."""
+    session: Session, comparers: Mapping[SpaceName, Comparer], own: OwnWrites
+) -> AsyncIterator[Following]:
+    """Work on the comparisons of some spaces in the background, until the block ends.
+
+    Yields the follower that finds the concurrent lessons.
+    """
     session, slots = session.session(author=""), asyncio.Semaphore(_CONCURRENCY)
-    finding = job_of(session, "search for concurrent facts", next(iter(comparers)), _log)
-    finders, tasks = [], []
+    queues, tasks = {}, []
     for space, comparer in comparers.items():
         job = job_of(session, "comparer", space, _log)
-        queue = _Queue(job, session, space, comparer, slots)
-        finders.append(ConcurrentFacts(session, space, comparer, queue.add, finding))
+        queue = queues[space] = _Queue(job, session, space, comparer, slots)
         tasks.append(asyncio.create_task(job.run(queue.work)))
-    tasks.append(asyncio.create_task(finding.run(FollowingFinders(finding, session, finders).run)))
+
+    @asynccontextmanager
+    async def finding(_is_taking_over: bool) -> AsyncIterator[Progress]:
+        job = job_of(session, "search for concurrent facts", next(iter(comparers)), _log)
+        finders = [
+            ConcurrentFacts(session, space, comparer, queues[space].add, job, own)
+            for space, comparer in comparers.items()
+        ]
+        following = FollowingFinders(job, session, finders)
+        async with running(asyncio.create_task(job.run(following.run))):
+            yield following
+
     async with running(*tasks):
-        yield
+        yield finding
 
 
 class _Queue:

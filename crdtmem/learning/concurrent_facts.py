@@ -11,7 +11,7 @@ merged, since neither covers the pairs across them; each alone is a valid place 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -30,10 +30,11 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, parse_dot
 from crdtmem.crdt.folds import awaited_context
 from crdtmem.crdt.text.spelling import composed
-from crdtmem.crdt.turns import NO_TURNS, text_digest
+from crdtmem.crdt.turns import NO_TURNS, SPEAKERS, text_digest
 from crdtmem.crdt.verdicts import other_of
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import InvalidToken
+from crdtmem.learning.own_writes import OwnLesson, OwnWrites
 from crdtmem.replica.changes import Change, Lagging
 
 COMPARING: Final = "comparing"
@@ -93,7 +94,13 @@ class ConcurrentFacts:
     """Reports the concurrent lessons of a space, each pair at least once."""
 
     def __init__(
-        self, session: Session, space: SpaceName, lessons: Lessons, report: Report, job: Job
+        self,
+        session: Session,
+        space: SpaceName,
+        lessons: Lessons,
+        report: Report,
+        job: Job,
+        own: OwnWrites | None = None,
     ) -> None:
         self.space = space
         self.unsaved_reads = 0
@@ -103,6 +110,7 @@ class ConcurrentFacts:
         self._lessons = lessons
         self._report = report
         self._job = job
+        self._own = own or OwnWrites()
         self._start = VersionVector()
         self._checked: dict[str, VersionVector] = {}
         self._call: object = None
@@ -135,9 +143,10 @@ class ConcurrentFacts:
             written.setdefault(change.key, set()).add(parse_dot(change.dot))
             self._related_to_deleted.pop(change.key, None)
         done: set[str] = set()
+        removed = {change.key for change in changes if change.removed}
         for key, dots in written.items():
             self.unsaved_reads += 1
-            if key not in done:
+            if key not in done and (key in removed or key not in self._own.turns):
                 await self._attempt(key, partial(self._check_change, key, dots, cursor), done)
         if len(self._checked) > _OWNERS_KEPT:
             await self.start_at(cursor)
@@ -151,13 +160,30 @@ class ConcurrentFacts:
         await self._job.attempt(Item(self.space, fact_id), work)
 
     async def _check_change(self, key: str, dots: set[int | None], cursor: Context) -> set[str]:
+        if (own := self._own.lessons.pop(key, None)) is not None and await own.has_written(dots):
+            # A known fact has only got a verdict.
+            if key not in own.fact_ids or own.is_checked or self._pass_own(own):
+                return set()
         if (fact := await self._facts._without_verdicts(key, cursor)) is None:
             await self._check_former_relatives(key)
+        elif fact.source in SPEAKERS and not fact.evidence:
+            self._own.note_turn(key)
         # Verdicts and labels write no claim, so a comparison causes no further one.
         elif fact.evidence and not dots.isdisjoint(fact.observed.dots):
-            owner = repr(self._lessons.owner(fact))
-            return await self._check(fact, self._checked.setdefault(owner, self._start.copy()))
+            return await self._check(fact, self._checked_for(fact))
         return set()
+
+    def _checked_for(self, fact: Fact) -> VersionVector:
+        return self._checked.setdefault(repr(self._lessons.owner(fact)), self._start.copy())
+
+    def _pass_own(self, lesson: OwnLesson) -> bool:
+        """Take a lesson of this process as checked, if it has seen all checked facts."""
+        checked, read = self._checked_for(lesson.turn), lesson.turn.context
+        if read is None or not read.vector.dominates(checked):
+            return False
+        self._call, lesson.is_checked = None, True
+        _add_dots(checked, lesson.dots[-1:])
+        return True
 
     async def check_again(self, fact_id: str) -> None:
         """Check a fact that was set aside, also against the facts that have arrived since."""
@@ -218,8 +244,7 @@ class ConcurrentFacts:
         if may_lack_facts and (others := await self._concurrent(lesson, earlier)):
             await self._report(lesson, others, "")
             self.unsaved_reads += _READS_PER_SAVE
-        for dot in [dot for one in lesson.facts for dot in one.observed.dots]:
-            checked.join({dot >> SEQUENCE_BITS: dot & SEQUENCE_MASK})
+        _add_dots(checked, [dot for one in lesson.facts for dot in one.observed.dots])
         return {one.id for one in lesson.facts}
 
     async def _concurrent(self, lesson: Lesson, checked: VersionVector) -> list[Lesson]:
@@ -246,6 +271,11 @@ class ConcurrentFacts:
         return [one async for one in listed if one.evidence and self._lessons.owner(one) == owner]
 
 
+def _add_dots(vector: VersionVector, dots: Iterable[int]) -> None:
+    for dot in dots:
+        vector.join({dot >> SEQUENCE_BITS: dot & SEQUENCE_MASK})
+
+
 class FollowingFinders(Follower[ChangeFeed]):
     """Runs some finders. Without a usable cursor, they check all facts first.
 
@@ -259,6 +289,7 @@ class FollowingFinders(Follower[ChangeFeed]):
         self._register = session.space(*first, COMPARING).register(key)
         self._finders = {tuple(map(composed, finder.space)): finder for finder in finders}
         self._has_cursor = False
+        self.done: Context | None = None
 
     async def run(self) -> None:
         """Report the concurrent lessons until the call is cancelled."""
@@ -295,6 +326,7 @@ class FollowingFinders(Follower[ChangeFeed]):
                 self._has_cursor = True
                 for finder in finders.values():
                     finder.unsaved_reads = 0
+            self.done = feed.cursor
             part = await feed.next()
             changed: dict[SpaceName, list[Change]] = {}
             for change in () if isinstance(part, Lagging) else part.changes:

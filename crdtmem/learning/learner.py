@@ -12,8 +12,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
@@ -36,8 +36,11 @@ from crdtmem.learning.comparisons import comparing
 from crdtmem.learning.counts import Learned as Learned
 from crdtmem.learning.extractor import MOST_TURNS, Answers, Extractor, NewFact, extract_many_of
 from crdtmem.learning.failed_turns import set_aside
+from crdtmem.learning.feed_lease import following_in_turn
 from crdtmem.learning.jobs import job_of
 from crdtmem.learning.old_turns import FurtherFacts, OldTurnFacts, ShareUsedUp
+from crdtmem.learning.own_turns import ClocksDiffer, FreeSlot
+from crdtmem.learning.own_writes import OwnWrites
 from crdtmem.learning.pacing import Pacing
 from crdtmem.learning.sweeping import sweeping
 from crdtmem.learning.turn_comparer import TurnComparer
@@ -121,6 +124,7 @@ class Learner:
         grace_ms: int = 5_000,
     ) -> None:
         self.counts = Learned()
+        self.own_writes = OwnWrites()
         self._session = session
         self._space = space
         self._extractor = extractor
@@ -136,6 +140,7 @@ class Learner:
         self._width = MOST_TURNS if extract_many_of(extractor) else 1
         self._held_back: dict[SpaceName, int] = {}
         self._warned_s = float("-inf")
+        self._workers: dict[SpaceName, TurnWorker] = {}
 
     @goes_on
     async def run(
@@ -157,11 +162,10 @@ class Learner:
         each = min(concurrency, _TASKS_PER_GROUP) if groups else concurrency
         workers = [asyncio.create_task(self._work(space, slots, each, stop)) for space in spaces]
         try:
-            async with (
-                comparing(self._session, comparers),
-                sweeping(self._session, spaces, self._author),
-            ):
-                ended, _ = await asyncio.wait(workers, return_when=asyncio.FIRST_EXCEPTION)
+            async with comparing(self._session, comparers, self.own_writes) as finding:
+                followers = finding, partial(sweeping, self._session, spaces, self._author)
+                async with following_in_turn(self._session, spaces, followers):
+                    ended, _ = await asyncio.wait(workers, return_when=asyncio.FIRST_EXCEPTION)
             for worker in ended:
                 worker.result()
         finally:
@@ -176,20 +180,40 @@ class Learner:
         job.on_failure = self._report
         await job.run(partial(self.run, stop=stop, groups=groups))
 
+    @contextmanager
+    def free_slot(self, session: Session, space: SpaceName, user: str) -> Iterator[FreeSlot | None]:
+        """Keep a slot free while a block stores a user's turn, if that could be learned at once."""
+        worker = self._workers.get(space) if session._backend is self._session._backend else None
+        slot = None if worker is None else worker.keep_slot(user)
+        try:
+            yield slot
+        finally:
+            if worker is not None and slot is not None:
+                worker.start_slot(slot)
+
+    def own_slots(self) -> dict[tuple[SpaceName, str], FreeSlot]:
+        """Return the slots that work on turns of this process, by the space and id of the task."""
+        workers = self._workers.items()
+        return {(space, name): slot for space, one in workers for name, slot in one.own.items()}
+
     async def _work(
         self, space: SpaceName, slots: asyncio.Semaphore, concurrency: int, stop: StopFlag | None
     ) -> None:
-        async def learn(queued: Sequence[Task]) -> Outcomes:
+        async def learn(queued: Sequence[Task], slot: FreeSlot | None) -> Outcomes:
             async with slots:
-                return await self._work_on(space, *queued)
+                return await self._work_on(space, *queued, slot=slot)
 
         tasks = self._session.session(author="").space(*space, LEARNING).tasks
         held_back = partial(self._note_held_back, space)
-        await TurnWorker(
-            tasks, learn, lambda: self._width, self._pacing, concurrency, held_back, self._grace_ms
-        ).run(stop)
+        worker = self._workers[space] = TurnWorker(
+            tasks, learn, lambda: self._width, self._pacing, concurrency, held_back, self._grace_ms,
+            self._session.options.author,
+        )  # fmt: skip
+        await worker.run(stop)
 
-    async def _work_on(self, space: SpaceName, task: Task, *following: Task) -> Outcomes:
+    async def _work_on(
+        self, space: SpaceName, task: Task, *following: Task, slot: FreeSlot | None = None
+    ) -> Outcomes:
         """Make one attempt at a task's turn; a result has the ids of its turn's ``facts``."""
         turn = QueuedTurn.of(task.value)
         if not self._pacing.allows(lane_of(task)):
@@ -201,9 +225,11 @@ class Learner:
         trial = self._trials.pop(task.id, None) or _Trial()
         note_call = partial(self._pacing.note_call, lane_of(task))
         attempt = _Attempt(self._extractor, note_call, is_last=trial.is_last)
+        reader = self._reader(space, task, attempt)
+        reader.slot, reader.own_writes = slot, self.own_writes
         try:
-            facts = await self._reader(space, task, attempt).learn(turn.id, turn.owner, [*later])
-        except ShareUsedUp:
+            facts = await reader.learn(turn.id, turn.owner, [*later])
+        except (ShareUsedUp, ClocksDiffer):
             if was_tried:
                 self._keep_trial(task.id, trial)
             return {task.id: Postponed()}

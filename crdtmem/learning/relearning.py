@@ -30,7 +30,8 @@ from crdtmem.learning.backlog import (
 from crdtmem.learning.corrections import intact_facts
 from crdtmem.learning.failed_turns import RECORD_PREFIX, failed_in
 from crdtmem.learning.old_turns import FurtherFacts as FurtherFacts
-from crdtmem.learning.turns import _MOST_CLAIMS, LEARNING
+from crdtmem.learning.own_turns import MOST_CLAIMS
+from crdtmem.learning.turns import LEARNING
 
 
 async def relearn(
@@ -101,7 +102,7 @@ async def _queue(
             queue = together.space(*space, LEARNING, about=turn.about)
             queue.register(RECORD_PREFIX + turn.id).delete()
             if is_intact:
-                task = await queue.tasks.add(value, max_claims=_MOST_CLAIMS, priority=priority)
+                task = await queue.tasks.add(value, max_claims=MOST_CLAIMS, priority=priority)
     except CrdtmemError as error:
         if not is_refused_as_erased(error):
             raise

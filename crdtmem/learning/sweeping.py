@@ -32,6 +32,7 @@ from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, HistoryGap, InvalidToken
 from crdtmem.learning.authors import PreferredAuthor
 from crdtmem.learning.concurrent_facts import COMPARING
+from crdtmem.learning.feed_lease import Progress
 from crdtmem.learning.jobs import job_of
 from crdtmem.replica.changes import Change, Part
 
@@ -46,12 +47,19 @@ _CHANGES_PER_SAVE: Final = 2_000
 
 @asynccontextmanager
 async def sweeping(
-    session: Session, spaces: Sequence[SpaceName], author: PreferredAuthor
-) -> AsyncIterator[None]:
-    """Delete the orphans of some spaces in the background, until the block ends."""
+    session: Session,
+    spaces: Sequence[SpaceName],
+    author: PreferredAuthor,
+    is_taking_over: bool = False,
+) -> AsyncIterator[Progress]:
+    """Delete the orphans of some spaces in the background, until the block ends.
+
+    A sweeper that takes over also visits the late marks that its predecessor may have missed.
+    """
     job = job_of(session, "sweeper", spaces[0], _log)
-    async with running(asyncio.create_task(job.run(_Sweeper(job, session, spaces, author).run))):
-        yield
+    sweeper = _Sweeper(job, session, spaces, author, is_taking_over)
+    async with running(asyncio.create_task(job.run(sweeper.run))):
+        yield sweeper
 
 
 def saved_cursor(session: Session, space: SpaceName, replica: int) -> Register[Any]:
@@ -77,8 +85,15 @@ class _Sweeper(Follower[ChangeFeed]):
     skips_gaps = True
 
     def __init__(
-        self, job: Job, session: Session, spaces: Sequence[SpaceName], author: PreferredAuthor
+        self,
+        job: Job,
+        session: Session,
+        spaces: Sequence[SpaceName],
+        author: PreferredAuthor,
+        is_taking_over: bool,
     ) -> None:
+        self.done: Context | None = None
+        self._is_taking_over = is_taking_over
         self._job, self._session, self._author = job, session, author
         # The groups of a space share one feed, since they would take all feeds of a connection.
         self._followed = spaces[0] if len(spaces) == 1 else None
@@ -116,7 +131,9 @@ class _Sweeper(Follower[ChangeFeed]):
     async def _read_changes(self, feed: ChangeFeed) -> None:
         unsaved = 0
         while True:
-            is_live, part = self._live_from <= feed.cursor, await feed.next()
+            self.done = feed.cursor
+            is_live = self._is_taking_over or self._live_from <= feed.cursor
+            part = await feed.next()
             changes = part.changes if isinstance(part, Part) else []
             of_facts = [one for one in changes if one.datatype == "fact"]
             for one in {(c.space, c.key, c.removed): c for c in of_facts}.values():

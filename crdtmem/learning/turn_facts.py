@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from itertools import chain, zip_longest
 from typing import Final, NamedTuple
@@ -42,6 +42,8 @@ from crdtmem.learning.extractor import (
     Extractor,
     extract_many_of,
 )
+from crdtmem.learning.own_turns import FreeSlot
+from crdtmem.learning.own_writes import OwnLesson, OwnWrites
 from crdtmem.learning.read_fence import ErasedSinceRead, ReadFence
 from crdtmem.learning.turn_writes import ListedVerdict, TurnWrites
 from crdtmem.replica.facts.index import FOUND_AT_MOST
@@ -82,6 +84,9 @@ class TurnFacts:
     """Learns from the turns of a space, and writes with the trust of ``session`` at most."""
 
     _fence: ReadFence
+    slot: FreeSlot | None = None
+    """The slot whose task is deleted by a commit that leaves nothing to do for the turn."""
+    own_writes: OwnWrites | None = None
 
     def __init__(
         self,
@@ -122,6 +127,8 @@ class TurnFacts:
         turn = await facts._without_verdicts(turn_id)
         if turn is None or turn.source != USER_TURN or MARK in turn.metadata:
             return {turn_id: await self._finish(facts, turn_id, owner)}
+        if self.slot is not None:
+            self.slot.check_clock(turn.recorded_at_us)
         known, (before, said) = await asyncio.gather(
             self._known(facts, turn), self._around(turn, later_ids)
         )
@@ -276,7 +283,8 @@ class TurnFacts:
         unfinished = [turns[0].id]
         with suppress(UnknownName):  # A turn has just been deleted or erased.
             if writes.ids:
-                has_verdicts = await self._author.write(writer, partial(_commit, writes))
+                commit = partial(self._commit, turns[0], writes)
+                has_verdicts = await self._author.write(writer, commit)
                 self.counts.turns += len(writes.ids)
                 self.counts.facts += len(writes.added)
                 if has_verdicts:
@@ -286,6 +294,31 @@ class TurnFacts:
         if len(writes.ids) > len(unfinished):
             return await self._store(owner, turns[:1], answers, known)
         return {name: await self._finish(facts, name, owner) for name in unfinished}
+
+    async def _commit(self, turn: Fact, writes: TurnWrites, writer: Session) -> bool:
+        """Commit facts and marks; return whether their verdicts are part of that commit."""
+        steps = [*chain(writes.steps, *writes.verdicts)]
+        lesson = OwnLesson(turn, writes.ids[turn.id])
+        noting: AbstractContextManager[None] = nullcontext()
+        # The finder has to read the lessons of a shared call, and those that extend a mark.
+        is_plain = len(writes.ids) == 1 and MARK not in turn.metadata and not writes.lacks_verdicts
+        if self.own_writes is not None and is_plain:
+            noting = self.own_writes.committing(lesson, {one.key for one in steps} - {turn.id})
+        if self.slot is not None:
+            steps.append(self.slot.ending())
+        try:
+            with noting:
+                done = await writer._commit_steps(steps)
+                lesson.dots = range(done.first, done.first + done.count)
+        except (ConditionFailed, UnknownName, LimitExceeded, InvalidValue) as error:
+            if not writes.verdicts:
+                raise
+            _log.debug("the verdicts are stored one by one: %s", error)
+            await writer._commit_steps(writes.steps)
+            return False
+        if self.slot is not None:
+            self.slot.is_learned = True
+        return True
 
     async def _finish(self, facts: Facts, turn_id: str, owner: Mapping[str, str]) -> list[str]:
         """Store the verdicts that a turn's mark lists; without the turn, delete its orphans."""
@@ -321,19 +354,6 @@ class TurnFacts:
             _log.warning("a verdict is not stored, so both facts hold: %s", error)
         else:
             self.counts.verdicts += 1
-
-
-async def _commit(writes: TurnWrites, writer: Session) -> bool:
-    """Commit facts and marks; return whether their verdicts are part of that commit."""
-    try:
-        await writer._commit_steps(chain(writes.steps, *writes.verdicts))
-    except (ConditionFailed, UnknownName, LimitExceeded, InvalidValue) as error:
-        if not writes.verdicts:
-            raise
-        _log.debug("the verdicts are stored one by one: %s", error)
-        await writer._commit_steps(writes.steps)
-        return False
-    return True
 
 
 def _of_user(said: Sequence[Fact]) -> list[Fact]:

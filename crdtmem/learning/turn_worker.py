@@ -4,6 +4,9 @@ A claim cannot name a task, only its person. So a claim serves as the lock of a 
 learners: the holder of the user's only claim learns that user's oldest turns at the same home,
 usually from the claimed turn on. A turn that has to wait stays in the queue, and holds no slot.
 New turns go before the old turns that ``relearn`` has queued.
+
+One idle slot asks the queue for work. While that finds no backlog, the other idle slots take the
+turns that this process stores: see ``own_turns``.
 """
 
 from __future__ import annotations
@@ -17,17 +20,18 @@ from typing import Any, Final, NamedTuple
 
 from crdtmem.api.tasks.tasks import Task, TaskCounts, Tasks
 from crdtmem.api.tasks.worker import TaskWorker
+from crdtmem.api.working import CLEAN_UP_S, GIVE_BACK_S, Attempt, StopFlag
 from crdtmem.common.backoff import Backoff
 from crdtmem.crdt.datatypes.bounded import parse_replica
 from crdtmem.crdt.features import FOR_PERSON
-from crdtmem.errors import ConditionFailed, Unreachable
-from crdtmem.learning.backlog import Backlog, Lane, QueuedTurn, lane_of, user_of
+from crdtmem.errors import ConditionFailed, CrdtmemError, Unreachable
+from crdtmem.learning.backlog import Backlog, Lane, QueuedTurn, claimed_tasks, lane_of, user_of
 from crdtmem.learning.extractor import MOST_TURNS
+from crdtmem.learning.own_turns import LEASE_MS, FreeSlot
 from crdtmem.learning.pacing import Pacing
 from crdtmem.learning.turn_facts import AUTHOR
 from crdtmem.replica.tasks import TASK_PREFIX, person_hash
 
-_LEASE_MS: Final = 30_000
 _FIRST_LOOK_S, _SLOWEST_LOOK_S = 0.02, 1.0
 _COUNT_S: Final = 0.05
 _NEAR_MS, _FAR_MS = 250, 3_000
@@ -35,6 +39,9 @@ _NEAR_MS, _FAR_MS = 250, 3_000
 
 _SILENT_S: Final = 10.0
 """The tasks of a home that has not answered are passed over for so long."""
+
+_UNSAFE_S: Final = 600.0
+"""No turn is stored as claimed for so long after such a claim has proved unsafe."""
 
 _RIVAL_LOOKS: Final = 5
 _SHARE_S: Final = 1.0
@@ -57,35 +64,142 @@ class TurnWorker(TaskWorker):
     """Calls ``learn`` for the tasks of a queue, and tells ``held_back`` how many lack calls.
 
     ``learn`` gets a user's oldest tasks, at most ``width()``, and attempts the first in any case.
+    With a ``FreeSlot`` it gets that slot's task alone, and may delete it. ``holder`` is the author
+    of the API key, if there is one.
     """
 
     def __init__(
         self,
         tasks: Tasks[Any],
-        learn: Callable[[Sequence[Task]], Awaitable[Outcomes]],
+        learn: Callable[[Sequence[Task], FreeSlot | None], Awaitable[Outcomes]],
         width: Callable[[], int],
         pacing: Pacing,
         concurrency: int,
         held_back: Callable[[int], None],
         grace_ms: int,
+        holder: str,
     ) -> None:
-        super().__init__(tasks, self._learn_oldest, (), concurrency, _LEASE_MS, AUTHOR, grace_ms)
+        super().__init__(tasks, self._learn_oldest, (), concurrency, LEASE_MS, AUTHOR, grace_ms)
         self._queue = tasks
         self._learn = learn
         self._width = width
         self._pacing = pacing
         self._held_back = held_back
         self._backlog = Backlog(tasks)
-        self._choosing = asyncio.Lock()
+        self._holder = holder or AUTHOR
+        self._is_choosing = self._is_keeping_up = False
+        self._free: list[FreeSlot] = []
+        self._unsafe_until_s = float("-inf")
+        self._working: list[str] = []
+        """The user of each task that a slot works on."""
+        self.own: dict[str, FreeSlot] = {}
+        """The slots that work on a turn of this process, by the id of its task."""
         self._has_finished = asyncio.Event()
         self._claiming: set[str] = set()
         self._silent_until_s: dict[str, float] = {}
 
+    def keep_slot(self, user: str) -> FreeSlot | None:
+        """Keep a slot free for a user's next turn, if that could be learned at once.
+
+        The caller has to pass the slot to ``start_slot``, whether or not it has stored the turn.
+        """
+        is_safe = asyncio.get_running_loop().time() >= self._unsafe_until_s
+        if not (is_safe and self._is_keeping_up and self._free):
+            return None
+        if user in self._claiming or user in self._working or not self._pacing.allows(Lane(user)):
+            return None
+        slot = self._free.pop()
+        slot.user = user
+        self._claiming.add(user)
+        return slot
+
+    def start_slot(self, slot: FreeSlot) -> None:
+        """Let a kept slot go on, with its turn if that was stored."""
+        if slot.task is not None and not slot.ended.is_set():
+            self.own[slot.task.id] = slot
+        slot.called.set()
+
+    async def _wait_as_free(self) -> Task | None:
+        """Return the task of a turn of this process, or ``None`` to look for other work."""
+        self._free.append(slot := FreeSlot(self._queue, self._holder))
+        task = None
+        try:
+            await slot.called.wait()
+            # A commit may have taken place although its caller got an error.
+            if slot.task and (slot.is_stored or slot.holds(await self._queue.get(slot.task.id))):
+                task = slot.task
+        except asyncio.CancelledError:
+            if slot.user is not None:
+                await self._give_back_unseen(slot)
+            raise
+        finally:
+            if slot in self._free:
+                self._free.remove(slot)
+            if slot.user is not None:
+                self._claiming.discard(slot.user)
+            if task is None:
+                self._end_own(slot)
+        return task
+
+    async def _give_back_unseen(self, slot: FreeSlot) -> None:
+        """Release the task of a kept slot whose worker ends before it has begun the turn."""
+        try:
+            async with asyncio.timeout(CLEAN_UP_S):
+                await slot.called.wait()
+            if slot.task is not None:
+                async with asyncio.timeout(GIVE_BACK_S):
+                    await self._release(slot.task, "")
+        except (CrdtmemError, TimeoutError) as error:
+            self._log.warning("a turn waits for the end of its task's lease: %r", error)
+
+    def _end_own(self, slot: FreeSlot) -> None:
+        if slot.task is not None:
+            self.own.pop(slot.task.id, None)
+            if slot.is_learned:
+                slot.on_learned(slot.task.id)
+        if slot.is_unsafe:
+            self._unsafe_until_s = asyncio.get_running_loop().time() + _UNSAFE_S
+        slot.ended.set()
+
+    async def _work_on(self, task: Any, stop: StopFlag) -> Any:
+        slot = self._slot_of(task)
+        self._working.append(user := user_of(task))
+        try:
+            return await super()._work_on(task, stop)
+        finally:
+            self._working.remove(user)
+            if slot is not None:
+                self._end_own(slot)
+
+    def _slot_of(self, claim: Task) -> FreeSlot | None:
+        """Return the slot for which a claim was written together with its turn."""
+        slot = self.own.get(claim.id)
+        return slot if slot is not None and slot.holds(claim) else None
+
+    async def _keep_lease(self, task: Any) -> str:
+        reason = await super()._keep_lease(task)
+        if (slot := self._slot_of(task)) is not None and slot.is_ending:
+            await slot.ended.wait()  # The slot's own commit may have deleted the task.
+        return reason
+
+    async def _give_back(self, attempt: Attempt[Any]) -> None:
+        if (slot := self._slot_of(attempt.item)) is not None and slot.is_ending:
+            await asyncio.wait([attempt.running], timeout=CLEAN_UP_S)
+        await super()._give_back(attempt)
+
     async def _claim(self) -> Any:
-        async with self._choosing:
-            wanted = await self._choose()
-            if wanted is None:
+        while self._is_choosing:
+            if task := await self._wait_as_free():
+                return task
+        self._is_choosing = True
+        try:
+            if (wanted := await self._choose()) is None:
+                self._is_keeping_up = True
                 return await super()._claim()
+        finally:
+            self._is_choosing = self._is_keeping_up = False
+            if self._free:
+                self._free.pop(0).called.set()
         self._claiming.add(user := user_of(wanted))
         try:
             return await self._claim_like(wanted)
@@ -153,7 +267,7 @@ class TurnWorker(TaskWorker):
             with suppress(ConditionFailed):  # Members before 0.5.0 know no claims for a person.
                 wait_ms = _NEAR_MS if is_near else _FAR_MS
                 task = await queue._claim(
-                    wait_ms, kinds=(), for_ms=_LEASE_MS, worker=AUTHOR, **whose
+                    wait_ms, kinds=(), for_ms=LEASE_MS, worker=AUTHOR, **whose
                 )
             if (task and task.home == home) or await queue.get(wanted.id) != wanted:
                 self._silent_until_s.pop(home, None)
@@ -167,12 +281,25 @@ class TurnWorker(TaskWorker):
     async def _learn_oldest(self, claim: Task) -> Outcomes:
         user, clock = user_of(claim), asyncio.get_running_loop().time
         outcomes: Outcomes = {}
+        if (slot := self._slot_of(claim)) is not None:
+            # These lists bypass the backlog, which would later read each task of other learners.
+            waiting, claimed = await asyncio.gather(
+                self._queue.list("waiting", limit=1), claimed_tasks(self._queue)
+            )
+            own = [one for one in claimed if user_of(one) == user]
+            if not any(map(slot.holds, own)):
+                slot.is_unsafe = True
+                return outcomes
+            if len(own) == 1 and not waiting:
+                return await self._learn([claim], slot)
         if not (self._pacing.allows(Lane(user)) and await self._is_only_claim(claim)):
             await asyncio.sleep(_FIRST_LOOK_S)
             return outcomes
         ends_s, silent = clock() + _SHARE_S, self._silent_homes()
         while tasks := await self._backlog.beside(claim, self._width(), outcomes, silent):
-            outcomes |= await self._learn(tasks)
+            if slot is not None and not outcomes and tasks == [claim]:
+                return await self._learn(tasks, slot)
+            outcomes |= await self._learn(tasks, None)
             has_failed = isinstance(first := outcomes[tasks[0].id], Postponed) or "error" in first
             if has_failed or clock() >= ends_s or len(outcomes) >= _MOST_PER_CLAIM:
                 break
@@ -193,11 +320,12 @@ class TurnWorker(TaskWorker):
         """Report all outcomes at once. The claim comes last, since it is the user's lock."""
         done = {name: one for name, one in result.items() if not isinstance(one, Postponed)}
         reports = [self._end_other(task, *one) for one in done.items() if one[0] != task.id]
-        if task.id in done:
-            reports.append(self._queue.done(task, done[task.id]))
-        else:
+        if task.id not in done:
+            self._backlog.add(task)  # Otherwise a claim for any task would get it back at once.
             errors = [one.error for one in result.values() if isinstance(one, Postponed)]
             reports.append(self._release(task, "".join(errors)))
+        elif not ((slot := self._slot_of(task)) and slot.is_learned):
+            reports.append(self._queue.done(task, done[task.id]))
         for error in await asyncio.gather(*reports, return_exceptions=True):
             if error is not None:
                 raise error

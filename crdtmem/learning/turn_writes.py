@@ -50,6 +50,8 @@ class TurnWrites:
         self.ids: dict[str, list[str]] = {}
         """The ids of each turn's facts."""
         self.added: list[Fact] = []
+        self.lacks_verdicts = False
+        """Whether a mark lists a verdict whose known fact has changed or gone."""
         self._facts = facts
         self._judge = judge
         self._known = {fact.id: fact for fact in known}
@@ -168,7 +170,9 @@ class TurnWrites:
     def _relate(self, fact: Fact, relation: str, other_id: str, dot: str) -> ListedVerdict:
         """Add the writes of a verdict, unless the known fact has changed since it was shown."""
         other, by, trust = self._present[other_id], self._judge, self._facts._trust
-        if other is not None and other.dot == dot:
+        if other is None or other.dot != dot:
+            self.lacks_verdicts = True
+        else:
             sides = (fact.id, fact), relation, (other_id, other)
             twins, options = twin_writes(*sides, trust, by.name, by.version)
             unchanged = replace(options, observed=other.observed.dots, conditional=True)

@@ -16,14 +16,13 @@ from crdtmem.api.facts import Facts
 from crdtmem.api.facts.claim_input import CheckedStatement
 from crdtmem.api.facts.messages import USER, Message, dated
 from crdtmem.api.session import OpenTransaction, Session
-from crdtmem.api.tasks.tasks import Task
+from crdtmem.api.tasks.tasks import Task, Tasks
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.turns import ANSWER, ASSISTANT_TURN, USER_TURN
+from crdtmem.crdt.turns import LEARNING as LEARNING
 from crdtmem.errors import LimitExceeded, UnknownName
+from crdtmem.learning.own_turns import MOST_CLAIMS, FreeSlot
 from crdtmem.replica.transaction import Committed, Transaction
-
-LEARNING: Final = "learning"
-"""The subspace with the tasks, where no worker of the program takes them."""
 
 ANSWERS: Final = "answers"
 """The stream with an event for each answer of an agent, under the key of its conversation."""
@@ -33,8 +32,6 @@ PART_CHARACTERS: Final = 4_000
 
 MESSAGE_CHARACTERS: Final = 1_000_000
 """The limit of a message: about 400 pages."""
-
-_MOST_CLAIMS: Final = 1_000
 
 
 class StoredTurn(NamedTuple):
@@ -100,6 +97,8 @@ async def store_turns(
     basis: Any = None,
     again: bool = False,
     commit_if_new: Callable[[Transaction], Awaitable[Committed | None]] | None = None,
+    slot: FreeSlot | None = None,
+    note_turn: Callable[[str], object] = lambda _: None,
     **said: Any,
 ) -> list[StoredTurn]:
     """Store the ``parts_of`` a message, with tasks if it is the user's and ``learn`` is set.
@@ -110,6 +109,8 @@ async def store_turns(
     their ``valid_at``.
 
     With ``commit_if_new`` nothing is read here: that function makes the checks and the commit.
+    A ``slot`` gets the claim of the task; the message must then be one turn. ``note_turn`` gets
+    the id of each turn before the commit.
     """
     about = [scopes["user"]] if "user" in scopes else []
     stored: list[StoredTurn] = []
@@ -142,11 +143,11 @@ async def store_turns(
                     name = added.id
                 else:
                     name = (await turns.add(key=key, **said)).id
+                note_turn(name)
                 task = None
                 if learn and turn.role == USER:
-                    task = await together.space(*space, LEARNING, about=about).tasks.add(
-                        {"turn": name, "scopes": dict(scopes)}, max_claims=_MOST_CLAIMS
-                    )
+                    queue = together.space(*space, LEARNING, about=about).tasks
+                    task = await _add_task(queue, {"turn": name, "scopes": dict(scopes)}, slot)
                 stored.append(StoredTurn(name, task))
             if basis is not None and stored:
                 # The text stays in the fact alone, so that deleting the conversation removes it.
@@ -155,6 +156,12 @@ async def store_turns(
                 )
         return stored
     return []
+
+
+async def _add_task(queue: Tasks[Any], value: Any, slot: FreeSlot | None) -> Task:
+    if slot is None:
+        return await queue.add(value, max_claims=MOST_CLAIMS)
+    return await slot.add_task(queue, value)
 
 
 def turn_id(facts: Facts, key: str) -> str:

@@ -59,6 +59,7 @@ from crdtmem.crdt.policy import (
 )
 from crdtmem.crdt.subjects import ERASURE
 from crdtmem.crdt.table import State
+from crdtmem.crdt.turns import FEED_LEASE, LEARNING
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.membership.aftermath import Aftermath
 from crdtmem.membership.deduplication import compensation_id, own_id
@@ -381,6 +382,8 @@ def is_data(space: SpaceName, key: str) -> bool:
         return key.startswith(API_KEY_PREFIX) or policy_space(key) is not None
     if space == ERASURES_SPACE:
         return key.startswith(ERASURE)
+    if space[-1:] == (LEARNING,) and key.startswith(FEED_LEASE):
+        return False
     # A redacted delta has no space.
     return bool(space) and space != AUDIT_SPACE
 

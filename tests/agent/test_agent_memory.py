@@ -104,9 +104,10 @@ def test_messages_passed_again_add_no_task_and_bring_back_nothing_forgotten(
     getattr(chat, method)(said)
     assert agent.wait_for_learning()
     chat.call_tool("forget", chat.find("cat")[0].id)
+    tasks = shared.run(lambda memory: memory.space("memories", "learning").tasks.list())
     with AgentMemory(shared, learn=True) as restarted:
         getattr(restarted.of("alice", "may"), method)(said)
-    assert len(shared.run(lambda memory: memory.space("memories", "learning").tasks.list())) == 2
+    assert shared.run(lambda memory: memory.space("memories", "learning").tasks.list()) == tasks
     assert texts(shared) == ["I have a dog.", "The user has a dog."]
 
 

@@ -10,11 +10,13 @@ import sys
 import pytest
 
 from crdtmem import AgentMemory, ModelExtractor, connect_sync
+from crdtmem.learning.own_turns import FreeSlot
 from tests.compatibility.released_node import ReleasedNode, folder, unpacked
 from tests.support.capabilities import needs
 from tests.support.cluster import clients_of, converge
 from tests.support.processes import NodeProcess
 from tests.support.scripted_model import homes_and_pets
+from tests.support.waiting import wait_until
 
 EXTRACTOR = ModelExtractor.using(lambda _, question: homes_and_pets(question), "scripted")
 
@@ -57,7 +59,7 @@ def test_released_member_serves_reads_and_erases_what_an_agent_learns(tmp_path):
                 assert agent.wait_for_learning()
             asyncio.run(agree(old, new))
         assert "The user lives in Rome. (extractor, " in memories.text
-        assert there.space("memories", "learning").tasks.counts().done == 2
+        assert {one.state for one in there.space("memories", "learning").tasks.list()} <= {"done"}
 
         version, held, prompt = json.loads(
             subprocess.check_output(
@@ -85,6 +87,38 @@ def test_released_member_serves_reads_and_erases_what_an_agent_learns(tmp_path):
         asyncio.run(agree(old, new))
         for memory in (here, there):
             assert memory.mentions("Oslo") == memory.mentions("alice") == []
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(180)
+@pytest.mark.parametrize("version", ["0.3.0", "0.4.0", "0.5.0", "0.6.0"])
+def test_released_node_takes_a_claimed_turn_and_ends_its_lease(tmp_path, version, monkeypatch):
+    needs("releases")
+    with (
+        ReleasedNode(folder(tmp_path, "old"), version=version) as old,
+        connect_sync(old.url, timeout_ms=60_000) as owner,
+    ):
+        wanted = {"name": "bot", "author": "bot", "role": "write"}
+        key = owner.call("create_api_key", (wanted,))["key"]
+        tasks = owner.space("memories", "learning").tasks
+        with AgentMemory(old.url, EXTRACTOR, key=key, timeout_ms=60_000) as agent:
+            assert agent.wait_for_learning()
+            workers = agent._work._learner._workers
+            wait_until(lambda: any(one._is_keeping_up for one in workers.values()), "the learner")
+            agent.of("alice").before("I live in Rome.")
+            assert agent.wait_for_learning()
+            assert (agent.learned.facts, tasks.list()) == (1, [])
+
+            # No slot gets this task, as after a crash.
+            monkeypatch.setattr(FreeSlot, "add_task", _add_abandoned_task)
+            agent.of("alice").before("I moved to Oslo.")
+            assert agent.wait_for_learning()
+            assert [(one.state, one.number) for one in tasks.list()] == [("done", 2)]
+            assert agent.learned.facts == 2
+
+
+async def _add_abandoned_task(_, tasks, value):
+    return await tasks._add_claimed(value, 9, "bot", 500)
 
 
 @pytest.mark.slow

@@ -131,6 +131,7 @@ def test_rewind_deletes_a_message_with_its_facts_and_answer_and_no_other(talk):
 
 def test_transcript_with_an_edit_of_its_last_message_deletes_the_old_text(talk):
     talk.chat().store([message("Hi", "0"), message(FIRST)])
+    assert talk.agent.wait_for_learning()
     talk.chat().store([message("Hi", "0"), message("Rain?")])
     assert talk.ids().keys() == {"Hi", "Rain?"}
 

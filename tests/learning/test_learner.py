@@ -204,7 +204,7 @@ def test_learner_that_ends_at_any_step_doubles_no_fact_and_loses_no_verdict(
             reached.append(True)
             await asyncio.Future()
 
-        async def commit_facts_alone(writes, writer):
+        async def commit_facts_alone(_learner, _turn, writes, writer):
             await writer._commit_steps(writes.steps)
             return False
 
@@ -212,7 +212,7 @@ def test_learner_that_ends_at_any_step_doubles_no_fact_and_loses_no_verdict(
         with monkeypatch.context() as patch:
             patch.setattr(TurnFacts, step, hang)
             if step != "_store":  # The other steps follow only a commit that refused the verdicts.
-                patch.setattr(turn_facts, "_commit", commit_facts_alone)
+                patch.setattr(TurnFacts, "_commit", commit_facts_alone)
             async with learning(memory, extractor):
                 await eventually(lambda: reached, "the step")
         async with learning(memory, extractor):

@@ -180,8 +180,8 @@ def test_relearning_leaves_half_of_the_calls_for_later_turns(regions, agent, was
 @pytest.mark.slow
 def test_new_turn_goes_before_queued_old_turns(regions, agent, monkeypatch, place, release):
     monkeypatch.setattr("crdtmem.learning.backlog._MOST_TASKS", 3)
+    agent(None, learn=True).of("a").store([*"vwxyz"])
     with agent(Echo(words=0)) as former:
-        former.of("a").store([*"vwxyz"])
         assert former.wait_for_learning()
     if release == "present":
         agent(None).relearn(all_turns=True)

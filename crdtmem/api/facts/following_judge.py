@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable
-from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -38,7 +37,6 @@ JUDGE_LOG: Final = logging.getLogger("crdtmem.judge")
 _CHANGES_AT_ONCE: Final = 1_000
 _LONGEST_PAUSES: Final = 40
 """After failures the pause doubles up to so many of the lease's pauses: a minute by default."""
-_RELEASE_S: Final = 1.0
 
 _Changes = dict[tuple[SpaceName, str], set[int]]
 """The dots of some changes, by the space and id of their fact."""
@@ -77,10 +75,7 @@ class FollowingJudge(Follower[ChangeFeed]):
         try:
             await self._job.run(self._follow)
         finally:
-            # A lease that cannot be given up is taken over in time.
-            with suppress(CrdtmemError, TimeoutError):
-                async with asyncio.timeout(_RELEASE_S):
-                    await self._lease.release()
+            await self._lease.release_in_time()
 
     def _report(self, failure: str) -> None:
         self._judging.counts.failure = failure

@@ -12,6 +12,7 @@ When they meet, the register has two values, and the holder with the lower name 
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
@@ -20,8 +21,8 @@ from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.fact_ids import fact_id
 from crdtmem.crdt.folds import awaited_context
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import InvalidValue
-from crdtmem.replica.transaction import Operation
+from crdtmem.errors import CrdtmemError, InvalidValue
+from crdtmem.replica.transaction import Operation, Options
 
 if TYPE_CHECKING:
     from crdtmem.api.backend import Backend
@@ -29,6 +30,9 @@ if TYPE_CHECKING:
 KEY: Final = "judge:lease"
 """The key of the register; with a scope, a hash of the scope follows."""
 
+_log = logging.getLogger("crdtmem.judge")
+
+_RELEASE_S: Final = 1.0
 _RENEWALS: Final = 9
 """The holder renews the lease so many times within the time of a takeover."""
 _PAUSES: Final = 30
@@ -41,7 +45,10 @@ def takeover_after(timeout_ms: int) -> int:
 
 
 class Lease:
-    """One process's view of the lease of a space and scope."""
+    """One process's view of the lease of a space and scope.
+
+    With ``kept_ms`` the register expires that long after its last write.
+    """
 
     def __init__(
         self,
@@ -50,6 +57,9 @@ class Lease:
         scopes: Mapping[str, str],
         write: Callable[[Operation], Awaitable[Any]],
         takeover_ms: int,
+        *,
+        key: str = KEY,
+        kept_ms: int | None = None,
     ) -> None:
         if type(takeover_ms) is not int or takeover_ms < 1:
             raise InvalidValue(
@@ -58,7 +68,8 @@ class Lease:
             )
         self._backend = backend
         self._space = space
-        self._key = f"{KEY}:{fact_id(scopes)}" if scopes else KEY
+        self._key = f"{key}:{fact_id(scopes)}" if scopes else key
+        self._kept_ms = kept_ms
         self._write = write
         self._name = f"{backend.draw_number():016x}"
         self._takeover_s = takeover_ms / 1000
@@ -74,15 +85,18 @@ class Lease:
         free = {"holder": "", "cursor": None, "renewals": 0}
         return min(values, key=lambda one: (not one["holder"], one["holder"]), default=free)
 
-    async def _set(self, holder: str, cursor: str | None) -> None:
+    async def _set(self, holder: str, cursor: str | None, **more: Any) -> None:
         self._renewals += 1
-        value = {"holder": holder, "cursor": cursor, "renewals": self._renewals}
-        await self._write(Operation(self._space, REGISTER, self._key, "set", (value,)))
+        value = {"holder": holder, "cursor": cursor, "renewals": self._renewals, **more}
+        options = None
+        if self._kept_ms is not None:
+            options = Options(expires_at_us=self._backend.now_us() + self._kept_ms * 1_000)
+        await self._write(Operation(self._space, REGISTER, self._key, "set", (value,), options))
         self._renewed_s = asyncio.get_running_loop().time()
 
     async def cursor(self) -> Context | None:
         """Return the context up to which all facts are judged; ``None`` before the first pass."""
-        return _cursor_of(await self._read())
+        return cursor_of(await self._read())
 
     async def acquire(self, is_done: Callable[[Context], bool]) -> bool:
         """Wait until this process holds the lease, or return ``False`` once the work is done.
@@ -93,7 +107,7 @@ class Lease:
         watched, since_s = None, clock()
         while True:
             lease = await self._read()
-            if (cursor := _cursor_of(lease)) is not None and is_done(cursor):
+            if (cursor := cursor_of(lease)) is not None and is_done(cursor):
                 return False
             if lease["holder"] == self._name:
                 return True
@@ -119,6 +133,14 @@ class Lease:
         if lease["holder"] == self._name:
             await self._set("", lease["cursor"])
 
+    async def release_in_time(self) -> None:
+        """Do as ``release`` for a process that ends, within a second."""
+        try:
+            async with asyncio.timeout(_RELEASE_S):
+                await self.release()
+        except (CrdtmemError, TimeoutError) as error:
+            _log.debug("a lease is not given up, so it is taken over in time: %r", error)
+
 
 def _is_lease(value: Any) -> bool:
     return (
@@ -128,5 +150,6 @@ def _is_lease(value: Any) -> bool:
     )
 
 
-def _cursor_of(lease: Mapping[str, Any]) -> Context | None:
+def cursor_of(lease: Mapping[str, Any]) -> Context | None:
+    """Return the cursor in the value of a lease. Raises ``InvalidToken``."""
     return None if lease["cursor"] is None else awaited_context(Context.parse(lease["cursor"]))

@@ -53,6 +53,7 @@ from crdtmem.replica.tasks import (
     STATES,
     TASK_PREFIX,
     Record,
+    claimed,
     holder_of,
     latest_task,
     new_request,
@@ -263,7 +264,7 @@ class Tasks(Generic[R]):
         now_us = self._backend.now_us()
         schedule = _checked_schedule(now_us, delay_ms, due_us, priority, retry_ms, longest_retry_ms)
         replica = None if home is None else parse_replica(home)
-        name = f"{now_us:014x}-{self._backend.draw_number() >> 32:08x}"
+        name = self._new_name(now_us)
         if key:
             oldest = await self._reads.oldest_home(self._space)
             schedule |= {"key": key, "added": name}
@@ -278,6 +279,28 @@ class Tasks(Generic[R]):
         written: Any = self._register(TASK_PREFIX + name).set(held)
         await written
         return replace(_task_of(name, held), is_new=True)
+
+    def _new_name(self, now_us: int) -> str:
+        return f"{now_us:014x}-{self._backend.draw_number() >> 32:08x}"
+
+    async def _add_claimed(self, value: Any, max_claims: int, worker: str, for_ms: int) -> Task:
+        """Add a task of this replica that a worker holds already, so that no request is needed.
+
+        The lease counts from now by this process's clock. For an API key that is no admin's, the
+        commit raises ``Forbidden`` unless ``worker`` is the key's author.
+        """
+        self._check_size(value)
+        await self._reads.require_tasks(self._space)
+        waiting = new_task(value, await self._replica_id(), max_claims=max_claims)
+        name = self._new_name(now_us := self._backend.now_us())
+        held = claimed(waiting, {"worker": worker, "for_ms": for_ms}, "", now_us)
+        written: Any = self._register(TASK_PREFIX + name).set(held)
+        await written
+        return _task_of(name, held)
+
+    def _deletion(self, task: Task) -> Operation:
+        """Return the step by which a worker ends its task in the commit of its work."""
+        return Operation(self._space, REGISTER, TASK_PREFIX + task.id, "delete", ())
 
     async def _add_once(self, held: dict[str, Any]) -> Task:
         """Add a task with a key, unless this node has one with that key; return either."""
