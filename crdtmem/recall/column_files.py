@@ -46,7 +46,8 @@ def save_columns(index: SpaceIndex, path: Path, model: str) -> None:
     documents = dict(texts.documents())
     slots = [*documents]
     fields = [*zip(*map(attrgetter(*_FIELDS), documents.values()), strict=True)]
-    arrays = catalogue.dots[slots], catalogue.cues[slots], *texts.arrays(), *index.vectors.arrays()
+    arrays: list[Any] = [catalogue.dots[slots], catalogue.cues[slots]]
+    arrays += *texts.arrays(), *index.vectors.arrays()
     shaped = [(array.dtype.str, array.shape, array.tobytes()) for array in arrays]
     body = msgpack.packb((_origin(model), texts.digest, slots, fields, shaped))
     with translated("saving the columns of an index", str(path)):

@@ -259,7 +259,8 @@ class Catalogue:
 
     def unexpired(self, now_us: int) -> NDArray[np.bool_]:
         """Return the filter that admits the documents which have not expired."""
-        return (self.expires_us == 0) | (self.expires_us > now_us)
+        allowed: NDArray[np.bool_] = (self.expires_us == 0) | (self.expires_us > now_us)
+        return allowed
 
     def said_by(self, speaker: str) -> NDArray[np.bool_]:
         """Return the filter that admits the documents of a speaker."""

@@ -1,4 +1,4 @@
-"""Keeps the facts that a user's prompts and searches have read, with all that was derived from them.
+"""Keeps the facts that a user's prompts and searches have read, and what follows from them.
 
 A prompt reads some fifty facts, and a turn changes three. A write drops only the results
 that depend on its facts. All facts of a user go when the user's table is packed, when one of them

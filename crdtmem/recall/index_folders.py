@@ -92,6 +92,13 @@ def has_database(folder: Path) -> bool:
         return False
 
 
+def remove_columns(folder: Path | None) -> None:
+    """Delete the saved columns in a folder, if it has any. Raises ``StoreError``."""
+    if folder is not None and (folder / TEXTS).exists() and not has_database(folder):
+        with translated("removing the columns of an index", str(folder)):
+            (folder / TEXTS).unlink(missing_ok=True)
+
+
 def write_marker(folder: Path, digest: bytes, speakers: Iterable[str]) -> CloseMarker:
     """Mark the files of an index as cleanly closed. Raises ``StoreError``."""
     with translated("closing an index", str(folder)):

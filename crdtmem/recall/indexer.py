@@ -67,6 +67,7 @@ from crdtmem.recall.index_folders import (
     CloseMarker,
     Folders,
     read_marker,
+    remove_columns,
     remove_folder,
     remove_texts,
     write_marker,
@@ -157,6 +158,9 @@ class RecallIndexer:
         runtime.before_close.append(self.close)
         runtime.idle_tables.on_round.append(self._close_idle)
         runtime.on_redacted.append(lambda _: runtime.purge(self._purge_erased))
+        if self._folders.exist:
+            # A process that never searches may still delete a text that saved columns hold.
+            self._subscribe()
 
     def use(self, embedder: str | ModelChoice | Embedder | None) -> None:
         """Set the embedding model: one that is loaded by its name when needed, or an object.
@@ -201,7 +205,8 @@ class RecallIndexer:
     async def close(self) -> None:
         """Save and close all indexes. Idempotent."""
         was_closed, self._closed = self._closed, True
-        self._to_open.clear()
+        while self._to_open:
+            self._remove_columns(self._to_open.popitem()[0])
         forget_questions()
         self._notify_changed(None)
         if self._has_opened and not was_closed:
@@ -217,6 +222,14 @@ class RecallIndexer:
         thread, self._thread = self._thread, None
         if thread is not None:
             thread.shutdown()
+
+    def _remove_columns(self, space: SpaceName) -> None:
+        """Delete the saved columns of a closed index that will not be tidied."""
+        try:
+            if space not in self._indexes:
+                remove_columns(self._folders.of(space))
+        except StoreError as error:
+            self.warn(error)
 
     async def _write_latest(self) -> None:
         """Record the spaces whose indexes the next start opens; large ones come first."""
@@ -371,6 +384,8 @@ class RecallIndexer:
                 self._spaces.note_changed(space)
                 if removes:
                     self._to_open[space] = None
+        elif removes and not self._is_surveyed:
+            self._remove_columns(space)
         if not removes and space in self._spaces.awaited:
             self._to_open[space] = None
         self._notify_changed(space)
@@ -471,7 +486,7 @@ class RecallIndexer:
 
         All facts are compared again, because the new state may lack some that the old one held.
         """
-        if self._has_opened or self._spaces or self._spaces.awaited:
+        if self._has_opened or self._spaces or self._spaces.awaited or self._folders.exist:
             self._subscribe()
             self._published(())
 

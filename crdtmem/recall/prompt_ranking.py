@@ -30,6 +30,7 @@ from crdtmem.api.facts.prompts.candidates import (
     fused,
     fused_wishes,
     hits_for,
+    is_crowded,
 )
 from crdtmem.api.facts.prompts.dialogue import MAJOR, Dialogue, StoredTurn, has_topic, turns_for
 from crdtmem.api.facts.prompts.selection import exceed_half, standing_cues
@@ -207,7 +208,7 @@ class _Ranker:
         return hits_for(self._wanted.budget_tokens, weight, found.dialogue)
 
     def _is_turn(self, slots: Slots) -> Mask:
-        return self._catalogue.marks[slots] & TURN != 0
+        return (self._catalogue.marks[slots] & TURN).astype(np.bool_)
 
     def _scored(self, matches: list[Matches], counts: list[int]) -> Mask:
         """Return which slots are scored: all of the user's, or else the seeds of each queue."""
@@ -245,7 +246,7 @@ class _Ranker:
             found.append(best := self._best(rows, scores, is_admitted, count))
             turns = best[self._is_turn(best)]
             copies = Counter(texts := self._texts_of(turns))
-            if len(best) < count or 2 * (len(turns) - len(copies)) <= count:
+            if not is_crowded(copies, len(best), count):
                 break
             # Copies match equally, so they are found without reading further texts.
             matching = pool.found.lexical[1:] + pool.found.semantic[1:]
@@ -261,7 +262,7 @@ class _Ranker:
         if not np.count_nonzero(trust[rows] > lowest):
             return ids
         holding, shares = match.by_words
-        for kept in [slice(None), ~self._is_turn(holding)][: 1 + among_facts]:
+        for kept in [np.ones(len(holding), np.bool_), ~self._is_turn(holding)][: 1 + among_facts]:
             is_answer = np.isin(rows, self._index.answers(match, holding[kept], shares[kept]))
             best = self._best(rows, scores, is_answer, len(rows))
             trusts = [*trust[best].tolist(), lowest]

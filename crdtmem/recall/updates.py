@@ -25,7 +25,7 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from functools import cached_property
 from itertools import chain, repeat
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -139,12 +139,12 @@ class _Text(NamedTuple):
 
 
 def _texts_in(catalogue: Catalogue, slots: Slots) -> list[_Text]:
-    columns = (
+    columns: tuple[NDArray[Any], ...] = (
         catalogue.since_us[slots], catalogue.dots.take(slots, 0), slots, catalogue.marks[slots],
         catalogue.trust[slots], catalogue.speaker[slots], catalogue.owners.of(slots),
         catalogue.before[slots],
     )  # fmt: skip
-    rows = zip(*map(np.ndarray.tolist, columns), strict=True)
+    rows = zip(*[column.tolist() for column in columns], strict=True)
     return [*map(tuple.__new__, repeat(_Text), rows)]
 
 

@@ -1,4 +1,4 @@
-"""Tests that saved columns spare the work of a rebuild, and keep no text that the memory has lost."""
+"""Tests that saved columns spare a rebuild, and keep no text that the memory has lost."""
 
 from __future__ import annotations
 
@@ -69,7 +69,8 @@ async def ask(_, facts):
 
 async def pack(memory):
     """Let Alice be idle until her table is packed and her index closed."""
-    assert pack_table(memory.engine.state.table(OWN, FactType.code))
+    table = memory.engine.state.table(OWN, FactType.code)
+    assert table.packed or pack_table(table)
     memory.recall_indexer._close_idle(memory.now_us() + 1)
     await eventually(lambda: not memory.recall_indexer.is_open(OWN), "a closed index")
     async with memory.recall_indexer._opening:
@@ -105,7 +106,8 @@ def test_removed_text_leaves_the_saved_columns(store, monkeypatch, state, costly
             await facts.delete(key="secret")
             await eventually(lambda: not store.has(word), "files without the text")
         else:
-            await memory.erase("carol" if loss == "author" else "dave", reason="asked")
+            subject, replaced = ("carol", ["carol"]) if loss == "author" else ("dave", [])
+            await memory.erase(subject, replace=replaced, reason="asked")
             await eventually(lambda: not store.has(word), "files without the erased")
         assert any("locker" in text for text, *_ in await ask(memory, facts))
 
@@ -148,6 +150,21 @@ def test_slow_model_embeds_nothing_again_after_a_deletion_took_the_columns(store
     store.model = Model()
     assert store.use(ask)
     assert not [text for text in store.model.texts if "locker" in text]
+
+
+@pytest.mark.parametrize("is_packed", [False, True])
+def test_deletion_just_before_the_end_of_a_process_takes_the_columns(store, is_packed):
+    async def delete(memory, facts):
+        if is_packed:
+            await ask(memory, facts)
+            await pack(memory)
+        assert store.has("zolpidem")
+        await facts.delete(key="secret")
+
+    store.use(store.fill)
+    store.use(delete)
+    assert not store.has("zolpidem")
+    assert store.has("bob has locker")
 
 
 def test_loaded_columns_that_outgrow_memory_move_into_a_database(store, monkeypatch):

@@ -14,8 +14,9 @@ from hypothesis import strategies as st
 from crdtmem.crdt.codec import pack
 from crdtmem.errors import StoreCorrupt, StoreVersion
 from crdtmem.recall import lexical, terms
-from crdtmem.recall.cues import OWN, PINNED, PREFERENCE, STATEMENT, WISH
+from crdtmem.recall.cues import OWN, PREFERENCE, STATEMENT, WISH
 from crdtmem.recall.documents import ONE, SearchDocument
+from crdtmem.recall.labels import PINNED
 from crdtmem.recall.lexical import LexicalIndex, Texts, word_weight
 from crdtmem.recall.query_terms import question_words
 from crdtmem.recall.text_columns import TextColumns

@@ -207,7 +207,7 @@ def _plain(value: Any) -> Any:
 
 
 @cache
-def _maker(kind: type[Claim]) -> Callable[[Mapping[str, Any]], Any]:
+def _maker(kind: type) -> Callable[[Mapping[str, Any]], Any]:
     """Return ``Claim.of`` for a class, by the quickest way that suits the class."""
     own = fields(kind)
     is_plain = all("__slots__" in vars(one) for one in kind.__mro__ if is_dataclass(one))

@@ -51,7 +51,7 @@ def own_copy(fact: Fact, context: Context | None) -> Fact:
         return fact
     own = thawed(Fact)(*_values_of(fact))
     own.context, own.metadata = context, _copied(fact.metadata) if fact.metadata else {}
-    if not (fact.object is fact.decision is None and fact.claims == fact.verdicts == ()):
+    if fact.claims or fact.verdicts or not (fact.object is fact.decision is None):
         for name in _SELDOM_SET:
             setattr(own, name, _copied(getattr(fact, name)))
     own.__class__ = Fact

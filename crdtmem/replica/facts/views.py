@@ -176,7 +176,7 @@ class FactViews:
     def stored(self, key: str) -> tuple[dict[str, Any], tuple[int, ...]] | None:
         """Return ``FactView.stored`` with the first dots of the claims; ``None`` as ``of`` does."""
         place, scopes = self._find(key), self._scopes
-        entry = None if place is None or MOVING in place else place.get(CLAIM)
+        entry: Any = None if place is None or MOVING in place else place.get(CLAIM)
         if type(entry) is tuple and (scopes is None or is_within(scopes, entry[1])):
             # A single claim needs no view.
             value = _FACT.value(place, self._reader)

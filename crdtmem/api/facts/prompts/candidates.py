@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
@@ -106,6 +106,11 @@ def cues_in(text: str) -> int:
     """Return the flags that the words of a fact suggest."""
     is_vital, is_profile = has_cue(text, "vital"), has_cue(text, "profile")
     return VITAL * is_vital | PROFILE * is_profile | PREFERENCE * has_cue(text, "preference")
+
+
+def is_crowded(copies: Counter[str], hits: int, count: int) -> bool:
+    """Return whether a search for ``count`` hits is full, and mostly of repeated turns' texts."""
+    return hits >= count and 2 * (copies.total() - len(copies)) > count
 
 
 def fused(rankings: Sequence[Ranking]) -> list[str]:

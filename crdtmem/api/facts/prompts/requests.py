@@ -9,6 +9,7 @@ them there.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Mapping, Sequence
 from functools import reduce
 from typing import Any, Final
@@ -29,6 +30,7 @@ from crdtmem.api.facts.prompts.candidates import (
     fused,
     fused_wishes,
     hits_for,
+    is_crowded,
 )
 from crdtmem.api.facts.prompts.dialogue import (
     MAJOR,
@@ -41,7 +43,7 @@ from crdtmem.api.facts.prompts.dialogue import (
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.turn_step import PromptRequest
-from crdtmem.crdt.turns import ASSISTANT_TURN, NO_TURNS, TURNS, USER_TURN
+from crdtmem.crdt.turns import ASSISTANT_TURN, NO_TURNS, SPEAKERS, TURNS, USER_TURN
 from crdtmem.crdt.version_vector import Context
 from crdtmem.replica.facts.index import FOUND_AT_MOST
 
@@ -124,7 +126,7 @@ class CandidateRequests:
         where: Mapping[str, Any],
         weights: Mapping[str, int] | None = None,
         count: int = 0,
-    ) -> Ranking:
+    ) -> tuple[float, list[str]]:
         count = count or hits_for(self._wanted.budget_tokens, question.weight, self._dialogue)
         found = await self._facts.recall(
             question.text, count=count, where=where, weights=weights, fold_turns=False
@@ -132,13 +134,26 @@ class CandidateRequests:
         self._searches.append(found)
         return question.weight, self._ids([hit.fact for hit in found])
 
+    async def _uncrowded(self, question: Question, where: Mapping[str, Any]) -> Ranking:
+        """Search, and once more without the copies if a few repeated turns fill the hits."""
+        weight, ids = await self._search(question, where)
+        hits = [self._read[name] for name in ids]
+        copies = Counter([str(one) for one in hits if one.source in SPEAKERS])
+        count = hits_for(self._wanted.budget_tokens, weight, self._dialogue)
+        if weight >= MAJOR and is_crowded(copies, len(ids), count):
+            copied = [text for text, times in copies.items() if times > 1]
+            _, more = await self._search(question, {**where, "text": {"nin": copied}})
+            ids = [*dict.fromkeys(ids + more)]
+        return weight, ids
+
     async def _find_hits(self, found: Candidates) -> None:
         if not (questions := self._dialogue.questions):
             return
         where = _without(self._dialogue)
         # ``manner`` halves the score of a reply. A filter by source would hide what outdates one.
         plain = self._search(questions[0], where, {"manner": 0})
-        (_, replies), *hits = await _together(plain, *[self._search(q, where) for q in questions])
+        searches = [self._uncrowded(question, where) for question in questions]
+        (_, replies), *hits = await _together(plain, *searches)
         if self._wanted.reranked:
             leading = [name for name in self._wanted.reranked if name in self._read]
             hits[0] = questions[0].weight, leading
