@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Final, Protocol, cast
 
 from crdtmem.api.facts import Fact
+from crdtmem.api.facts.shared_fact import own_copy
 from crdtmem.common.older_pickles import reads_older_pickles
 
 TURNS_BEFORE: Final = 4
@@ -70,6 +71,13 @@ Answers = Sequence[Sequence[NewFact]]
 """The facts of each of the user's turns in a question, or of the first few."""
 
 ExtractMany = Callable[[Sequence[Fact], Sequence[Fact], Sequence[Fact]], Awaitable[Answers]]
+
+
+def lent_to(extractor: Extractor, known: Sequence[Fact], turn: Fact) -> Sequence[Fact]:
+    """Return the known facts for an extractor: as copies, unless its own class changes no fact."""
+    if vars(type(extractor)).get("_changes_no_fact"):
+        return known
+    return [own_copy(fact, turn.context) for fact in known]
 
 
 def extract_many_of(extractor: Extractor) -> ExtractMany | None:

@@ -34,7 +34,14 @@ from crdtmem.learning.authors import PreferredAuthor
 from crdtmem.learning.backlog import FAILED_TURNS, Lane, QueuedTurn, lane_of
 from crdtmem.learning.comparisons import comparing
 from crdtmem.learning.counts import Learned as Learned
-from crdtmem.learning.extractor import MOST_TURNS, Answers, Extractor, NewFact, extract_many_of
+from crdtmem.learning.extractor import (
+    MOST_TURNS,
+    Answers,
+    Extractor,
+    NewFact,
+    extract_many_of,
+    lent_to,
+)
 from crdtmem.learning.failed_turns import set_aside
 from crdtmem.learning.feed_lease import following_in_turn
 from crdtmem.learning.jobs import job_of
@@ -77,6 +84,8 @@ class _Trial:
 class _Attempt:
     """The extractor of one attempt at a turn, which notes the outcome of its calls."""
 
+    _changes_no_fact = True
+
     def __init__(
         self, extractor: Extractor, note_call: Callable[[], None], *, is_last: bool
     ) -> None:
@@ -94,7 +103,7 @@ class _Attempt:
         self.has_called, self.has_context = True, bool(before)
         try:
             # A filter that refuses one turn also refuses the questions that quote it as context.
-            context = () if self._is_last else before
+            context, known = () if self._is_last else before, lent_to(self._extractor, known, turn)
             return await await_callback(self._extractor.extract, turn, context, known)
         except Exception as error:
             self.unanswered = None if isinstance(error, InvalidValue) else turn
@@ -107,6 +116,7 @@ class _Attempt:
         assert extract_many is not None
         self._note_call()
         self.has_called, self.together = True, {turn.id for turn in turns}
+        known = lent_to(self._extractor, known, turns[0])
         return await await_callback(extract_many, turns, before, known)
 
 

@@ -20,6 +20,7 @@ from crdtmem.api.facts import Fact
 from crdtmem.api.facts.fact import began_us
 from crdtmem.api.facts.kinds import ALWAYS, WISH
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, message_of
+from crdtmem.api.facts.shared_fact import once_per_fact
 from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.errors import InvalidValue
@@ -125,6 +126,8 @@ class ModelExtractor:
 
     version: str = "2"
     """The version of the prompt."""
+
+    _changes_no_fact = True
 
     def __init__(
         self,
@@ -261,8 +264,13 @@ def _messages(turns: Sequence[Fact]) -> list[Message]:
     return [Message(SPEAKERS.get(one.source, USER), str(one)) for one in turns]
 
 
+@once_per_fact
+def _quoted(fact: Fact) -> str:
+    return quoted(fact, _CONTEXT_CHARACTERS)
+
+
 def _fitting(known: Sequence[Fact]) -> Sequence[Fact]:
-    sizes = accumulate(len(quoted(fact, _CONTEXT_CHARACTERS).encode()) for fact in known)
+    sizes = accumulate(len(_quoted(fact).encode()) for fact in known)
     return known[: max(NEAREST_FIRST, sum(size <= _KNOWN_BYTES for size in sizes))]
 
 
@@ -364,9 +372,7 @@ def _question(
 ) -> str:
     """Return the JSON for the model. The latest messages share ``room`` characters."""
     today = datetime.fromtimestamp(at_us / 1e6, UTC).strftime("%A %Y-%m-%d")
-    facts = [
-        f'"{at}": {quoted(fact, _CONTEXT_CHARACTERS)}' for at, fact in enumerate(known or (), 1)
-    ]
+    facts = [f'"{at}": {_quoted(fact)}' for at, fact in enumerate(known or (), 1)]
     shown = "" if known is None else f'"known": {{{", ".join(facts)}}}, '
     said: list[str] = []
     for message in reversed(before):

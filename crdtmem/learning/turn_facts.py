@@ -20,6 +20,7 @@ from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.kinds import ALWAYS, of_kind
 from crdtmem.api.facts.model_calls import CallBudget
 from crdtmem.api.facts.nearest import BY_LIKENESS
+from crdtmem.api.facts.prompts.candidates import Nearest
 from crdtmem.api.facts.prompts.dialogue import as_question
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
@@ -41,6 +42,7 @@ from crdtmem.learning.extractor import (
     Answers,
     Extractor,
     extract_many_of,
+    lent_to,
 )
 from crdtmem.learning.own_turns import FreeSlot
 from crdtmem.learning.own_writes import OwnLesson, OwnWrites
@@ -78,6 +80,8 @@ class Known(NamedTuple):
     """Whether the user has no other fact that holds, so that no further search is needed."""
     ended: Sequence[Fact] = ()
     """The near facts with an ending. No extractor gets them, but an older turn may repeat one."""
+    marked: Sequence[Fact] | None = None
+    """The user's facts of the kind ``always``, if the search has listed them."""
 
 
 class TurnFacts:
@@ -187,6 +191,7 @@ class TurnFacts:
     ) -> Answers:
         self._count_call()
         self._fence.note_shown((*said, *before, *known))
+        known = lent_to(self._extractor, known, said[0])
         if len(said) == 1 or (extract_many := extract_many_of(self._extractor)) is None:
             return [await self._extractor.extract(said[0], before, known)]
         answers, turns = await extract_many(said, before, known), len(_of_user(said))
@@ -208,8 +213,11 @@ class TurnFacts:
 
     async def _known(self, facts: Facts, turn: Fact) -> Known:
         """Return the nearest facts and those of the kind ``always``, the most important first."""
-        nearest, is_complete, ended = await self._nearest(facts, turn, str(turn), _KNOWN_FACTS)
-        marked = nearest if is_complete else await self._marked(facts, turn)
+        nearest, is_complete, ended, marked = await self._nearest(
+            facts, turn, str(turn), _KNOWN_FACTS
+        )
+        if marked is None:
+            marked = nearest if is_complete else await self._marked(facts, turn)
         standing = [fact for fact in marked if fact.kind == ALWAYS and not fact.replaced_by]
         standing = sorted(standing, key=lambda fact: (-fact.trust, fact.order))[:_STANDING_FACTS]
         ordered = *nearest[:NEAREST_FIRST], *standing, *nearest[NEAREST_FIRST:]
@@ -224,24 +232,19 @@ class TurnFacts:
 
     async def _nearest(self, facts: Facts, turn: Fact, text: str, wanted: int) -> Known:
         """Return the facts of a turn's user that hold, and are nearest to a text."""
-        count = max(2 * wanted, wanted + _SPARE_HITS)
-        found = await facts.recall(
-            text,
-            count=count,
-            where=NO_TURNS,
-            at_least=turn.context,
-            weights=BY_LIKENESS,
-            fold_turns=False,
-        )
-        own = [hit.fact for hit in found if hit.fact.user == turn.user and not hit.fact.replaced_by]
-        if len(found.hits) >= count and len(own) < wanted == _KNOWN_FACTS:
+        for count in (wanted + max(wanted // 4, _SPARE_HITS), 2 * wanted):
+            near, is_full, is_by_meaning, marked = await _search(facts, turn, text, count)
+            own = [one for one in near if one.user == turn.user and not one.replaced_by]
+            if not (is_short := is_full and len(own) < wanted == _KNOWN_FACTS):
+                break
+        if is_short:
             # Replaced facts fill the hits, and recall follows only 64 steps to their successor.
             newest = await facts.get_all(where={**NO_TURNS, "user": turn.user}, limit=wanted)
             own = [*{one.id: one for one in (*own, *newest) if not one.replaced_by}.values()]
-        # A search by words alone omits the facts that share no word with the text.
-        has_all = len(found.hits) < count and any("semantic" in hit.parts for hit in found)
-        ended = [hit.fact for hit in found if any(one.gone for one in hit.fact.verdicts)]
-        return Known(own[:wanted], has_all and not found.degraded and len(own) <= wanted, ended)
+        ended = [fact for fact in near if fact.verdicts and any(one.gone for one in fact.verdicts)]
+        has_all = is_by_meaning and not is_full and len(own) <= wanted
+        marked = marked and [one for one in marked if one.user == turn.user]
+        return Known(own[:wanted], has_all, ended, marked)
 
     async def _around(self, turn: Fact, later_ids: Sequence[str]) -> tuple[list[Fact], list[Fact]]:
         """Return the turns before a turn, and that turn with the later messages of its call."""
@@ -354,6 +357,23 @@ class TurnFacts:
             _log.warning("a verdict is not stored, so both facts hold: %s", error)
         else:
             self.counts.verdicts += 1
+
+
+async def _search(facts: Facts, turn: Fact, text: str, count: int) -> Nearest:
+    """Search the facts that are no turns, in a state that has a turn."""
+    local = facts._backend._local_prompts
+    if local is not None and (near := await local.nearest(facts._space, facts.scopes, text, count)):
+        return near
+    found = await facts.recall(
+        text,
+        count=count,
+        where=NO_TURNS,
+        at_least=turn.context,
+        weights=BY_LIKENESS,
+        fold_turns=False,
+    )
+    is_by_meaning = not found.degraded and any("semantic" in hit.parts for hit in found)
+    return Nearest([hit.fact for hit in found], len(found) >= count, is_by_meaning)
 
 
 def _of_user(said: Sequence[Fact]) -> list[Fact]:

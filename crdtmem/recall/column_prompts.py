@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from crdtmem.api.facts.hits import note_on_backlog
+from crdtmem.api.facts.nearest import BY_LIKENESS
 from crdtmem.api.facts.prompt import Assembled
-from crdtmem.api.facts.prompts.candidates import Candidates
+from crdtmem.api.facts.prompts.candidates import Candidates, Nearest
 from crdtmem.api.facts.prompts.dialogue import Dialogue
+from crdtmem.api.facts.search_query import ANY_SCORE, RecallQuery
 from crdtmem.api.facts.turn_step import PromptRequest
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.errors import StoreCorrupt, StoreFailed, StoreVersion
@@ -22,7 +24,9 @@ from crdtmem.replica.read_results import SpaceReader
 
 if TYPE_CHECKING:
     from crdtmem.recall.prompt_ranking import Ranked
+    from crdtmem.recall.space_index import Hit
 
+T = TypeVar("T")
 Select = Callable[[Candidates], Assembled]
 
 
@@ -37,27 +41,66 @@ class ColumnPrompts:
         self, space: SpaceName, wanted: PromptRequest, select: Select
     ) -> Assembled | None:
         """See ``LocalPrompts``."""
+        return await self._on_index(partial(self._choose, wanted=wanted, select=select), space)
+
+    async def nearest(
+        self, space: SpaceName, scopes: Mapping[str, str], text: str, count: int
+    ) -> Nearest | None:
+        """See ``LocalPrompts``."""
+        query = RecallQuery(text, scopes, count=count, least=ANY_SCORE, weights=BY_LIKENESS)
+        return await self._on_index(partial(self._nearest, query=query), space)
+
+    async def _on_index(self, read: Callable[[SpaceName], Awaitable[T]], space: SpaceName) -> T:
         self._indexer.runtime.check_alive()
         space = self._indexer.runtime.engine.replica.names.space(space)
         try:
-            return await self._choose(space, wanted, select)
+            return await read(space)
         except (StoreCorrupt, StoreFailed, StoreVersion):
             # The failed index was discarded; this call builds it again.
-            return await self._choose(space, wanted, select)
+            return await read(space)
+
+    async def _searched(self, space: SpaceName, query: FactQuery) -> SpaceName | None:
+        """Return the space whose index has all facts of some scopes, with all their labels."""
+        searched = await self._searches.searched_space(space, query)
+        facts = self._indexer.runtime.engine.replica.facts
+        if searched is None or not self._indexer.has_facts(searched):
+            return searched
+        # An older member may have written a label or a verdict into the other of two tables.
+        is_divided = facts.users.of(space) and not facts.has_whole_facts(space, query)
+        return None if is_divided else searched
+
+    async def _nearest(self, space: SpaceName, query: RecallQuery) -> Nearest | None:
+        indexer, searches = self._indexer, self._searches
+        searched = await self._searched(space, FactQuery(query.scopes))
+        if searched is None or not indexer.has_facts(searched):
+            return None
+        half_life_days = indexer.runtime.engine.replica.policy(space).half_life_days or 0
+
+        def plan(index: FollowedIndex) -> Callable[[], tuple[list[Hit], list[str]]]:
+            from crdtmem.recall.prompt_ranking import ranked_for_extractor
+
+            now_us = searches.now_us()
+            return partial(ranked_for_extractor, index.keeper, query, half_life_days, now_us)
+
+        done = await indexer.search(searched, plan, whole=True, needs_turns=False)
+        (hits, marked), degraded = done.found, done.degraded
+        from crdtmem.recall.prompt_facts import nearest_facts, shared_facts
+
+        is_by_meaning = not degraded and any(hit.parts["semantic"] for hit in hits)
+        with searches.reading(space, query, keeps=True) as read:
+            facts, standing = nearest_facts(hits, read.rulings), shared_facts(marked, read.rulings)
+        return Nearest(facts, len(hits) >= query.count, is_by_meaning, standing)
 
     async def _choose(
         self, space: SpaceName, wanted: PromptRequest, select: Select
     ) -> Assembled | None:
         indexer, replica = self._indexer, self._indexer.runtime.engine.replica
         query, began = FactQuery(wanted.scopes), replica.context
-        if (searched := await self._searches.searched_space(space, query)) is None:
+        if (searched := await self._searched(space, query)) is None:
             return None
         if not indexer.has_facts(searched):
             joined, _ = await indexer.nothing_found(searched)
             return select(Candidates(Dialogue(wanted.messages, ()), context=joined))
-        # An older member may have written a label or a verdict into the other of two tables.
-        if replica.facts.users.of(space) and not replica.facts.has_whole_facts(space, query):
-            return None
         plan = partial(self._ranking, wanted, replica.policy(space).half_life_days or 0)
         ranked, context, behind, degraded, _ = await indexer.search(searched, plan, whole=False)
         from crdtmem.recall.prompt_facts import with_facts

@@ -47,6 +47,12 @@ def documents(fact_id: str, place: Any) -> list[SearchDocument]:
     ]  # fmt: skip
 
 
+def is_turn(place: Any) -> bool:
+    """Return whether the fields of a fact have claims, and all of these are turns."""
+    claims = as_siblings(None if place is None else place.get(CLAIM))
+    return bool(claims) and all(as_original(one)[1].get("source") in SPEAKERS for one in claims)
+
+
 def document(
     fact_id: str,
     dot: int,

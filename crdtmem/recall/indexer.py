@@ -59,7 +59,7 @@ from crdtmem.errors import (
 from crdtmem.recall.embedders import DEFAULT_EMBEDDER, is_quick, make_embedder, travels
 from crdtmem.recall.embedders.choice import ModelChoice
 from crdtmem.recall.embedding_retries import EmbeddingRetries, ModelProbe
-from crdtmem.recall.fact_documents import documents
+from crdtmem.recall.fact_documents import documents, is_turn
 from crdtmem.recall.index_folders import (
     REBUILT_FACTS,
     SMALL_FACTS,
@@ -98,6 +98,7 @@ _FACT: Final = FactType()
 _SLICE: Final = 500
 _MAX_AWAITED_FACTS: Final = 2_000
 """A question waits for at most so many changed facts: some hundreds of milliseconds."""
+_LAGGING_TURNS: Final = 8
 _FOLLOW_DELAY_S: Final = 0.2
 _MODEL_BYTES: Final = 100 << 20
 """What loading the default model takes at its peak."""
@@ -468,13 +469,14 @@ class RecallIndexer:
         """Return whether the index of a space is open."""
         return space in self._indexes
 
-    def is_quick(self, space: SpaceName) -> bool:
+    def is_quick(self, space: SpaceName, *, may_lag: bool = False) -> bool:
         """Return whether ``search`` returns at once: the index is up to date, idle and quick."""
         index = self._indexes.get(space)
-        if index is None or index.stale or index.lacks_keys or index.context is None:
+        if index is None or index.lacks_keys or index.context is None:
             return False
+        is_current = may_lag or not index.stale
         is_idle = not (self._unfinished or index.lock.locked())
-        return is_idle and index.complete and index.keeper.is_quick
+        return is_current and is_idle and index.complete and index.keeper.is_quick
 
     def watermark(self, space: SpaceName) -> Context | None:
         """Return the context that a space's index holds exactly, ``None`` if there is none."""
@@ -946,28 +948,44 @@ class RecallIndexer:
         return index
 
     async def search(
-        self, space: SpaceName, plan: Callable[[FollowedIndex], Callable[[], T]], *, whole: bool
+        self,
+        space: SpaceName,
+        plan: Callable[[FollowedIndex], Callable[[], T]],
+        *,
+        whole: bool,
+        needs_turns: bool = True,
     ) -> Searched[T]:
         """Run a search on the index of a space, after that has read the changes as in ``ready``.
 
         ``plan`` runs on the event loop, and returns the search, which may run on the thread.
+        Without ``needs_turns``, a few new turns are left for later: indexing them together with
+        their facts takes half the time.
         """
-        if self.is_quick(space):
+        may_lag = not needs_turns and self._lacks_only_turns(space)
+        if self.is_quick(space, may_lag=may_lag):
             index = self._indexes[space]
             index.held_at_us = self.runtime.wall_us()
-            index.context = self.runtime.engine.replica.context
+            if not index.stale:
+                index.context = self.runtime.engine.replica.context
             self._indexes.note_use(index)
-            return Searched(
-                plan(index)(), index.context, 0, index.keeper.degraded, index.keeper.model
-            )
+            found, keeper = plan(index)(), index.keeper
+            return Searched(found, index.context, len(index.stale), keeper.degraded, keeper.model)
         # The hits need the unpacked table anyway, and a new index then reads it at no cost.
         self.runtime.engine.replica.state.table(space, _FACT.code).slots  # noqa: B018
         async with self.holding(space):
-            await self.ready(space, whole=whole)
+            if not (may_lag and self._lacks_only_turns(space)):
+                await self.ready(space, whole=whole)
             async with self.locked_index(space) as index:
                 context, behind = index.context, len(index.stale)
                 found = await self.read(index, plan(index))
                 return Searched(found, context, behind, index.keeper.degraded, index.keeper.model)
+
+    def _lacks_only_turns(self, space: SpaceName) -> bool:
+        index = self._indexes.get(space)
+        if index is None or index.lacks_keys or index.context is None:
+            return False
+        slots = self.runtime.engine.replica.state.table(space, _FACT.code).slots
+        return len(index.stale) <= _LAGGING_TURNS and all(map(is_turn, map(slots.get, index.stale)))
 
     @asynccontextmanager
     async def locked_index(self, space: SpaceName) -> AsyncIterator[FollowedIndex]:

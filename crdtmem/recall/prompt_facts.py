@@ -20,6 +20,7 @@ from crdtmem.crdt.verdicts import REPLACED_BY, REPLACES, VERDICTS, Rulings, Valu
 from crdtmem.recall.cues import Wanted, wanted
 from crdtmem.recall.judged_hits import asks_for_present, brought_by, shown
 from crdtmem.recall.prompt_ranking import Ranked
+from crdtmem.recall.space_index import Hit
 
 
 def with_facts(ranked: Ranked, rulings: Rulings) -> Candidates:
@@ -29,8 +30,30 @@ def with_facts(ranked: Ranked, rulings: Rulings) -> Candidates:
     found.hits = reader.with_brought(found.hits, sought)
     for name in ("replies", "facts", "wishes", "trusted", "unmarked", "previous"):
         setattr(found, name, reader.with_brought(getattr(found, name), None))
-    found.judged, found.find = reader.judged, reader.fact
+    found.find = reader.fact
     return found
+
+
+def nearest_facts(hits: Iterable[Hit], rulings: Rulings) -> list[Fact]:
+    """Return the facts of some hits, and those that they bring for the present; no turns."""
+    ids = [one for hit in hits for one in _brought(rulings, hit.key, None, hit.is_judged)]
+    return [fact for fact in shared_facts(ids, rulings) if fact.source not in SPEAKERS]
+
+
+def shared_facts(ids: Iterable[str], rulings: Rulings) -> list[Fact]:
+    """Return the facts of some ids, each once, without those that are gone."""
+    return [_shared_fact(rulings, key) for key in dict.fromkeys(ids) if rulings.fact(key)]
+
+
+def _brought(rulings: Rulings, key: str, sought: Wanted | None, is_judged: bool) -> list[str]:
+    """Return an id among those that it brings, for a question or else for the present."""
+    if not is_judged or (fact := rulings.fact(key)) is None:
+        return [key]
+    is_present = sought is None or asks_for_present(sought, fact)
+    brought = brought_by(rulings, key, is_present)
+    leading = REPLACED_BY if is_present else REPLACES
+    first = [other for other, relation in brought if relation == leading]
+    return [*first, key, *[other for other, _ in brought]]
 
 
 @remembered
@@ -46,21 +69,17 @@ class _Reader:
         found = ranked.found
         # The ranking knows no labels of the ids that a reranker has named.
         unknown = [key for key in found.hits if key not in found.texts]
-        self.judged = {*found.judged, *unknown}
+        self.judged = {*ranked.judged, *unknown}
 
     def with_brought(self, ids: Iterable[str], sought: Wanted | None) -> list[str]:
         """Return some ids with those that they bring, for a question or else for the present."""
         listed: list[str] = []
         for key in ids:
-            if key not in self.judged or (fact := self._rulings.fact(key)) is None:
+            if key in self.judged:
+                listed += (brought := _brought(self._rulings, key, sought, True))
+                self.judged.update(brought)
+            else:
                 listed.append(key)
-                continue
-            is_present = sought is None or asks_for_present(sought, fact)
-            brought = brought_by(self._rulings, key, is_present)
-            leading = REPLACED_BY if is_present else REPLACES
-            listed += [other for other, relation in brought if relation == leading]
-            listed += [key, *[other for other, _ in brought]]
-            self.judged.update([other for other, _ in brought])
         return [*dict.fromkeys(listed)]
 
     def fact(self, key: str) -> Fact | None:

@@ -34,15 +34,16 @@ from crdtmem.api.facts.prompts.candidates import (
 )
 from crdtmem.api.facts.prompts.dialogue import MAJOR, Dialogue, StoredTurn, has_topic, turns_for
 from crdtmem.api.facts.prompts.selection import exceed_half, standing_cues
+from crdtmem.api.facts.search_query import RecallQuery
 from crdtmem.api.facts.trusted_answers import trusted_answers
 from crdtmem.api.facts.turn_step import PromptRequest
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN
 from crdtmem.recall.documents import NONE, Slots, latest, ranked
-from crdtmem.recall.index_keeper import IndexKeeper, filter_of
+from crdtmem.recall.index_keeper import IndexKeeper, Search, filter_of
 from crdtmem.recall.labels import JUDGED, KIND, MARKED_ALWAYS, MARKED_WISH, STRUCTURED, TURN
-from crdtmem.recall.scoring import MANNER, WEAK, Weights, around, faded
-from crdtmem.recall.space_index import Matches, Pool
+from crdtmem.recall.scoring import MANNER, WEAK, Weights, around, chosen, faded
+from crdtmem.recall.space_index import Hit, Matches, Pool
 from crdtmem.replica.facts.index import FOUND_AT_MOST
 
 Mask = NDArray[np.bool_]
@@ -59,6 +60,8 @@ class Ranked(NamedTuple):
     """The candidates of a prompt, which still lack the facts that verdicts bring along."""
 
     found: Candidates
+    judged: list[str]
+    """The candidates that may have verdicts."""
     preceding: dict[str, str]
     """For each reply among the candidates, the id of the text before it in its conversation."""
     changed: list[str]
@@ -70,6 +73,18 @@ def ranked_for(
 ) -> Ranked:
     """Return the candidates for a request among the documents of its scopes."""
     return _Ranker(keeper, wanted, Weights(half_life_days=half_life_days), now_us).ranked()
+
+
+def ranked_for_extractor(
+    keeper: IndexKeeper, query: RecallQuery, half_life_days: int, now_us: int
+) -> tuple[list[Hit], list[str]]:
+    """Return the nearest facts of some scopes, and the ids of the newest of the kind ``always``."""
+    catalogue, weights = keeper.index.catalogue, chosen(query, half_life_days)
+    search = Search(query.question, query.count, query.least, weights, no_turns=True)
+    is_marked = (catalogue.marks & (KIND | TURN) == MARKED_ALWAYS) & catalogue.live
+    (marked,) = (is_marked & filter_of(query.scopes, None)(catalogue)).nonzero()
+    newest = catalogue.keys_in(latest(marked, catalogue, FOUND_AT_MOST).tolist())
+    return keeper.search(search, query.scopes, now_us, guesses=False), newest
 
 
 class _Ranker:
@@ -105,7 +120,7 @@ class _Ranker:
         ids = [name for name in found.ids() if name in self._slots]
         slots = np.array([*map(self._slots.__getitem__, ids)], np.int64)
         marks, before = catalogue.marks[slots], catalogue.before[slots]
-        found.judged = {*self._keys(slots[marks & JUDGED != 0])}
+        with_verdicts = self._keys(slots[marks & JUDGED != 0])
         plain = slots[marks & STRUCTURED == 0]
         found.texts = dict(zip(self._keys(plain), self._texts_of(plain), strict=True))
         follows = self._is_reply[slots] & (before != NONE)
@@ -114,7 +129,8 @@ class _Ranker:
         changed = self._keys(latest(judged, catalogue, FOUND_AT_MOST))
         facts = slots[marks & TURN == 0]
         ages_us = catalogue.recorded_us[facts] - catalogue.positions_of(facts.tolist())
-        return Ranked(found, preceding, changed + self._keys(facts[ages_us > ONE_WRITE_US]))
+        changed += self._keys(facts[ages_us > ONE_WRITE_US])
+        return Ranked(found, with_verdicts, preceding, changed)
 
     def _keys(self, slots: Slots) -> list[str]:
         return self._catalogue.keys_in(slots.tolist())

@@ -27,6 +27,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from crdtmem.api.wire.values import encode_context
@@ -339,7 +340,10 @@ class SearchService:
         if not self._indexer.has_facts(searched):
             return await self._find_nothing(searched, query, validity)
         plan, whole = await self._plan(space, searched, query, validity), query.at_least is not None
-        for wanted in _requested_counts(query.count):
+        # A learner's search is exact at once, since it masks expired facts, and it needs no hints.
+        is_lean = _is_for_learner(query) and query.weights.get("update") == 0
+        plan = partial(plan, guesses=not is_lean)
+        for wanted in chain([query.count] * is_lean, _requested_counts(query.count)):
             done = await self._indexer.search(searched, partial(plan, wanted=wanted), whole=whole)
             judged = self._look_up(space, query, done.found, validity)
             if len(judged.hits) >= query.count or len(done.found) < wanted:

@@ -12,18 +12,21 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import reduce
 from hashlib import blake2b
-from itertools import chain
+from itertools import chain, pairwise, starmap
 from typing import Any, Final
 
 import numpy as np
 from numpy.typing import NDArray
 
+from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.crdt.text.look_alikes import searchable
 from crdtmem.crdt.text.scripts import as_indexed
 from crdtmem.recall.documents import SearchDocument, Slots
 from crdtmem.recall.index_folders import SMALL_FACTS
 from crdtmem.recall.lexical import Statistics, Texts, length_of, summed_at_once
+from crdtmem.recall.recent_questions import kept_for_statements
 from crdtmem.recall.terms import spaced_terms, terms_of_words
 
 _MOST_CHARACTERS: Final = 10_000_000
@@ -31,6 +34,8 @@ _MOST_CHARACTERS: Final = 10_000_000
 
 _QUICK_TEXTS: Final = 3_000
 _QUICK_CHARACTERS: Final = 1_000_000
+_FEW_POSTINGS: Final = 150
+_KEPT_PHRASES: Final = 32
 _BYTES_PER_TEXT: Final = 550
 _CODE: Final = np.dtype("<u8")
 _SIDES: Final = ("left", "right")
@@ -39,6 +44,21 @@ _SIDES: Final = ("left", "right")
 def _codes(terms: Iterable[bytes]) -> NDArray[np.uint64]:
     hashed = b"".join([blake2b(term, digest_size=_CODE.itemsize).digest() for term in terms])
     return np.frombuffer(hashed, _CODE)
+
+
+@kept_for_statements
+def _asked(word: str) -> tuple[int, list[bytes]]:
+    """Return the code of a word's first term, and all of its terms."""
+    (terms,) = terms_of_words([searchable(word)])
+    # No text has the empty term, so a word without terms matches no text.
+    return int(_codes(terms[:1] or [b""])[0]), terms
+
+
+def _interleaved(old: NDArray[Any], spans: list[slice], new: NDArray[Any]) -> NDArray[Any]:
+    """Return the ``spans`` of an array with one new element between each two."""
+    pieces = [old] * (2 * len(spans) - 1)
+    pieces[::2], pieces[1::2] = map(old.__getitem__, spans), new[:, None]
+    return np.concatenate(pieces)
 
 
 def _spaced(texts: Iterable[str]) -> list[bytes]:
@@ -69,6 +89,8 @@ class TextColumns(Texts):
         self._codes: NDArray[np.uint64] = np.zeros(0, _CODE)
         self._slots: NDArray[np.int32] = np.zeros(0, np.int32)
         self._characters = 0
+        # By the codes of a phrase: whether the text in each slot has it; -1 if it was not read.
+        self._phrases: BoundedDict[bytes, NDArray[np.int8]] = BoundedDict(_KEPT_PHRASES)
 
     @classmethod
     def of_arrays(
@@ -136,13 +158,14 @@ class TextColumns(Texts):
         codes = _codes(numbers).take([*map(numbers.__getitem__, posted)])
         order = codes.argsort()
         codes, holders = codes[order], np.repeat(slots, [*map(len, terms)])[order]
-        places = self._codes.searchsorted(codes) + np.arange(len(codes))
-        is_old = np.ones(len(self._codes) + len(codes), np.bool_)
-        is_old[places] = False
-        merged = np.empty(len(is_old), _CODE), np.empty(len(is_old), np.int32)
-        merged[0][places], merged[0][is_old] = codes, self._codes
-        merged[1][places], merged[1][is_old] = holders, self._slots
-        self._codes, self._slots = merged
+        places = self._codes.searchsorted(codes)
+        if len(places) > _FEW_POSTINGS:
+            self._codes = np.insert(self._codes, places, codes)
+            self._slots = np.insert(self._slots, places, holders)
+            return
+        spans = [*starmap(slice, pairwise([0, *places.tolist(), None]))]
+        self._codes = _interleaved(self._codes, spans, codes)
+        self._slots = _interleaved(self._slots, spans, holders.astype(np.int32))
 
     def remove(self, slots: Iterable[int], *, digest: bytes = b"") -> None:
         """See ``Texts``."""
@@ -150,6 +173,7 @@ class TextColumns(Texts):
         for slot in removed:
             self._characters -= len(self._documents.pop(slot).text)
         self._remove_lengths(removed)
+        self._phrases = BoundedDict(_KEPT_PHRASES)
         is_kept = self._lengths.take(self._slots) > 0
         self._codes, self._slots = self._codes[is_kept], self._slots[is_kept]
         self._digest = digest
@@ -162,22 +186,31 @@ class TextColumns(Texts):
         self._digest = b""
 
     def _holders_of(self, asked: Sequence[str]) -> list[NDArray[np.int32]]:
-        by_word = terms_of_words([*map(searchable, asked)])
-        # No text has the empty term, so a word without terms matches no text.
-        codes = _codes([terms[0] if terms else b"" for terms in by_word])
+        by_word = [*map(_asked, asked)]
+        codes = np.array([code for code, _ in by_word], _CODE)
         firsts = self._codes.searchsorted(codes).tolist()
         ends = self._codes.searchsorted(codes, "right").tolist()
         return [
             self._slots[first:end] if len(terms) < 2 else self._with_phrase(terms)
-            for terms, first, end in zip(by_word, firsts, ends, strict=True)
+            for (_, terms), first, end in zip(by_word, firsts, ends, strict=True)
         ]
 
     def _with_phrase(self, terms: Sequence[bytes]) -> NDArray[np.int32]:
         codes = _codes(terms)
         spans = zip(*[self._codes.searchsorted(codes, at) for at in _SIDES], strict=True)
-        slots = [*set.intersection(*[{*self._slots[first:end].tolist()} for first, end in spans])]
-        phrase, pairs = _phrase(terms), zip(slots, _spaced(self.texts(slots)), strict=True)
-        return np.array([slot for slot, spaced in pairs if phrase in spaced], np.int32)
+        held = sorted([self._slots[first:end] for first, end in spans], key=len)
+        slots = held[0]
+        if not len(slots):
+            return slots
+        known = self._phrases.get(codes.tobytes())
+        if known is None or len(known) < len(self._lengths):
+            self._phrases.put(codes.tobytes(), known := np.full(len(self._lengths), -1, np.int8))
+        if len(unread := slots[known[slots] < 0]):
+            known[unread] = 0
+            unread = reduce(np.intersect1d, held[1:], unread)
+            phrase = _phrase(terms)
+            known[unread] = [phrase in spaced for spaced in _spaced(self.texts(unread.tolist()))]
+        return slots[known[slots] > 0]
 
     def _summed(
         self, holders: Sequence[Any], weights: Sequence[int], allowed: NDArray[np.bool_]

@@ -25,6 +25,7 @@ from crdtmem.learning.learner import Learned, Learner
 from crdtmem.learning.relearning import _turns_of
 from crdtmem.learning.turn_comparer import TurnComparer
 from crdtmem.learning.turns import store_turn
+from crdtmem.recall.column_prompts import ColumnPrompts
 from tests.support.memories import fresh_url, with_memory
 from tests.support.scripted_model import homes_and_pets, with_later_turns
 from tests.support.waiting import eventually_answered
@@ -266,7 +267,7 @@ def test_repetitions_are_one_line_and_are_replaced_together():
     ("text", "reads"), [("I have a pet{}.", 3), ("I moved to Town{}.", 4), ("I moved to Oslo.", 5)]
 )
 def test_requests_of_a_turn_do_not_grow_with_earlier_turns(monkeypatch, text, reads):
-    calls, expected = Counter(), {"read": reads, "recall": 1, "find_facts": 1, "_commit": 1}
+    calls, expected = Counter(), {"read": reads, "nearest": 1, "find_facts": 1, "_commit": 1}
 
     def counting(name, method):
         return lambda *given, **named: calls.update([name]) or method(*given, **named)
@@ -278,8 +279,9 @@ def test_requests_of_a_turn_do_not_grow_with_earlier_turns(monkeypatch, text, re
             await comparer(memory).learn(turn, {"user": "alice"})
             assert number < 2 or calls == expected
 
-    for name in expected:
-        monkeypatch.setattr(Memory, name, counting(name, getattr(Memory, name)))
+    for name in (*expected, "recall"):
+        owner = ColumnPrompts if name == "nearest" else Memory
+        monkeypatch.setattr(owner, name, counting(name, getattr(owner, name)))
     with_memory(fresh_url(), body)
 
 

@@ -20,6 +20,9 @@ T = TypeVar("T")
 _NAMES: Final = [one.name for one in fields(Fact)]
 _SELDOM_SET: Final = ("object", "decision", "claims", "verdicts")
 """The fields beside ``metadata`` that may hold values which a caller can change."""
+_DEFAULTS: Final = [one.default for one in fields(Fact)]
+_LISTS: Final = [one.name for one in fields(Fact) if one.default == ()]
+_THAWED: Final = thawed(Fact)
 _values_of: Final = attrgetter(*_NAMES)
 
 
@@ -49,7 +52,7 @@ def own_copy(fact: Fact, context: Context | None) -> Fact:
     """Return a shared fact as a plain one that was read at a context; any other fact unchanged."""
     if type(fact) is not SharedFact:
         return fact
-    own = thawed(Fact)(*_values_of(fact))
+    own = _THAWED(*_values_of(fact))
     own.context, own.metadata = context, _copied(fact.metadata) if fact.metadata else {}
     if fact.claims or fact.verdicts or not (fact.object is fact.decision is None):
         for name in _SELDOM_SET:
@@ -60,16 +63,17 @@ def own_copy(fact: Fact, context: Context | None) -> Fact:
 
 def own_fact(fact_id: str, value: Mapping[str, Any], context: Context | None) -> Fact:
     """Return the fact of a value that a cache may hold too."""
-    metadata = value.get("metadata")
-    own = {
-        **value,
-        "id": fact_id,
-        "context": context,
-        "metadata": _copied(metadata) if metadata else {},
-    }
+    metadata = _copied(value["metadata"]) if value.get("metadata") else {}
     if not value.keys().isdisjoint(_SELDOM_SET):
-        own |= {name: _copied(value[name]) for name in _SELDOM_SET if name in value}
-    return Fact.of(own)
+        copies = {name: _copied(value[name]) for name in _SELDOM_SET if name in value}
+        return Fact.of({**value, **copies, "id": fact_id, "context": context, "metadata": metadata})
+    own = _THAWED(*map(value.get, _NAMES, _DEFAULTS))
+    own.id, own.context, own.metadata = fact_id, context, metadata
+    for name in _LISTS:
+        if name in value:
+            setattr(own, name, tuple(value[name]))
+    own.__class__ = Fact
+    return cast("Fact", own)
 
 
 def _copied(value: Any) -> Any:

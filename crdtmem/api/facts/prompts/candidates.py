@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.nearest import BY_LIKENESS
 from crdtmem.api.facts.prompt import Assembled
 from crdtmem.api.facts.prompts.dialogue import Dialogue
-from crdtmem.api.facts.prompts.phrases import has_cue
+from crdtmem.api.facts.prompts.phrases import has_cues
 from crdtmem.api.facts.search_query import HITS_AT_MOST
 from crdtmem.api.facts.turn_step import PromptRequest
 from crdtmem.crdt.batch import SpaceName
@@ -68,8 +68,6 @@ class Candidates:
     unread_marked: int = 0
     few: list[str] = field(default_factory=list)
     """All facts, newest first, unless they are sure to exceed half of the budget."""
-    judged: Collection[str] = ()
-    """The candidates that may have verdicts."""
     texts: Mapping[str, str] = field(default_factory=dict)
     """The texts of some candidates, by which these are passed over without being read."""
     find: Callable[[str], Fact | None] = lambda _: None
@@ -83,13 +81,30 @@ class Candidates:
         return dict.fromkeys(chain(*searched, self.previous, self.marked, self.few))
 
 
+class Nearest(NamedTuple):
+    """The facts that are most like a text, with those that replace or contradict them."""
+
+    facts: list[Fact]
+    is_full: bool
+    """Whether the search has found as many facts as it asked for."""
+    is_by_meaning: bool
+    """Whether all facts were compared; a search by words omits those that share no word."""
+    marked: list[Fact] | None = None
+    """The facts of the kind ``always``, or ``None`` if they have not been listed."""
+
+
 class LocalPrompts(Protocol):
-    """The reads of a prompt in the process of the index."""
+    """The reads for a prompt, of an agent or of an extractor, in the process of the index."""
 
     async def choose(
         self, space: SpaceName, wanted: PromptRequest, select: Callable[[Candidates], Assembled]
     ) -> Assembled | None:
         """Call ``select`` with the candidates; ``None`` if no single index has the user's facts."""
+
+    async def nearest(
+        self, space: SpaceName, scopes: Mapping[str, str], text: str, count: int
+    ) -> Nearest | None:
+        """Return ``SharedFact`` objects, without turns; ``None`` as ``choose`` does."""
 
     def existing(self, space: SpaceName, scopes: Mapping[str, str], ids: Iterable[str]) -> set[str]:
         """Return those of some ids that name a live fact of one user."""
@@ -104,8 +119,8 @@ def hits_for(budget_tokens: int, weight: float, dialogue: Dialogue) -> int:
 
 def cues_in(text: str) -> int:
     """Return the flags that the words of a fact suggest."""
-    is_vital, is_profile = has_cue(text, "vital"), has_cue(text, "profile")
-    return VITAL * is_vital | PROFILE * is_profile | PREFERENCE * has_cue(text, "preference")
+    is_vital, is_profile, is_preference = has_cues(text, "vital", "profile", "preference")
+    return VITAL * is_vital | PROFILE * is_profile | PREFERENCE * is_preference
 
 
 def is_crowded(copies: Counter[str], hits: int, count: int) -> bool:

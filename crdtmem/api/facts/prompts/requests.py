@@ -88,7 +88,7 @@ class CandidateRequests:
         await _together(self._find_hits(found), self._find_facts(found), self._find_previous(found))
         searches, contexts = self._searches, [one.context for one in self._searches]
         found.trusted = [name for one in searches for name in one.trusted]
-        found.judged, found.find = self._read.keys(), self._read.get
+        found.find = self._read.get
         found.degraded = next((one.degraded for one in searches if one.degraded), "")
         known = [one for one in contexts if one is not None]
         found.context = reduce(Context.merge, known) if len(known) == len(contexts) > 0 else None

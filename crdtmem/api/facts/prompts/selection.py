@@ -14,7 +14,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import replace
-from functools import cached_property
 from itertools import chain, zip_longest
 from typing import Final, NamedTuple
 
@@ -226,10 +225,15 @@ class _Selection:
         """Return the facts of some candidates, without those that are gone."""
         return [fact for fact in map(self._fact, ids) if fact is not None]
 
-    @cached_property
-    def _groups(self) -> dict[str, str]:
-        judged = self.read(filter(self._found.judged.__contains__, self._ranks))
-        return same_groups([one for one in judged if one.verdicts])
+    def _equal_to(self, fact: Fact) -> list[str]:
+        """Return the ids that ``same`` connects with a fact by way of candidates."""
+        linked, reached = {fact.id: fact}, [fact]
+        for one in reached:
+            new = self.read([name for name in _equals(one) if name not in linked])
+            linked |= {other.id: other for other in new}
+            reached += new
+        groups = same_groups(reached)
+        return [name for name in self._said if groups.get(name) == groups[fact.id]]
 
     def holds(self, fact: Fact) -> bool:
         """Return whether nothing replaces a fact."""
@@ -344,8 +348,7 @@ class _Selection:
         if not fact.verdicts:
             return None
         if equals := _equals(fact):
-            group = self._groups.get(fact.id, fact.id)
-            equals += [name for name in self._said if self._groups.get(name) == group]
+            equals += self._equal_to(fact)
         for name in equals:
             if name in self._said and self._said[name].trust >= fact.trust:
                 return LeftOut(fact.id, str(fact), SAME, name)
