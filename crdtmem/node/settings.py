@@ -265,8 +265,8 @@ class RecallSettings(Section):
 
     index_bytes: Annotated[int, Field(ge=0)] | Literal["auto"] = "auto"
     """Most memory for the open indexes of small spaces, and as much again for those of spaces with
-    1,000 facts or more; beyond it, those that were searched longest ago are closed. auto: a quarter
-    and a half of admission.memory_bytes, which also limit a higher value."""
+    20,000 facts or more; beyond it, those that were searched longest ago are closed. auto: a
+    quarter and a half of admission.memory_bytes, which also limit a higher value."""
 
     @model_validator(mode="after")
     def _check_service(self) -> RecallSettings:
