@@ -1,9 +1,9 @@
 """Stores a user's earlier turns in bulk, in this tree's form or in that of 0.5.0.
 
 A turn leaves what ``AgentMemory`` and its learner leave: both messages, the answer's event, the
-fact, the mark and the finished task. Nothing is searched, the task is written as finished, and the
-mark together with its message. So the history is shorter than that of real turns, and the requests
-about a task, which a node keeps for ten minutes, are missing.
+fact, the mark, and in 0.5.0 the finished task. Nothing is searched, and the mark is written with
+its message. So the history is shorter than that of real turns, and the requests about a task, which
+0.5.0 keeps for ten minutes, are missing.
 """
 
 from __future__ import annotations
@@ -93,9 +93,10 @@ async def _store(memory: Any, user: str, turns: list[_Records], context: str) ->
         await _add(place, [(turn.scopes, *one) for turn in turns for one in turn.messages])
         queue = together.space(SPACE, LEARNING, about=[user]).tasks
         for at, turn in enumerate(turns):
-            name = f"{time.time_ns() // 1_000:014x}-{turn.id[-8:]}"
-            task = turn.finished_task(name, memory._backend.replica_id)
-            queue._register(TASK_PREFIX + name).set(task, ttl_ms=_WEEK_MS)
+            if IS_RELEASE:
+                name = f"{time.time_ns() // 1_000:014x}-{turn.id[-8:]}"
+                task = turn.finished_task(name, memory._backend.replica_id)
+                queue._register(TASK_PREFIX + name).set(task, ttl_ms=_WEEK_MS)
             basis = SimpleNamespace(context=context, facts=turns[:at][-_FACTS_IN_PROMPT:])
             place.stream(ANSWERS).publish(
                 {"turn": turn.answer_id}, kind="answer", key=turn.scopes["session"], basis=basis
