@@ -32,7 +32,7 @@ from concurrent.futures import Executor
 from contextlib import asynccontextmanager
 from functools import partial
 from importlib import import_module
-from itertools import islice
+from itertools import filterfalse, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
 
@@ -726,6 +726,8 @@ class RecallIndexer:
             if not self._folders.exist:
                 # Even after a crash, the next start then loads the model before any question.
                 await self._write_latest()
+            elif not self._is_surveyed:
+                self.runtime.spawn(self._tidy_left_columns())
         index = await self._load_index(space, self._folders.of(space))
         index.is_visited = True
         self._spaces.note_opened(index)
@@ -826,6 +828,17 @@ class RecallIndexer:
             return
         except CrdtmemError as error:
             self.warn(error)
+
+    async def _tidy_left_columns(self) -> None:
+        """Tidy the small indexes that a crash or an older release has left outdated."""
+        await asyncio.sleep(_FOLLOW_DELAY_S)
+        try:
+            if not self._closed:
+                await self._survey()
+        except StoreError as error:
+            self.warn(error)
+        self._to_open.update(dict.fromkeys(filterfalse(self.is_large, self._spaces.outdated)))
+        self._begin_following()
 
     async def _survey(self, *, finds_latest: bool = False) -> list[SpaceName]:
         """Find the files of earlier processes, once; may return the spaces that were asked last."""

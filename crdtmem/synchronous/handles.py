@@ -1015,13 +1015,8 @@ class SyncFacts(SyncFactsRead):
         follow-up is linked to a request up to six user messages earlier. References to the previous
         conversation are recognised in 24 languages, and get up to two thirds of step 5.
 
-        A prompt usually costs three listings and one to nine searches. It examines all of the
-        user's facts, the matching turns, and the conversation's last 400 records. Equal state and
-        messages give an equal prompt.
-
-        Matching user turns that no learner has read, up to 150, add a listing of the facts that
-        cite them. If copies of one turn take most of the hits, a further search filters all of the
-        user's turns.
+        A prompt ranks the user's texts in the columns of the index, and reads only the facts that
+        may get a line. Equal state and messages give an equal prompt.
         """
 
     @overload

@@ -39,9 +39,11 @@ class Store:
             async with Memory.open(f"sqlite:///{self.folder}/m.db", tune_gc=False) as memory:
                 if self.model:
                     self.model.used_by(memory)
-                return await body(memory, memory.space("t").facts.of(user="alice"))
+                results.append(await body(memory, memory.space("t").facts.of(user="alice")))
 
-        return run(main)
+        results = []
+        run(main)
+        return results[0]
 
     async def fill(self, memory, facts):
         await memory.space("t").set_policy(Policy(facts_per_user=True))
@@ -71,8 +73,13 @@ async def pack(memory):
     """Let Alice be idle until her table is packed and her index closed."""
     table = memory.engine.state.table(OWN, FactType.code)
     assert table.packed or pack_table(table)
-    memory.recall_indexer._close_idle(memory.now_us() + 1)
-    await eventually(lambda: not memory.recall_indexer.is_open(OWN), "a closed index")
+
+    def is_closed():
+        # The memory's own round over idle tables replaces this choice.
+        memory.recall_indexer._close_idle(memory.now_us() + 1)
+        return not memory.recall_indexer.is_open(OWN)
+
+    await eventually(is_closed, "a closed index")
     async with memory.recall_indexer._opening:
         pass
 
@@ -165,6 +172,20 @@ def test_deletion_just_before_the_end_of_a_process_takes_the_columns(store, is_p
     store.use(delete)
     assert not store.has("zolpidem")
     assert store.has("bob has locker")
+
+
+def test_columns_that_missed_a_deletion_go_when_another_user_searches(store):
+    async def search(memory, _):
+        await memory.space("t").facts.of(user="bob").recall(QUESTION)
+        await eventually(lambda: not store.has("zolpidem"), "files without the text")
+
+    store.use(store.fill)
+    saved = {file: file.read_bytes() for file in store.files()}
+    store.use(lambda _, facts: facts.delete(key="secret"))
+    for file, data in saved.items():
+        file.write_bytes(data)
+    assert store.has("zolpidem")
+    store.use(search)
 
 
 def test_loaded_columns_that_outgrow_memory_move_into_a_database(store, monkeypatch):
