@@ -7,8 +7,6 @@ import tomllib
 import unicodedata
 from functools import cache
 from importlib.resources import files
-from itertools import groupby
-from operator import itemgetter
 from typing import Final, Literal
 
 from crdtmem.crdt.text.look_alikes import searchable
@@ -36,9 +34,6 @@ _UNSPACED: Final = re.compile("[\u0900-\u097f\u0e00-\u0eff\u3040-\u9fff\uac00-\u
 """Letters of scripts in which ``\\b`` does not find the ends of words."""
 _IGNORED: Final = re.compile("['\u0300-\u036f]")
 _WORD: Final = re.compile(r"\w{3,}|\d+")
-_GROUP: Final = re.compile(r"\(.*\)|\[.*]|.\?|.*\|.*")
-"""The parts of a cue that a matching text need not have."""
-_PLAIN_START: Final = re.compile(r"\w\w[^|]*|\w\w[^|(]*(?:\([^()]*\)[^|(]*)*")
 _LETTERS_PER_WORD: Final = 3
 _READ_LETTERS: Final = 2_001
 
@@ -80,25 +75,9 @@ def _table() -> dict[str, dict[str, str]]:
 
 @cache
 def _pattern(purpose: Purpose, is_ascii: bool) -> re.Pattern[str]:
-    """Return the pattern of some cues; with ``is_ascii``, of those that such a text may have."""
+    """Return the pattern of some cues. Those of unspaced scripts are tried at every letter."""
     listed = ",".join(_table()[purpose].values()).split(",")
     cues = [_folded(cue).replace("*", r"\w*").replace("(", "(?:") for cue in listed]
-    cues = [cue for cue in cues if not is_ascii or _GROUP.sub("", cue).isascii()]
-    spaced = _any_of([cue for cue in cues if not _UNSPACED.search(cue)])
-    return re.compile("|".join([rf"\b(?:{spaced})\b", *filter(_UNSPACED.search, cues)]))
-
-
-def _any_of(cues: list[str]) -> str:
-    """Return the alternation of some cues, with neighbours of one first letter as one branch.
-
-    The engine tries the branches one by one, and the first that matches wins. So a cue that may
-    begin with any letter keeps its place among the others.
-    """
-    branches = []
-    for is_plain, run in groupby(cues, lambda cue: bool(_PLAIN_START.fullmatch(cue))):
-        if not is_plain:
-            branches += run
-            continue
-        for first, own in groupby(sorted(run, key=itemgetter(0)), itemgetter(0)):
-            branches.append(f"{first}(?:{'|'.join([cue[1:] for cue in own])})")
-    return "|".join(branches)
+    spaced = "|".join([cue for cue in cues if not _UNSPACED.search(cue)])
+    unspaced = () if is_ascii else filter(_UNSPACED.search, cues)
+    return re.compile("|".join([rf"\b(?:{spaced})\b", *unspaced]))
