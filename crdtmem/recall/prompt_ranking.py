@@ -139,7 +139,8 @@ class _Ranker:
         """Return the ids of some candidates; a fact with several claims counts by its best."""
         listed = slots.tolist()
         keys = self._catalogue.keys_in(listed)
-        self._slots = dict(zip(keys[::-1], listed[::-1], strict=True)) | self._slots
+        for key, slot in zip(keys, listed, strict=True):
+            self._slots.setdefault(key, slot)
         return [*dict.fromkeys(keys)]
 
     def _texts_of(self, slots: Slots) -> list[str]:
