@@ -16,8 +16,6 @@ from typing import Any, Final
 
 from crdtmem import NewFact
 from crdtmem.api.facts.claim_input import CheckedStatement
-from crdtmem.learning.learner import MARK
-from crdtmem.learning.turns import ANSWERS, LEARNING
 from crdtmem.replica.tasks import REQUEST_PREFIX, TASK_PREFIX, claimed, new_task
 from tests.bench.turns_data import Turn, fact_in, turn_of
 
@@ -30,10 +28,15 @@ _WEEK_MS: Final = 7 * 24 * 3_600_000
 IS_RELEASE: Final = not hasattr(NewFact, "kind")
 """Whether crdtmem is 0.5.0, which stores no kinds and no digests."""
 
-if not IS_RELEASE:
+if IS_RELEASE:
+    from crdtmem.api.learning.learner import MARK
+    from crdtmem.api.learning.turns import ANSWERS, LEARNING
+else:
     from crdtmem.crdt.turns import MESSAGE, text_digest
     from crdtmem.learning.concurrent_facts import _CURSOR, COMPARING
+    from crdtmem.learning.learner import MARK
     from crdtmem.learning.sweeping import saved_cursor
+    from crdtmem.learning.turns import ANSWERS, LEARNING
 
 
 class _Records:
