@@ -7,9 +7,9 @@ vectors when their number has grown by a quarter, and at ``close``, because miss
 computed again. The texts' file carries a digest of the state that it represents exactly, or an
 empty one.
 
-A small index is saved as a whole when it is closed (see ``column_files``), and that file is deleted
-as soon as a text is removed. So the vectors that a slow model made for it have a file of their own,
-from which the next index of the space takes them by their dots.
+The texts of a small index are saved when it is closed (see ``column_files``), and that file is
+deleted as soon as a text is removed. The vectors that a slow model made for it have a file of their
+own, from which the next index of the space takes them by their dots.
 
 Invariants: documents without a vector are still found; vectors of another model are never loaded.
 Every method blocks, and only one thread at a time may call any.

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import zlib
+
 import pytest
 
 from crdtmem import Memory, Policy
 from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.crdt.pack_tables import pack_table
 from crdtmem.crdt.user_spaces import user_space
-from crdtmem.recall import column_files, index_keeper, indexer, text_columns
-from crdtmem.recall.embedders.static import StaticEmbedder
+from crdtmem.recall import column_files, index_keeper, indexer, space_index, text_columns
+from crdtmem.recall.index_folders import COLUMNS_MAGIC
 from tests.recall.embedding_models import Model, told
 from tests.support.inside import run
 from tests.support.waiting import eventually
@@ -25,13 +27,15 @@ def store(tmp_path, monkeypatch):
 
 
 class Store:
-    """A store with the facts of two users, and the texts that the default model has embedded."""
+    """A store with the facts of two users, and the texts that its indexes have analysed."""
 
     def __init__(self, folder, monkeypatch):
-        self.folder, self.embedded, self.model = folder, [], None
-        embed = StaticEmbedder.embed
+        self.folder, self.analysed, self.model = folder, [], None
+        marks_of = space_index.marks_of_document
         monkeypatch.setattr(
-            StaticEmbedder, "embed", lambda *given: self.embedded.extend(given[1]) or embed(*given)
+            space_index,
+            "marks_of_document",
+            lambda one: self.analysed.append(one.text) or marks_of(one),
         )
 
     def use(self, body):
@@ -60,9 +64,16 @@ class Store:
 
     def has(self, word):
         try:
-            return any(word.encode() in file.read_bytes() for file in self.files())
+            return any(word.encode() in content(file) for file in self.files())
         except FileNotFoundError:
             return self.has(word)
+
+
+def content(file):
+    data = file.read_bytes()
+    if not data.startswith(COLUMNS_MAGIC):
+        return data
+    return zlib.decompressobj().decompress(data.removeprefix(COLUMNS_MAGIC))
 
 
 async def ask(_, facts):
@@ -84,17 +95,17 @@ async def pack(memory):
         pass
 
 
-def test_returning_user_gets_equal_hits_and_only_new_texts_are_embedded(store):
+def test_returning_user_gets_equal_hits_and_only_new_texts_are_analysed(store):
     async def body(memory, facts):
         first = await store.fill(memory, facts)
         await pack(memory)
         assert store.has("zolpidem")
-        store.embedded.clear()
+        store.analysed.clear()
         assert await ask(memory, facts) == first
         await pack(memory)
         await facts.add("Alice takes the train.")
         assert "Alice takes the train." in [text for text, *_ in await ask(memory, facts)]
-        assert store.embedded == ["Alice takes the train."]
+        assert store.analysed == ["Alice takes the train."]
 
     store.use(body)
 
@@ -137,13 +148,26 @@ def test_unusable_file_is_replaced_by_a_rebuild(store, monkeypatch, fault):
     first = store.use(store.fill)
     for file in [one for one in store.files() if one.name == "texts"]:
         data = file.read_bytes()
-        spoiled = {"flipped": data.replace(b"locker", b"rocker"), "cut": data[:-9], "empty": b""}
+        spoiled = {
+            "flipped": data[:99] + bytes([data[99] ^ 1]) + data[100:],
+            "cut": data[:-9],
+            "empty": b"",
+        }
         file.write_bytes(spoiled.get(fault, data))
     if fault == "other release":
         monkeypatch.setattr(column_files, "__version__", "99.0.0")
-    store.embedded.clear()
+    store.analysed.clear()
     assert store.use(ask) == first
-    assert SECRET in store.embedded
+    assert SECRET in store.analysed
+
+
+def test_slow_model_embeds_nothing_again_for_loaded_columns(store):
+    store.model = Model()
+    first = store.use(store.fill)
+    store.model, store.analysed[:] = Model(), []
+    assert store.use(ask) == first
+    assert not store.analysed
+    assert not [text for text in store.model.texts if "locker" in text]
 
 
 def test_slow_model_embeds_nothing_again_after_a_deletion_took_the_columns(store):

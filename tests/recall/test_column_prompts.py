@@ -13,7 +13,7 @@ import pytest
 from crdtmem import Memory, Policy
 from crdtmem.api.facts.prompts.requests import CandidateRequests
 from crdtmem.crdt.turns import ASSISTANT_TURN, USER_TURN
-from crdtmem.recall import prompt_ranking
+from crdtmem.recall import prompt_ranking, space_index
 from crdtmem.recall.vector_index import VectorIndex
 from crdtmem.replica.facts.views import FactViews
 from tests.recall.embedding_models import Model, count_all_as_large
@@ -104,9 +104,9 @@ def test_followed_loaded_and_rebuilt_columns_give_equal_prompts(
             monkeypatch.setattr(time, "time_ns", lambda: later_ns)
             followed = await prompts_of(memory)
         async with Memory.open(url, tune_gc=False) as memory:
-            with calls_of(VectorIndex, "add") as embedded:
+            with calls_of(space_index, "marks_of_document") as analysed:
                 assert await prompts_of(memory) == followed
-            assert not any(len(call.args[2]) for call in embedded.call_args_list)
+            assert not analysed.called
             await memory.recall_indexer.rebuild(("t",))
             assert await prompts_of(memory) == followed
         assert all(one.text for one in followed)

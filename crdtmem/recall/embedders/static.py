@@ -27,6 +27,8 @@ from crdtmem.recall.embedders.static_files import TOKENIZER, WEIGHTS, model_file
 from crdtmem.recall.vectors import Rows, quantised_row
 
 _CACHED_WORDS: Final = 65_536
+_TOKENS_IN_32: Final = 1 << 16
+"""Fewer vectors of 16 bits have a sum of 32 bits, which is quicker to compute."""
 _LONGEST_WORD: Final = 100  # characters; longer runs are no words, and slow to tokenize
 _LARGEST: Final = 32_767
 _BLOCKS: Final = 256
@@ -87,7 +89,8 @@ class StaticEmbedder(FunctionEmbedder):
         if len(text) > _LONGEST_WORD:
             words = [word[:_LONGEST_WORD] for word in words]
         tokens = list(chain.from_iterable(map(self._tokens, words)))
-        summed: NDArray[np.int64] = np.add.reduce(self._table.take(tokens, 0), 0, dtype=np.int64)
+        kind = np.int32 if len(tokens) < _TOKENS_IN_32 else np.int64
+        summed: NDArray[np.int64] = np.add.reduce(self._table.take(tokens, 0), 0, dtype=kind)
         return summed
 
     def row_of(self, question: str) -> Rows | None:
