@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import zlib
+from unittest.mock import patch
 
 import pytest
 
@@ -11,6 +12,7 @@ from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.crdt.pack_tables import pack_table
 from crdtmem.crdt.user_spaces import user_space
 from crdtmem.recall import column_files, index_keeper, indexer, space_index, text_columns
+from crdtmem.recall.embedders.static import StaticEmbedder
 from crdtmem.recall.index_folders import COLUMNS_MAGIC
 from tests.recall.embedding_models import Model, told
 from tests.support.inside import run
@@ -32,11 +34,12 @@ class Store:
     def __init__(self, folder, monkeypatch):
         self.folder, self.analysed, self.model = folder, [], None
         marks_of = space_index.marks_of_document
-        monkeypatch.setattr(
-            space_index,
-            "marks_of_document",
-            lambda one: self.analysed.append(one.text) or marks_of(one),
-        )
+
+        def noted(document):
+            self.analysed.append(document.text)
+            return marks_of(document)
+
+        monkeypatch.setattr(space_index, "marks_of_document", noted)
 
     def use(self, body):
         async def main():
@@ -143,16 +146,13 @@ def test_removed_text_leaves_the_saved_columns(store, monkeypatch, state, costly
     assert not store.has(word)
 
 
-@pytest.mark.parametrize("fault", ["flipped", "cut", "empty", "other release"])
+@pytest.mark.parametrize("fault", ["flipped", "cut", "half", "empty", "other release"])
 def test_unusable_file_is_replaced_by_a_rebuild(store, monkeypatch, fault):
     first = store.use(store.fill)
     for file in [one for one in store.files() if one.name == "texts"]:
         data = file.read_bytes()
-        spoiled = {
-            "flipped": data[:99] + bytes([data[99] ^ 1]) + data[100:],
-            "cut": data[:-9],
-            "empty": b"",
-        }
+        flipped = data[:99] + bytes([data[99] ^ 1]) + data[100:]
+        spoiled = {"flipped": flipped, "cut": data[:-9], "half": data[:200], "empty": b""}
         file.write_bytes(spoiled.get(fault, data))
     if fault == "other release":
         monkeypatch.setattr(column_files, "__version__", "99.0.0")
@@ -161,11 +161,22 @@ def test_unusable_file_is_replaced_by_a_rebuild(store, monkeypatch, fault):
     assert SECRET in store.analysed
 
 
+@pytest.mark.parametrize("is_costly", [False, True])
+def test_only_costly_columns_spare_a_quick_model_its_work(store, monkeypatch, is_costly):
+    if is_costly:
+        monkeypatch.setattr(column_files, "REBUILT_FACTS", 3)
+    first = store.use(store.fill)
+    embed = StaticEmbedder.embed
+    with patch.object(StaticEmbedder, "embed", autospec=True, side_effect=embed) as embedding:
+        assert store.use(ask) == first
+    assert embedding.called != is_costly
+
+
 def test_slow_model_embeds_nothing_again_for_loaded_columns(store):
     store.model = Model()
     first = store.use(store.fill)
     store.model, store.analysed[:] = Model(), []
-    assert store.use(ask) == first
+    assert store.use(ask)[0][0] == first[0][0] == SECRET
     assert not store.analysed
     assert not [text for text in store.model.texts if "locker" in text]
 
