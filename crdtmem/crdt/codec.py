@@ -308,7 +308,8 @@ def plain_recursively(value: Any, *, depth: int = 0) -> Any:
 def make_fields_plain(instance: object, *names: str) -> None:
     """Apply ``plain_recursively`` in place to the named fields of a dataclass, even if frozen."""
     for name in names:
-        object.__setattr__(instance, name, plain_recursively(getattr(instance, name)))
+        if type(value := getattr(instance, name)) not in SCALARS:
+            object.__setattr__(instance, name, plain_recursively(value))
 
 
 def thaw(value: Value) -> Value:

@@ -10,6 +10,7 @@ import msgpack
 
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Slot, as_siblings
 from crdtmem.crdt.fold_index import (
+    FIRST_CUTS,
     KNOWN_FOLDS,
     LAST_SEQUENCE,
     FoldIndex,
@@ -81,6 +82,7 @@ class Folds:
         self._pattern_length = 0
         # The same vector as runs of packed numbers, between which stand the unfolded replicas.
         self._pieces: list[bytes | int] = []
+        self._unfolded = Context()
 
     def __iter__(self) -> Iterator[Fold]:
         return iter(self._records)
@@ -157,7 +159,10 @@ class Folds:
         These never change, so the vector is folded anew only for a new replica or a new fold.
         """
         if not self.linked:
-            return Context(published)
+            # Reads between two writes share a context. A long one may be folded by another memory.
+            if len(published) > FIRST_CUTS or self._unfolded.vector != published:
+                self._unfolded = Context(published)
+            return self._unfolded
         self._update_pattern(published)
         flat = [n for name, mark in self._pattern for n in (name, published.get(name, mark))]
         return context_of_flat(flat)

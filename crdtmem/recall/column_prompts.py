@@ -15,6 +15,7 @@ from crdtmem.api.facts.search_query import ANY_SCORE, RecallQuery
 from crdtmem.api.facts.turn_step import PromptRequest
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.errors import StoreCorrupt, StoreFailed, StoreVersion
+from crdtmem.recall.fact_cache import ReadFacts
 from crdtmem.recall.index_state import FollowedIndex
 from crdtmem.recall.indexer import RecallIndexer
 from crdtmem.recall.search import SearchService
@@ -87,9 +88,12 @@ class ColumnPrompts:
         from crdtmem.recall.prompt_facts import nearest_facts, shared_facts
 
         is_by_meaning = not degraded and any(hit.parts["semantic"] for hit in hits)
-        with searches.reading(space, query, keeps=True) as read:
+
+        def nearest(read: ReadFacts) -> Nearest:
             facts, standing = nearest_facts(hits, read.rulings), shared_facts(marked, read.rulings)
-        return Nearest(facts, len(hits) >= query.count, is_by_meaning, standing)
+            return Nearest(facts, len(hits) >= query.count, is_by_meaning, standing)
+
+        return searches.read_facts(space, query, nearest, keeps=True)
 
     async def _choose(
         self, space: SpaceName, wanted: PromptRequest, select: Select
@@ -109,8 +113,9 @@ class ColumnPrompts:
         if behind and (context is None or not began <= context):
             degraded = degraded or note_on_backlog(behind)
         ranked.found.context, ranked.found.degraded = context, degraded
-        with self._searches.reading(space, query, keeps=True) as read:
-            return select(with_facts(ranked, read.rulings))
+        return self._searches.read_facts(
+            space, query, lambda read: select(with_facts(ranked, read.rulings)), keeps=True
+        )
 
     def _ranking(
         self, wanted: PromptRequest, half_life_days: int, index: FollowedIndex

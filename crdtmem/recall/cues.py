@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection
-from functools import cache, cached_property
+from functools import cache
 from typing import Final, NamedTuple
 
 from crdtmem.crdt.text.look_alikes import unified
@@ -62,6 +62,7 @@ _WISH_WORDS: Final = 30
 _FIRST_CJK: Final = "\u3000"
 _WORD: Final = re.compile(r"[^\W_]+|\|")
 _END: Final = re.compile(r"[.!?…:;,()\"\n]+")
+_ONE_CLAUSE: Final = re.compile(r"[a-z0-9 ]+[.!?]*")
 
 
 class _Cues(NamedTuple):
@@ -84,7 +85,7 @@ class _Cues(NamedTuple):
         if not self.single.isdisjoint(tokens.distinct):
             found = len([word for word in tokens.words if word in self.single])
         for word in self.phrases.keys() & tokens.distinct:
-            found += len([phrase for phrase in self.phrases[word] if phrase in tokens.clauses])
+            found += sum(map(tokens.clauses().__contains__, self.phrases[word]))
         if not tokens.text.isascii():
             found += len([cue for cue in self.anywhere if cue in tokens.text])
         return found
@@ -261,13 +262,21 @@ def marks_of_document(document: SearchDocument) -> int:
 class _Tokenized:
     """A text in lower case and without apostrophes, split into words."""
 
+    __slots__ = ("_clauses", "distinct", "text", "words")
+
     def __init__(self, text: str) -> None:
+        self._clauses = ""
         self.text = unified(text).lower().replace("'", "")
         is_plain = self.text.isascii() and "|" not in self.text
         self.words: list[str] = words(self.text) if is_plain else _WORD.findall(self.text)
         self.distinct = frozenset(self.words)
 
-    @cached_property
     def clauses(self) -> str:
-        """The words with ``|`` between clauses; computed on demand, as few texts need it."""
-        return f" {' '.join(_WORD.findall(_END.sub(' | ', f'.{self.text}.')))} "
+        """Return the words with ``|`` between clauses; computed on demand, as few texts need it."""
+        if not self._clauses:
+            if self.words and _ONE_CLAUSE.fullmatch(self.text):
+                # Most questions are one clause.
+                self._clauses = " ".join(["", "|", *self.words, "|", ""])
+            else:
+                self._clauses = f" {' '.join(_WORD.findall(_END.sub(' | ', f'.{self.text}.')))} "
+        return self._clauses

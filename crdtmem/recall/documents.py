@@ -112,6 +112,9 @@ def ranked(slots: Slots, scores: NDArray[Any], dots: NDArray[np.uint64], count: 
     ``scores`` belong to ``slots``; ``dots`` are indexed by slot.
     """
     if len(scores) <= max(count, _SORTED_AT_ONCE):
+        order = scores.argsort()[: -count - 2 : -1]
+        if len({*scores.take(order).tolist()}) == len(order):
+            return order[:count]  # No tie needs the dots.
         return _in_order(slots, scores, dots)[:count]
     found = highest(slots, scores, dots, count)
     return found[_in_order(slots[found], scores[found], dots)]

@@ -78,7 +78,8 @@ class Search(NamedTuple):
 
     ``only`` are the dots of the documents to search, ``None`` for all but ``without``. With
     ``facts``, the hits are the best document of each of so many facts among the candidates. With
-    ``no_turns``, turns and expired documents are not searched.
+    ``no_turns``, turns and expired documents are not searched. ``SpaceIndex.ranked`` explains
+    ``shown``.
     """
 
     question: str
@@ -89,6 +90,7 @@ class Search(NamedTuple):
     without: tuple[int, ...] = ()
     facts: int = 0
     no_turns: bool = False
+    shown: int = 0
 
 
 def model_name(embedder: Embedder) -> str:
@@ -435,13 +437,15 @@ class IndexKeeper:
         self, search: Search, scopes: Mapping[str, str] | None, now_us: int, *, guesses: bool = True
     ) -> list[Hit]:
         """Return the best documents of some scopes; see ``SpaceIndex.ranked``."""
-        question, count, least, weights, only, without, facts, no_turns = search
+        question, count, least, weights, only, without, facts, no_turns, shown = search
         catalogue = self.index.catalogue
         live = catalogue.live & filter_of(scopes, only, without)(catalogue)
         if no_turns:
             live &= (catalogue.marks & TURN == 0) & catalogue.unexpired(now_us)
         (matches,) = self.matches((question,), live, now_us)
-        return self.index.ranked(matches, live, count, least, weights, guesses=guesses, facts=facts)
+        return self.index.ranked(
+            matches, live, count, least, weights, guesses=guesses, facts=facts, shown=shown
+        )
 
     def matches(
         self, questions: Sequence[str], within: NDArray[np.bool_], now_us: int

@@ -57,19 +57,24 @@ class JudgedHits(NamedTuple):
 
     hits: list[RecallHit]
     filtered: tuple[str, ...] = ()
+    lacks_some: bool = False
+    """Whether memory no longer holds a hit of the index."""
 
 
 def current_hits(query: RecallQuery, found: Iterable[Hit], read: ReadFacts) -> JudgedHits:
     """Return the first hits that memory still holds, each once, as it is now by verdicts."""
-    hits, count = dict[str, RecallHit](), query.count
+    hits, count, lacks_some = dict[str, RecallHit](), query.count, False
     for hit in found:
         key, is_trusted = hit.key, hit.is_trusted_answer
         if key in hits or not (len(hits) < count or is_trusted or hit.is_judged):
             continue
-        if (fact := read.with_claim(key, hit.dot)) is not None:
-            scored = sum(hit.values), hit.parts
-            hits[key] = RecallHit(key, hit.dot, *scored, fact, hit.instead_of, is_trusted)
-    return with_verdicts([*hits.values()], query, read.rulings)
+        if (fact := read.with_claim(key, hit.dot)) is None:
+            lacks_some = True
+        else:
+            score = sum(hit.values)
+            hits[key] = RecallHit(key, hit.dot, score, hit.parts, fact, hit.instead_of, is_trusted)
+    judged = with_verdicts([*hits.values()], query, read.rulings)
+    return judged._replace(lacks_some=True) if lacks_some else judged
 
 
 @remembered
@@ -83,8 +88,10 @@ def with_verdicts(hits: Sequence[RecallHit], query: RecallQuery, rulings: Ruling
 
     ``hits`` may be more than the query asks for, since a verdict or trust may keep another.
     """
-    is_judged = any(JUDGED in hit.fact for hit in hits)
-    has_turns = not SPEAKERS.keys().isdisjoint([hit.fact.get("source") for hit in hits])
+    is_judged = has_turns = False
+    for hit in hits:
+        is_judged |= JUDGED in hit.fact
+        has_turns |= hit.fact.get("source") in SPEAKERS
     outdated = outdated_turns([hit.id for hit in hits], rulings) if has_turns else {}
     if not (is_judged or outdated):
         return JudgedHits(_best(hits, query.count))
@@ -93,7 +100,7 @@ def with_verdicts(hits: Sequence[RecallHit], query: RecallQuery, rulings: Ruling
     def is_admitted(key: str) -> bool:
         return matches(look_up({**shown(rulings, key), "id": key}))
 
-    best, filtered = (
+    best, filtered, _ = (
         _ranked(hits, query, rulings, cache(is_admitted))
         if is_judged
         else JudgedHits(_best(hits, query.count))

@@ -32,7 +32,7 @@ from __future__ import annotations
 import sqlite3
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Sized
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import field
 from functools import lru_cache
@@ -203,7 +203,7 @@ class Texts(ABC):
         """Give the texts in some slots the marks of these documents, and clear the digest."""
 
     @abstractmethod
-    def _holders_of(self, asked: Sequence[str]) -> Sequence[Any]:
+    def holders_of(self, asked: Sequence[str]) -> Sequence[Any]:
         """Return for each word the slots of the texts that contain it, for ``_summed``."""
 
     @abstractmethod
@@ -216,23 +216,32 @@ class Texts(ABC):
         """Return the ``text`` of each of up to 999 slots."""
         return [*map(self.text, slots)]
 
+    def few_holders(self, holders: Any) -> Collection[int] | None:
+        """Return the slots in one result of ``holders_of``; ``None`` if that takes long."""
+        return None
+
     def add_to(self, statistics: Statistics, asked: Sequence[str]) -> None:
         """Add these texts to the statistics of several indexes, for the words of a question."""
         statistics.texts += self._count
         statistics.words += self._words
-        for word, holding in zip(asked, self._holders_of(asked), strict=True):
+        for word, holding in zip(asked, self.holders_of(asked), strict=True):
             statistics.holding[word] += len(holding)
 
     def scores(
-        self, asked: Sequence[str], allowed: NDArray[np.bool_], statistics: Statistics | None = None
+        self,
+        asked: Sequence[str],
+        allowed: NDArray[np.bool_],
+        statistics: Statistics | None = None,
+        holders: Sequence[Any] | None = None,
     ) -> tuple[Slots, NDArray[np.int64]]:
         """Return the slots that contain any of the words, and their scores in millionths.
 
         ``asked`` are the words that ``question_words`` returned; ``allowed`` says for every slot
         whether it may be searched. ``statistics`` replace those of this index, and count at least
-        one text. Short texts may score more than 1,000,000.
+        one text. ``holders`` are the words' ``holders_of``. Short texts may score more than
+        1,000,000.
         """
-        holders = self._holders_of(asked)
+        holders = self.holders_of(asked) if holders is None else holders
         texts, words, counts = self._count, self._words, [len(each) for each in holders]
         if statistics is not None:
             texts, words = statistics.texts, statistics.words
@@ -418,7 +427,8 @@ class LexicalIndex(Texts):
         with self._transaction(b"") as database:
             database.executemany("UPDATE documents SET marks = ? WHERE slot = ?", marks)
 
-    def _holders_of(self, asked: Sequence[str]) -> list[Holders]:
+    def holders_of(self, asked: Sequence[str]) -> list[Holders]:
+        """See ``Texts``."""
         with self._translating("searching"):
             return self._postings.holders([*map(searchable, asked)])
 

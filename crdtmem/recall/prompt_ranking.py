@@ -197,8 +197,7 @@ class _Ranker:
         ):
             # The guess of an update is dear, and too fine for a minor question.
             weights = self._weights if weight >= MAJOR else replace(self._weights, update=0)
-            parts = self._index.parts(match, pool, weights)
-            scores = parts.sum(axis=0)
+            parts, scores = self._index.scored(match, pool, weights)
             # Without a vector, only a word or a neighbour relates a text to the question.
             is_found = np.ones(len(rows), np.bool_) if match.has_vector else scores != parts[WEAK]
             if not hits:

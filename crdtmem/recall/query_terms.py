@@ -71,6 +71,16 @@ _FORM: Final = re.compile(
     )\b""",
     re.VERBOSE | re.IGNORECASE,
 )
+_FORM_WORDS: Final = frozenset(
+    _WORD.findall(
+        """
+    order sequence chronologically step list summarise summarize recap me summary overview timeline
+    mention mentioned up conversation conversations chat chats talk talks session sessions many much
+    kind kinds sort sorts type types ever please
+    """
+    )
+)
+"""Each phrase of ``_FORM`` has one of these words, so other questions need no pattern."""
 
 _TRANSCRIPT: Final = re.compile(r"\s*([^\W\d_][\w.'-]{0,39}(?: [^\W\d_][\w.'-]{0,39}){0,2}): ")
 
@@ -94,8 +104,9 @@ def question_words(question: str) -> tuple[str, ...]:
     Words of form are left out unless no meaningful word remains. A question of stop words only
     returns those.
     """
+    may_have_form = not (question.isascii() and _FORM_WORDS.isdisjoint(words(question)))
     asked = (
-        meaningful_words(_FORM.sub(" ", question))
+        (may_have_form and meaningful_words(_FORM.sub(" ", question)))
         or meaningful_words(question)
         or [*dict.fromkeys(words(in_pieces(unified(question))))]
     )

@@ -61,8 +61,8 @@ PARTS: Final = (
 )  # fmt: skip
 """The parts of a score, in the order of the rows that ``parts`` returns."""
 
-LEXICAL, MANNER, UPDATE, DATE, WEAK = map(
-    PARTS.index, ("lexical", "manner", "update", "date", "weak")
+LEXICAL, SEMANTIC, MANNER, UPDATE, DATE, WEAK = map(
+    PARTS.index, ("lexical", "semantic", "manner", "update", "date", "weak")
 )
 
 _UNASKED: Final = slice(PARTS.index("recency"), PARTS.index("confidence") + 1)
@@ -83,9 +83,10 @@ _OF_PERIOD: Final = np.array([0, ONE // 20, ONE // 4])
 """What such a text gains even if nothing else of it matches, if the question is short."""
 _SHORT_QUESTION: Final = 4
 """The words of a short question. In a longer one, each word and each date count for less."""
-_RELATING_SHARE: Final = 2 * ONE // 5
+RELATING_SHARE: Final = 2 * ONE // 5
 """The share of a question's words that relates a text to it, whatever its meaning."""
 _HIGHEST: Final = np.iinfo(np.int64).max
+_FEW_RELATED: Final = 64
 _BELOW_ZERO: Final = ONE // 1000
 
 
@@ -135,7 +136,7 @@ class Surroundings(NamedTuple):
     """
 
     slots: Slots
-    own: Slots
+    own: Slots | slice
     near: Slots
     marks: NDArray[np.uint16]
     lexical: NDArray[np.int64]
@@ -199,13 +200,14 @@ def parts(
     question names.
     """
     slots, own = found.slots, found.own
-    by_words, by_meaning = found.lexical * weights.lexical, found.semantic * weights.semantic
     rows = np.zeros((len(PARTS), len(slots)), np.int64)
-    rows[0], rows[1] = by_words[own], by_meaning[own]
     is_plain = not (catalogue.has_threads or speakers or wanted.when or wanted.wishes)
     if is_plain and nearness is None and weights is DEFAULT_WEIGHTS:
-        rows[:2] //= _THOUSAND
+        # The same numbers as below: the weights are a whole and a half.
+        rows[0], rows[1] = found.lexical[own], found.semantic[own] >> 1
         return rows
+    by_words, by_meaning = found.lexical * weights.lexical, found.semantic * weights.semantic
+    rows[0], rows[1] = by_words[own], by_meaning[own]
     matches = by_words + by_meaning
     if len(found.near):
         rows[2] = _from_neighbours(found, matches, weights.neighbours)
@@ -286,6 +288,12 @@ def _of_dates(
     return gained
 
 
+def of_question(lexical: NDArray[np.int64], wanted: Wanted) -> NDArray[np.int64]:
+    """Return scores by words as shares of a short question: in a long one, a word counts less."""
+    is_long = wanted.length > _SHORT_QUESTION
+    return lexical * wanted.length // _SHORT_QUESTION if is_long else lexical
+
+
 def related(found: Surroundings, wanted: Wanted, floor: Floor) -> NDArray[np.bool_]:
     """Return which candidates match the question, or have a neighbour that does.
 
@@ -294,13 +302,10 @@ def related(found: Surroundings, wanted: Wanted, floor: Floor) -> NDArray[np.boo
     any word or any positive part will do. No weight and no bonus counts, so the answer is the same
     for every caller.
     """
-    of_words = found.lexical
-    if wanted.length > _SHORT_QUESTION:
-        of_words = of_words * wanted.length // _SHORT_QUESTION
-    of_words = of_words * max(floor.cosine, 1)
-    of_meaning = np.maximum(found.semantic, 0) * _RELATING_SHARE
+    of_words = of_question(found.lexical, wanted) * max(floor.cosine, 1)
+    of_meaning = np.maximum(found.semantic, 0) * RELATING_SHARE
     share = of_words + of_meaning if floor.adds_words else np.maximum(of_words, of_meaning)
-    is_match = share >= max(floor.cosine * _RELATING_SHARE, 1)
+    is_match = share >= max(floor.cosine * RELATING_SHARE, 1)
     is_related: NDArray[np.bool_] = is_match[found.own]
     return is_related | is_match.take(found.near).any(axis=0) if len(found.near) else is_related
 
@@ -319,10 +324,14 @@ def weakness(
     """
     has_unasked = weights.recency or weights.trust or weights.confidence or weights.half_life_days
     answering = scores - np.add.reduce(rows[_UNASKED]) if has_unasked else scores
-    lowest = np.minimum.reduce(answering, initial=_HIGHEST, where=is_related & (answering > 0))
+    of_related = answering[is_related]
+    if len(of_related) > _FEW_RELATED:
+        lowest = np.minimum.reduce(of_related[of_related > 0], initial=_HIGHEST)
+    else:
+        lowest = min([one for one in of_related.tolist() if one > 0], default=_HIGHEST)
     is_weak = answering < lowest
-    highest = np.maximum.reduce(scores, initial=-_BELOW_ZERO, where=is_weak)
-    weak: NDArray[np.int64] = is_weak * -(highest + _BELOW_ZERO)
+    highest = np.maximum.reduce(scores[is_weak], initial=-_BELOW_ZERO)
+    weak: NDArray[np.int64] = is_weak * -(int(highest) + _BELOW_ZERO)
     return weak
 
 
@@ -333,9 +342,9 @@ def _from_replies(found: Surroundings, matches: NDArray[np.int64]) -> NDArray[np
     words do not cover, every reply matches somewhat, which would lift all turns above all facts.
     """
     own, near, is_reply = found.own, found.near, found.marks & REPLY != 0
-    replies = matches[own[is_reply[own]]]
+    replies = matches[own][is_reply[own]]
     if not (len(replies) and len(near)):
-        return np.zeros(len(own), np.int64)
+        return np.zeros(len(found.slots), np.int64)
     replies.partition(middle := (len(replies) - 1) // 2)
     above = np.maximum(matches - max(replies[middle], 0), 0) * is_reply
     handed: NDArray[np.int64] = (above[near[0]] + above[near[len(near) // 2]]) // 2 * ~is_reply[own]

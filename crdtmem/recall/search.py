@@ -25,17 +25,16 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
-from itertools import chain
-from typing import TYPE_CHECKING, Final, NamedTuple
+from itertools import repeat
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from crdtmem.api.wire.values import encode_context
 from crdtmem.common.event_loops import retrieve_error
 from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack, thaw, unpack
-from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.crdt.entries import Entry, Slot, as_siblings
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.turns import NO_TURNS
@@ -45,6 +44,7 @@ from crdtmem.errors import CrdtmemError, InvalidValue, StoreCorrupt, StoreFailed
 from crdtmem.recall.answer_cache import AnswerCache, CacheUsage, EncodedAnswer, Name
 from crdtmem.recall.fact_cache import FactCache, ReadFacts
 from crdtmem.recall.indexer import RecallIndexer
+from crdtmem.recall.recent_questions import kept_for_questions
 from crdtmem.recall.search_spaces import PresentSpaces, shortlisted
 from crdtmem.replica.facts.index import FactQuery
 from crdtmem.replica.facts.views import FactViews
@@ -61,12 +61,14 @@ if TYPE_CHECKING:
     from crdtmem.recall.scoring import Weights
     from crdtmem.recall.space_index import Hit
 
+T = TypeVar("T")
+
 CACHE_BYTES: Final = 16 * 1024 * 1024
 """The default limit for the cached answers of a memory."""
 
 ASKED_KEPT: Final = 500
 
-_FACT: Final = FactType()
+_user_space: Final = kept_for_questions(user_space)
 _MAX_REFRESHED: Final = 16
 """At most so many answers of a space are computed again after a change."""
 _REFRESHED_SPACES: Final = 1_024
@@ -179,10 +181,12 @@ class SearchService:
 
     async def search(self, space: SpaceName, query: RecallQuery) -> RecallPage:
         """Do as ``answer``, but return a page, whose facts may be those of ``fact_cache``."""
+        found = await self._page_or_encoded(space, query)
+        if not isinstance(found, tuple):
+            return found
         from crdtmem.api.wire.queries import decode_page
 
-        found = await self._page_or_encoded(space, query)
-        return decode_page(*found) if isinstance(found, tuple) else found
+        return decode_page(*found)
 
     async def search_uncached(self, space: SpaceName, query: RecallQuery) -> RecallPage:
         """Do as ``search``, without the cache."""
@@ -305,7 +309,7 @@ class SearchService:
         """Return the space of the user that a question names, if there are users' spaces."""
         user = (query.scopes or {}).get("user")
         has_users = self._runtime.engine.replica.facts.users.of(main_space)
-        return user_space(main_space, user) if user and has_users else None
+        return _user_space(main_space, user) if user and has_users else None
 
     async def _refresh(self, space: SpaceName) -> None:
         """Compute the popular answers of a space again, before the next question."""
@@ -342,11 +346,13 @@ class SearchService:
         plan, whole = await self._plan(space, searched, query, validity), query.at_least is not None
         # A learner's search is exact at once, since it masks expired facts, and it needs no hints.
         is_lean = _is_for_learner(query) and query.weights.get("update") == 0
-        plan = partial(plan, guesses=not is_lean)
-        for wanted in chain([query.count] * is_lean, _requested_counts(query.count)):
-            done = await self._indexer.search(searched, partial(plan, wanted=wanted), whole=whole)
+        for wanted, shown in _attempts(query.count, is_lean=is_lean):
+            planned = partial(plan, wanted=wanted, shown=shown, guesses=not is_lean)
+            done = await self._indexer.search(searched, planned, whole=whole)
             judged = self._look_up(space, query, done.found, validity)
-            if len(judged.hits) >= query.count or len(done.found) < wanted:
+            if shown and judged.lacks_some:
+                continue
+            if len(judged.hits) >= query.count or len(done.found) < (shown or wanted):
                 break
         return _page(judged, done.context, done.behind, done.model, done.degraded)
 
@@ -394,13 +400,14 @@ class SearchService:
         keys = None if is_masked else await self._matching(searched, query, validity)
 
         def plan(
-            index: FollowedIndex, wanted: int, facts: int = 0, *, guesses: bool = True
+            index: FollowedIndex, wanted: int, facts: int = 0, shown: int = 0, *, guesses: bool
         ) -> Callable[[], list[Hit]]:
             from crdtmem.recall.index_keeper import Search
 
-            dots = None if keys is None else index.dots_of(keys), tuple(index.dots_of(excluded))
-            weights = self._weights(space, query, validity)
-            search = Search(query.question, wanted, query.least, weights, *dots, facts, no_turns)
+            only = None if keys is None else index.dots_of(keys)
+            without = tuple(index.dots_of(excluded)) if excluded else ()
+            asked = query.question, wanted, query.least, self._weights(space, query, validity)
+            search = Search(*asked, only, without, facts, no_turns, shown)
             return partial(
                 index.keeper.search, search, query.scopes, self.now_us(), guesses=guesses
             )
@@ -439,7 +446,7 @@ class SearchService:
             FactQuery(query.scopes, query.where).compiled()
         context, model = await self._indexer.nothing_found(space)
         validity.is_worth_caching = False
-        return _page(([], ()), context, 0, model, "")
+        return _page(([], (), False), context, 0, model, "")
 
     async def _matching(
         self, space: SpaceName, query: RecallQuery, validity: _Validity
@@ -459,19 +466,19 @@ class SearchService:
         """Look up hits in memory; those of one user are kept for later searches and prompts."""
         from crdtmem.recall.judged_hits import current_hits
 
-        with self.reading(space, query, validity, keeps="user" in (query.scopes or ())) as read:
-            return current_hits(query, found, read)
+        judge = partial(current_hits, query, found)
+        return self.read_facts(space, query, judge, validity, keeps="user" in (query.scopes or ()))
 
-    @contextmanager
-    def reading(
+    def read_facts(
         self,
         space: SpaceName,
         query: RecallQuery | FactQuery,
+        use: Callable[[ReadFacts], T],
         validity: _Validity | None = None,
         *,
         keeps: bool,
-    ) -> Iterator[ReadFacts]:
-        """Lend the facts of a query's scopes to a block without ``await``. An error drops them."""
+    ) -> T:
+        """Lend the facts of a query's scopes to a function. An error drops them."""
         validity = validity or _Validity()
         replica, scopes, time_us = self._runtime.engine.replica, query.scopes, self._now_us()
         policy, own = replica.policy(space), self._own_space(space, query) or space
@@ -480,11 +487,12 @@ class SearchService:
         validity.note_expiry(read.until_us)
         reader = validity.reader(time_us, policy)
         read.read_from(FactViews(replica.facts.users.finder(space, scopes), scopes, reader))
-        yield read
+        result = use(read)
         read.read_from(None)
         read.since_us, read.until_us = time_us, validity.until_us
         if keeps or read is kept:
             self.fact_cache.put(own, scopes, read)
+        return result
 
 
 def _is_for_learner(query: RecallQuery) -> bool:
@@ -509,6 +517,12 @@ def _in_order(value: object) -> object:
     return value
 
 
+def _attempts(count: int, *, is_lean: bool) -> Iterator[tuple[int, int]]:
+    """Yield ``wanted`` and ``shown`` of each search for ``count`` hits; mostly one is enough."""
+    yield (count, 0) if is_lean else (2 * count, count)
+    yield from zip(_requested_counts(count), repeat(0))
+
+
 def _requested_counts(count: int) -> Iterator[int]:
     """Yield growing numbers of documents to search for, since some may turn out to be gone."""
     from crdtmem.recall.space_index import MOST_HITS
@@ -519,7 +533,7 @@ def _requested_counts(count: int) -> Iterator[int]:
 
 
 def _page(
-    judged: tuple[list[RecallHit], tuple[str, ...]],
+    judged: tuple[list[RecallHit], tuple[str, ...], bool],
     context: Context | None,
     behind: int,
     model: str,

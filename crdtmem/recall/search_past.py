@@ -67,7 +67,7 @@ async def recall_past(
     keeper = await recalling.temporary()
     new = [each for fact in past for each in _documents_of(recalling, space, fact)]
     found = await recalling.on_thread(_search_once, keeper, new, query)
-    hits, filtered = await facts.hits_at(found, query)
+    hits, filtered, _ = await facts.hits_at(found, query)
     return RecallPage(hits, query.as_of, 0, keeper.model, keeper.degraded, filtered)
 
 
@@ -128,7 +128,7 @@ async def _recall_past_of_users(
         if past.missed_no_change:
             break
     found = await recalling.on_thread(partial(best.hits, least=query.least))
-    hits, filtered = await past.facts.hits_at(found, query)
+    hits, filtered, _ = await past.facts.hits_at(found, query)
     return RecallPage(hits, moment, 0, model, degraded, filtered)
 
 

@@ -37,6 +37,7 @@ from crdtmem.recall.scoring import (
     DEFAULT_WEIGHTS,
     LEXICAL,
     PARTS,
+    SEMANTIC,
     UPDATE,
     WEAK,
     WISHES,
@@ -106,7 +107,7 @@ class Hit:
     @property
     def parts(self) -> dict[str, int]:
         """The parts of the score by name."""
-        return dict(zip(PARTS, self.values, strict=True))
+        return dict(zip(PARTS, self.values))  # noqa: B905 (the keyword is slow)
 
 
 class Seeds(NamedTuple):
@@ -147,8 +148,9 @@ class Matches:
         self.asked, self.sought = question_words(question), wanted_by(question)
         self.periods = named_periods(question, now_us)
         self.floor = Floor() if vector is None else traits.floor_for(question)
-        self.read = ReadTexts(index.texts, self.asked)
-        self.by_words = index.texts.scores(self.asked, within, statistics)
+        holders = index.texts.holders_of(self.asked)
+        self.read = ReadTexts(index.texts, self.asked, holders)
+        self.by_words = index.texts.scores(self.asked, within, statistics, holders)
         """The slots that have any of the question's words, and their scores."""
 
     @property
@@ -214,14 +216,15 @@ def unmatched(
     # The array is as long as the index, so in a large one its type is as small as can be.
     is_large = len(catalogue.live) > _LARGE_PLACES
     places = np.zeros(len(catalogue.live), np.min_scalar_type(size) if is_large else np.int64)
-    places[slots] = own = np.arange(1, size)
+    places[slots] = np.arange(1, size)
     marks = np.zeros(size, np.uint16)
     marks[1:] = catalogue.marks.take(slots)
+    own: Slots | slice = slice(1, None)
     if candidates is not slots:
         own = places.take(candidates).astype(np.int64, copy=False)
     if len(near):
         near = places.take(near).astype(np.int64, copy=False)
-    return Surroundings(candidates, own, near, marks, own, own), places
+    return Surroundings(candidates, own, near, marks, slots, slots), places
 
 
 class SpaceIndex:
@@ -371,14 +374,16 @@ class SpaceIndex:
         *,
         guesses: bool = True,
         facts: int = 0,
+        shown: int = 0,
     ) -> list[Hit]:
         """Do as ``search`` among the ``live`` slots; only with ``guesses``, set ``instead_of``.
 
-        With ``facts``, return the best document of so many facts among the candidates.
+        With ``facts``, return the best document of so many facts among the candidates. With
+        ``shown``, return the hits of so many facts, and of the others only those that must outlast
+        a cut: see ``Hit``.
         """
         catalogue, pool = self.catalogue, matches.pool(live, count, weights)
-        candidates, rows = pool.found.slots, self.parts(matches, pool, weights)
-        scores = np.add.reduce(rows)
+        candidates, (rows, scores) = pool.found.slots, self.scored(matches, pool, weights)
         if facts:
             order = ranked(candidates, scores, catalogue.dots, len(candidates))[::-1]
             keys = catalogue.keys_in(candidates[order].tolist())
@@ -387,7 +392,7 @@ class SpaceIndex:
         best, answers = self._best(matches, candidates, scores, facts or count)
         if least > ANY_SCORE:
             best = best[scores[best] >= least]
-        return self._hits(candidates[best], rows.take(best, 1), answers, guesses)
+        return self._hits(candidates[best], rows.take(best, 1), answers, guesses, shown)
 
     def pools(
         self, matches: Sequence[Matches], live: NDArray[np.bool_], weights: Weights
@@ -407,8 +412,10 @@ class SpaceIndex:
             for one in matches
         ]
 
-    def parts(self, matches: Matches, pool: Pool, weights: Weights) -> NDArray[np.int64]:
-        """Return the parts of the scores of a pool's candidates, one row for each of ``PARTS``."""
+    def scored(
+        self, matches: Matches, pool: Pool, weights: Weights
+    ) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
+        """Return a row for each of ``PARTS`` of a pool's candidates, and their scores."""
         catalogue, asked, sought = self.catalogue, matches.asked, matches.sought
         live, found, nearness = pool
         periods, now_us, candidates = matches.periods, matches.now_us, found.slots
@@ -426,28 +433,30 @@ class SpaceIndex:
         # "Where did I live in 2023?" asks for no update.
         if sought.latest and weights.update and not is_earlier:
             changed = self._changed(candidates, sought) if sought.changes else None
-            compared = Candidates(candidates, scores, rows[LEXICAL], changed)
+            compared = Candidates(candidates, scores, rows[LEXICAL], rows[SEMANTIC], changed)
             updates = update_bonuses(catalogue, matches.read, sought, compared)
             if changed is not None:
                 is_related |= changed
-            if updates:
-                is_related[[at for earlier, (at, _) in updates.items() if is_related[earlier]]] = (
-                    True
-                )
-                for at, bonus in updates.values():
-                    rows[UPDATE, at] = max(rows[UPDATE, at], bonus * weights.update // 1000)
-                scores += rows[UPDATE]
+            gains = dict[int, int]()
+            for at, bonus in updates.values():
+                gains[at] = max(gains.get(at, 0), bonus * weights.update // 1000)
+            for at in [at for earlier, (at, _) in updates.items() if is_related[earlier]]:
+                is_related[at] = True
+            for at, gain in gains.items():
+                rows[UPDATE, at] = gain
+                scores[at] += gain
         if weights.lexical or weights.semantic:
-            rows[WEAK] = weakness(rows, scores, is_related, weights)
-        return rows
+            rows[WEAK] = weak = weakness(rows, scores, is_related, weights)
+            scores += weak
+        return rows, scores
 
     def _best(
         self, matches: Matches, candidates: Slots, scores: NDArray[np.int64], count: int
     ) -> tuple[Slots, list[int]]:
         """Return the indexes of the best candidates, and the slots of the trusted answers."""
         catalogue = self.catalogue
-        trusts = catalogue.trust[candidates]
-        if not (catalogue.has_trusts and np.count_nonzero(trusts != trusts[:1])):
+        trusts = catalogue.trust[candidates] if catalogue.has_trusts else None
+        if trusts is None or not np.count_nonzero(trusts != trusts[:1]):
             return ranked(candidates, scores, catalogue.dots, count), []
         best = ranked(candidates, scores, catalogue.dots, len(candidates))
         is_answer = np.isin(candidates[best], self.answers(matches, *matches.by_words))
@@ -542,18 +551,31 @@ class SpaceIndex:
         return Seeds(kind, most, slots, lambda: self.vectors.cosines(slots, vector))
 
     def _hits(
-        self, slots: Slots, rows: NDArray[np.int64], answers: list[int], guesses: bool
+        self, slots: Slots, rows: NDArray[np.int64], answers: list[int], guesses: bool, shown: int
     ) -> list[Hit]:
         """Return the hits in some slots, with the parts of their scores."""
         listed, marks = slots.tolist(), self.catalogue.marks[slots].tolist()
         keys, dots = self.catalogue.names_in(listed)
-        earlier = [""] * len(listed)
+        kept: Sequence[int] = range(len(listed))
+        if 0 < shown < len(listed) and len({*keys[:shown]}) == shown:
+            further = [at for at in kept[shown:] if marks[at] & JUDGED or listed[at] in answers]
+            kept = [*kept[:shown], *further]
+        earlier = dict[int, int]()
         if guesses:
             first = slots[:_COMPARED_HITS], marks[:_COMPARED_HITS]
-            for later, at in replaced(self.catalogue, self.texts, self.vectors, *first).items():
-                earlier[later] = keys[at]
-        flags = map(answers.__contains__, listed), [one & JUDGED != 0 for one in marks]
-        return [*map(Hit, keys, dots, rows.T.tolist(), earlier, *flags)]
+            earlier = replaced(self.catalogue, self.texts, self.vectors, *first, kept)
+        values = rows.T[: kept[-1] + 1].tolist() if kept else []
+        return [
+            Hit(
+                keys[at],
+                dots[at],
+                values[at],
+                keys[earlier[at]] if at in earlier else "",
+                listed[at] in answers,
+                marks[at] & JUDGED != 0,
+            )
+            for at in kept
+        ]
 
     def to_embed(self, question: str, traits: Traits = PLAIN) -> str:
         """Return the text of a question that a model with these traits embeds."""

@@ -15,15 +15,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from functools import cache, cached_property
-from itertools import product, takewhile
+from functools import cache
+from itertools import pairwise, product, takewhile
 from typing import Final
 
 from crdtmem.crdt.text.look_alikes import searchable
 from crdtmem.recall.cues import listed, reports_change
 from crdtmem.recall.query_terms import STOP_WORDS
 from crdtmem.recall.recent_questions import kept_for_statements
-from crdtmem.recall.terms import spaced_terms
+from crdtmem.recall.terms import terms_in
 
 Terms = frozenset[bytes]
 
@@ -34,7 +34,7 @@ _LINKS: Final = frozenset({"s", "of", "for"})
 
 
 def _terms_in(words: Iterable[str]) -> list[bytes]:
-    return spaced_terms([searchable(" ".join(words))])[0].split()
+    return terms_in(searchable(" ".join(words)))
 
 
 @cache
@@ -47,6 +47,17 @@ def meaningful_terms(words: Iterable[str]) -> Terms:
     return frozenset(_terms_in(words)) - _stop_terms()
 
 
+@cache
+def _filler_terms() -> Terms:
+    return frozenset(_terms_in(listed("filler")))
+
+
+@kept_for_statements
+def always_counts(word: str) -> bool:
+    """Return whether a word of a question counts in each ``Statement`` whose text has it."""
+    return word.isascii() and bool(meaningful_terms([word]) - _filler_terms())
+
+
 def is_name(word: str) -> bool:
     """Return whether a word begins with a capital or a digit."""
     return word[0].isupper() or word[0].isdigit()
@@ -55,6 +66,8 @@ def is_name(word: str) -> bool:
 def plain_words(text: str) -> list[str]:
     """Return the words of a text as they are written, without fillers such as *now* and *also*."""
     fillers, words = listed("filler"), _WORD.findall(text)
+    if fillers.isdisjoint(map(str.lower, words)):
+        return words
     return [
         word
         for word, after in zip(words, [*words[1:], ""], strict=False)
@@ -62,6 +75,7 @@ def plain_words(text: str) -> list[str]:
     ]
 
 
+@kept_for_statements
 def _is_cue(word: str) -> bool:
     """Return whether one of ``plain_words`` reports a change. There *New* begins a name."""
     return word != "New" and reports_change(word)
@@ -96,33 +110,37 @@ def subject_phrase(words: list[str]) -> list[str]:
 class _Wording:
     """The words of a short text, as far as they are the same for every question."""
 
+    __slots__ = ("_subject", "_term_of", "meaningful", "names", "possessed", "terms", "words")
+
     def __init__(self, text: str) -> None:
-        self.words = plain_words(text)
-        self.terms = _terms_in(self.words)
+        self.words = words = plain_words(text)
+        self.terms = _terms_in(words)
+        # Only in ASCII is each word sure to be one term.
+        self._term_of = dict(zip(words, self.terms, strict=True)) if text.isascii() else None
         self.meaningful = frozenset(self.terms) - _stop_terms()
-
-    @cached_property
-    def names(self) -> Terms:
-        return meaningful_terms(filter(is_name, self.words))
-
-    @cached_property
-    def inner_names(self) -> Terms:
-        """The names but for those that end the text, which are its value."""
-        value = len([*takewhile(is_name, reversed(self.words))])
-        return meaningful_terms(filter(is_name, self.words[: len(self.words) - value]))
-
-    @cached_property
-    def possessed(self) -> Terms:
+        self.names = self._meaningful([word for word in words if is_name(word)])
+        self.possessed = self._meaningful(
+            [word for before, word in pairwise(words[:4]) if before.lower() in _POSSESSIVES]
+        )
         """What the text begins with after a possessive: *sister* in "My sister moved"."""
-        pairs = zip(self.words[:3], self.words[1:], strict=False)
-        return meaningful_terms([word for before, word in pairs if before.lower() in _POSSESSIVES])
+        self._subject: Terms | None = None
 
-    @cached_property
+    def _meaningful(self, words: list[str]) -> Terms:
+        if self._term_of is None:
+            return meaningful_terms(words)
+        return self.meaningful.intersection(map(self._term_of.__getitem__, words))
+
+    def inner_names(self) -> Terms:
+        """Return the names but for those that end the text, which are its value."""
+        value = len([*takewhile(is_name, reversed(self.words))])
+        return self._meaningful([*filter(is_name, self.words[: len(self.words) - value])])
+
     def subject(self) -> Terms:
-        """The terms of ``subject_phrase``; "Moved to Rome" has none."""
-        if not self.words or _is_cue(self.words[0]):
-            return frozenset()
-        return meaningful_terms(subject_phrase(self.words))
+        """Return the terms of ``subject_phrase``; "Moved to Rome" has none."""
+        if self._subject is None:
+            has_none = not self.words or _is_cue(self.words[0])
+            self._subject = meaningful_terms(() if has_none else subject_phrase(self.words))
+        return self._subject
 
 
 _wording_of: Final = kept_for_statements(_Wording)
@@ -143,7 +161,8 @@ class Statement:
 
     def has_subject_of(self, earlier: Statement) -> bool:
         """Return whether the text has the names by which the question refers to ``earlier``."""
-        return earlier._said.inner_names & earlier._held <= self._meaningful
+        lacking = earlier._said.names & earlier._held - self._meaningful
+        return not lacking or lacking.isdisjoint(earlier._said.inner_names())
 
     def is_about_other(self, earlier: Statement) -> bool:
         """Return whether the text begins with someone or something that ``earlier`` lacks.
@@ -165,7 +184,7 @@ class Statement:
 
         "Lima is the capital of Peru" begins with its value.
         """
-        subject = self._said.subject
+        subject = self._said.subject()
         rest = self._meaningful - subject
         return frozenset() if rest and rest <= earlier._meaningful else subject
 

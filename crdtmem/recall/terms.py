@@ -12,7 +12,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Collection, Sequence
 from threading import Lock
-from typing import Final
+from typing import Any, Final
 
 from crdtmem.common.ownership import in_children
 from crdtmem.recall.query_terms import words
@@ -93,6 +93,15 @@ def spaced_terms(texts: Sequence[str]) -> list[bytes]:
     except KeyError:
         spaced = _spaced(set().union(*by_text))
         return [b" " + b"".join(map(spaced.__getitem__, each)) for each in by_text]
+
+
+def terms_in(text: str) -> list[bytes]:
+    """Return the terms of one text, in order. Raises ``StoreError``."""
+    if text.isascii():
+        cached: list[Any] = [*map(_SPACED.get, words(text))]
+        if None not in cached:
+            return b"".join(cached).split()
+    return spaced_terms([text])[0].split()
 
 
 def terms_of_words(asked: Sequence[str]) -> list[list[bytes]]:

@@ -185,7 +185,8 @@ class TextColumns(Texts):
             self._documents[slot] = replace(old, marks=new.marks, expires_us=new.expires_us)
         self._digest = b""
 
-    def _holders_of(self, asked: Sequence[str]) -> list[NDArray[np.int32]]:
+    def holders_of(self, asked: Sequence[str]) -> list[NDArray[np.int32]]:
+        """See ``Texts``."""
         by_word = [*map(_asked, asked)]
         codes = np.array([code for code, _ in by_word], _CODE)
         firsts = self._codes.searchsorted(codes).tolist()
@@ -194,6 +195,10 @@ class TextColumns(Texts):
             self._slots[first:end] if len(terms) < 2 else self._with_phrase(terms)
             for (_, terms), first, end in zip(by_word, firsts, ends, strict=True)
         ]
+
+    def few_holders(self, holders: NDArray[np.int32]) -> set[int] | None:
+        """See ``Texts``."""
+        return {*holders.tolist()} if len(holders) <= _FEW_POSTINGS else None
 
     def _with_phrase(self, terms: Sequence[bytes]) -> NDArray[np.int32]:
         codes = _codes(terms)

@@ -1,8 +1,10 @@
 """Ranks a later text just above the earlier text that it updates.
 
-Most similar texts update nothing, so likeness alone earns no bonus. Of each of the five best texts,
-the newest update goes first. A later text is an update if it has three quarters of the earlier
-text's score by words, and a word that reports a change.
+Most similar texts update nothing, so likeness alone earns no bonus. For each of the five best texts
+that answers the question, the newest update goes first. A text answers if its scores by words and
+by meaning add up to two fifths, or if the question names a state that may change. A later text is
+an update if it has three quarters of the earlier text's score by words, and a word that reports a
+change.
 
 Among *statements*, short texts that say one thing, the words show more: see ``statements``. An
 update has the same subject, and either answers in the same words, or reports a change. "I moved to
@@ -22,7 +24,7 @@ later one needs at least the trust of the earlier one.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import cached_property
 from itertools import chain, repeat
 from typing import Any, Final, NamedTuple
@@ -45,9 +47,11 @@ from crdtmem.recall.cues import (
 from crdtmem.recall.documents import ONE, Catalogue, Slots, ranked
 from crdtmem.recall.lexical import Texts
 from crdtmem.recall.query_terms import STOP_WORDS, words
+from crdtmem.recall.scoring import RELATING_SHARE, of_question
 from crdtmem.recall.statements import (
     Statement,
     Terms,
+    always_counts,
     is_name,
     meaningful_terms,
     plain_words,
@@ -82,6 +86,7 @@ class Candidates(NamedTuple):
     slots: Slots
     scores: NDArray[np.int64]
     lexical: NDArray[np.int64]
+    semantic: NDArray[np.int64]
     changed: NDArray[np.bool_] | None
     """Whether the text is a statement with a cue for a change of what the question asks for."""
 
@@ -89,7 +94,9 @@ class Candidates(NamedTuple):
 class ReadTexts:
     """The texts that the searches for one question have read; ``asked`` are its words."""
 
-    def __init__(self, texts: Texts, asked: Sequence[str]) -> None:
+    def __init__(self, texts: Texts, asked: Sequence[str], holders: Sequence[Any]) -> None:
+        self._holders = holders
+        self._holding: list[Collection[int]] | None = None
         self._texts = texts
         self._asked = asked
         self._read: dict[int, str] = {}
@@ -102,12 +109,24 @@ class ReadTexts:
             self._read[slot] = self._texts.text(slot)
         return self._read[slot]
 
+    def may_restate(self, later: int, earlier: int) -> bool:
+        """Return false if the postings show that a text lacks an asked word of an earlier one."""
+        if self._holding is None:
+            pairs = zip(self._asked, self._holders, strict=True)
+            held = [one for word, one in pairs if len(one) and always_counts(word)]
+            self._holding = [*filter(None, map(self._texts.few_holders, held))]
+        for slots in self._holding:  # noqa: SIM110 (a generator takes twice as long)
+            if earlier in slots and later not in slots:
+                return False
+        return True
+
     def statement(self, slot: int, *, is_own: bool) -> Statement:
         """Return the text in a slot as it relates to the question."""
-        if slot not in self._statements:
+        if (found := self._statements.get(slot)) is None:
             self._asked_terms = self._asked_terms or meaningful_terms(self._asked)
-            self._statements[slot] = Statement(self.text(slot), self._asked_terms, is_own=is_own)
-        return self._statements[slot]
+            found = Statement(self.text(slot), self._asked_terms, is_own=is_own)
+            self._statements[slot] = found
+        return found
 
 
 class _Text(NamedTuple):
@@ -156,22 +175,23 @@ def update_bonuses(
     With the bonus the update outranks the text. Unless the question asks for the present, only a
     statement that answers in the same words is an update.
     """
-    slots, scores, lexical, changed = candidates
-    ranks = ranked(slots, scores, catalogue.dots, _UPDATED_TEXTS)
-    best = {
-        at: one for at, one in zip(ranks.tolist(), scores[ranks].tolist(), strict=True) if one > 0
-    }
+    slots, scores, lexical, semantic, changed = candidates
+    ranks = top = ranked(slots, scores, catalogue.dots, _UPDATED_TEXTS)
+    if changed is None:
+        ranks = ranks[of_question(lexical[ranks], wanted) + semantic[ranks] >= RELATING_SHARE]
+    best = {at: one for at in ranks.tolist() if (one := int(scores[at])) > 0}
     if not best:
         return {}
+    ranks = ranks[: len(best)]
     if len(slots) > _MANY_CANDIDATES:
-        is_kept = _possible_updates(catalogue, wanted, candidates, ranks[: len(best)])
+        is_kept = _possible_updates(catalogue, wanted, candidates, ranks)
     else:
-        is_kept = lexical >= _least_close(min(lexical[ranks[: len(best)]].tolist()))
+        is_kept = lexical >= _least_close(min(lexical[ranks].tolist()))
     if not (later := (is_kept if changed is None else is_kept | changed).nonzero()[0].tolist()):
         return {}
     kept = [*dict.fromkeys([*best, *later])]
     updates = _Updates(catalogue, texts, wanted, candidates, np.array(kept))
-    found, (first, highest) = dict[int, tuple[int, int]](), next(iter(best.items()))
+    found, first, highest = dict[int, tuple[int, int]](), int(top[0]), int(scores[top[0]])
     for place, (earlier, score) in enumerate(best.items()):
         if (at := updates.newest_of(place)) is not None:
             lead = score + _LEAD if earlier == first else min(score + _LEAD, highest - 1)
@@ -251,10 +271,15 @@ class _Updates:
     def _updates(self, at: int, earlier: int, is_close: bool) -> bool:
         """Return whether a statement restates an earlier one, or reports its change."""
         new, old = self._texts[at], self._texts[earlier]
+        is_close = is_close and self._lexical[earlier] > 0
+        may_restate = is_close and self._read.may_restate(new.slot, old.slot)
+        is_change = self._reports_change(new)
+        if not (may_restate or is_change or self._changed[at]):
+            return False
         text = self._read.statement(new.slot, is_own=bool(new.marks & OWN))
         other = self._read.statement(old.slot, is_own=bool(old.marks & OWN))
-        is_update = (is_close and text.restates(other)) or (
-            (self._changed[at] or (self._reports_change(new) and text.shares_topic(other)))
+        is_update = (may_restate and text.restates(other)) or (
+            (self._changed[at] or (is_change and text.shares_topic(other)))
             and text.has_subject_of(other)
         )
         # Last, because finding the subject of a text takes longest.
@@ -262,20 +287,26 @@ class _Updates:
 
 
 def replaced(
-    catalogue: Catalogue, texts: Texts, vectors: VectorIndex, slots: Slots, marks: Sequence[int]
+    catalogue: Catalogue,
+    texts: Texts,
+    vectors: VectorIndex,
+    slots: Slots,
+    marks: Sequence[int],
+    shown: Iterable[int],
 ) -> dict[int, int]:
-    """Return the indexes of hits that replace an earlier hit, each with the index of that hit."""
-    changes = [at for at, one in enumerate(marks) if one & CHANGE]
-    if len(slots) < 2 or not changes:
+    """Return the ``shown`` indexes of hits that replace an earlier hit, each with that index."""
+    asked = [at for at in shown if at < len(marks) and marks[at] & CHANGE]
+    if len(slots) < 2 or not asked:
         return {}
     near = {
         later: sorted(
             [(-one, at) for at, one in enumerate(row) if one >= _LEAST_COSINE and at != later]
         )
-        for later, row in zip(changes, vectors.alike(slots, changes).tolist(), strict=True)
+        for later, row in zip(asked, vectors.alike(slots, asked).tolist(), strict=True)
     }
     if not any(near.values()):
         return {}
+    changes = [at for at, one in enumerate(marks) if one & CHANGE]
     hits, found = _texts_in(catalogue, slots), dict[int, int]()
     compared: _ComparedTexts | None = None
     for later, nearest_first in near.items():

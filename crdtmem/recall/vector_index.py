@@ -23,7 +23,6 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
-from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.crdt.entries import pack_dot
 from crdtmem.errors import InvalidValue
 from crdtmem.recall.documents import Slots, dot_rows, grown, highest, ranked, room_for
@@ -45,10 +44,6 @@ _SIGNS: Final = 254  # the most that a byte can count if 255 marks excluded vect
 _SAMPLE_STEP: Final = 31
 _BLOCK: Final = 1 << 15  # vectors per step, so that the counts stay in the processor's cache
 _WORD: Final = 64
-_KEPT_QUESTIONS: Final = 6
-_FEWEST_KEPT: Final = 200  # fewer cosines are computed as fast as they are looked up
-_MOST_KEPT: Final = 50_000  # slots; beyond, clearing their cosines would slow a single search
-_UNKNOWN: Final = -(1 << 31)
 
 
 class VectorIndex:
@@ -64,7 +59,6 @@ class VectorIndex:
         # Indexed by word, then by slot, so that a search reads memory in sequence.
         self._signs: NDArray[np.uint64] = np.zeros((_word_count(dimensions), 1), np.uint64)
         self._count = 0
-        self._kept: BoundedDict[bytes, NDArray[np.int32]] = BoundedDict(_KEPT_QUESTIONS)
 
     def __len__(self) -> int:
         return self._count
@@ -76,7 +70,7 @@ class VectorIndex:
     def size_bytes(self) -> int:
         """The memory that it takes, with the room for further vectors."""
         held = (self._rows, self._inverse, self._held, self._dots, self._signs)
-        return sum(array.nbytes for array in held) + 4 * len(self._rows) * len(self._kept)
+        return sum(array.nbytes for array in held)
 
     def add(self, slots: Sequence[int] | Slots, dots: Sequence[int], rows: Rows) -> None:
         """Write vectors into slots, replacing earlier ones.
@@ -102,8 +96,6 @@ class VectorIndex:
         self._inverse[at] = inverse
         self._dots[at] = dot_rows(dots)
         self._signs[:, at] = _signs(rows).T
-        for kept in self._kept.values():
-            kept[at] = _UNKNOWN
 
     def remove(self, slots: Iterable[int]) -> None:
         """Remove and overwrite the vectors in slots; empty slots are skipped."""
@@ -114,7 +106,6 @@ class VectorIndex:
         self._inverse[at] = 0
         self._dots[at] = 0
         self._signs[:, at] = 0
-        self._kept.clear()
 
     def keep(self, live: NDArray[np.bool_], dots: NDArray[np.uint64]) -> None:
         """Remove every vector whose slot is not live or now has another dot."""
@@ -137,18 +128,9 @@ class VectorIndex:
     def cosines(self, slots: Slots, question: Rows) -> NDArray[np.int64]:
         """Return the cosines of the vectors in slots with a question, in millionths.
 
-        An empty slot has 0. The cosines of the latest questions are kept: a prompt searches for
-        each question several times, and the next prompt repeats two of its questions.
+        An empty slot has 0.
         """
-        if len(slots) < _FEWEST_KEPT or len(self._rows) > _MOST_KEPT:
-            return cosines(*self._taken(slots), question)
-        name, slots = question.tobytes(), np.minimum(slots, len(self._rows) - 1)
-        if (kept := self._kept.get(name)) is None:
-            kept = np.full(len(self._rows), _UNKNOWN, np.int32)
-        self._kept.put(name, kept)
-        if len(new := slots[kept[slots] == _UNKNOWN]):
-            kept[new] = cosines(*self._taken(new), question)
-        return kept[slots].astype(np.int64)
+        return cosines(*self._taken(slots), question)
 
     def cosines_of_all(self, slots: Slots, questions: Rows) -> NDArray[np.int64]:
         """Return a row of ``cosines`` for each of some questions, by one matrix product."""
@@ -224,7 +206,6 @@ class VectorIndex:
         if needed < len(self._inverse):
             return
         capacity = room_for(needed, len(self._inverse) - 1)
-        self._kept.clear()
         self._rows = grown(self._rows, capacity)
         self._inverse = grown(self._inverse, capacity)
         self._held = grown(self._held, capacity)

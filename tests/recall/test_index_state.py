@@ -10,7 +10,6 @@ import pytest
 from crdtmem import Memory
 from crdtmem.api.facts.kinds import KINDS, WISH, of_kind
 from crdtmem.crdt.turns import NO_TURNS, USER_TURN
-from crdtmem.recall import vector_index
 from crdtmem.recall.query_terms import question_words
 from crdtmem.replica.facts.index import FactIndex
 from tests.support.inside import run
@@ -35,7 +34,6 @@ async def found(facts, where):
 
 @pytest.mark.slow
 def test_used_index_answers_like_a_new_one_that_tests_each_fact(monkeypatch):
-    monkeypatch.setattr(vector_index, "_FEWEST_KEPT", 1)
     draw, filters = Random(1), [NO_TURNS, {**NO_TURNS, **of_kind(WISH)}]
 
     async def main():

@@ -304,3 +304,9 @@ def test_shortlist_of_dialogues_gives_the_hits_of_one_index(
                 shortlist.offer(index, None)
             hits = whole.search(question.text, shortlist.vector, count=3, weights=weights)
             assert shortlist.hits(least=1) == hits
+
+
+def test_text_that_shares_one_word_of_many_with_a_question_has_no_update():
+    told = ["I take a class.", "I take a long bus ride.", "My kid is five.", "It often rains."]
+    hits = search(facts(*told), "Do you take umbrellas, boots or coats abroad?", least=-(10**9))
+    assert not any(hit.parts["update"] for hit in hits.values())

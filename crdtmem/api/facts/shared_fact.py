@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields, replace
 from functools import wraps
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import Any, Final, TypeVar, cast
 
 from crdtmem.api.facts.fact import Claim, Fact, Verdict
@@ -20,10 +20,10 @@ T = TypeVar("T")
 _NAMES: Final = [one.name for one in fields(Fact)]
 _SELDOM_SET: Final = ("object", "decision", "claims", "verdicts")
 """The fields beside ``metadata`` that may hold values which a caller can change."""
-_DEFAULTS: Final = [one.default for one in fields(Fact)]
-_LISTS: Final = [one.name for one in fields(Fact) if one.default == ()]
+_DEFAULTS: Final = {one.name: one.default for one in fields(Fact)}
 _THAWED: Final = thawed(Fact)
 _values_of: Final = attrgetter(*_NAMES)
+_items_of: Final = itemgetter(*_NAMES)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False)
@@ -67,11 +67,10 @@ def own_fact(fact_id: str, value: Mapping[str, Any], context: Context | None) ->
     if not value.keys().isdisjoint(_SELDOM_SET):
         copies = {name: _copied(value[name]) for name in _SELDOM_SET if name in value}
         return Fact.of({**value, **copies, "id": fact_id, "context": context, "metadata": metadata})
-    own = _THAWED(*map(value.get, _NAMES, _DEFAULTS))
+    own = _THAWED(*_items_of({**_DEFAULTS, **value}))
     own.id, own.context, own.metadata = fact_id, context, metadata
-    for name in _LISTS:
-        if name in value:
-            setattr(own, name, tuple(value[name]))
+    own.evidence, own.about = tuple(own.evidence), tuple(own.about)
+    own.authors, own.tags = tuple(own.authors), tuple(own.tags)
     own.__class__ = Fact
     return cast("Fact", own)
 
