@@ -19,6 +19,7 @@ from collections.abc import (
     Collection,
     Coroutine,
     Iterable,
+    Mapping,
     Sequence,
 )
 from functools import cached_property, partial
@@ -501,6 +502,17 @@ class Memory(MemoryBase, FormerNames):
         self.runtime.check_alive()
         history = partial(self.histories.history, after=after, limit=limit)
         return await _read_any_form(history, space, datatype, key, lambda page: bool(page.versions))
+
+    async def _surely_never_had(
+        self, space: SpaceName, scopes: Mapping[str, str], fact_id: str
+    ) -> bool:
+        self.runtime.check_alive()
+        # Other names have several Unicode forms, each with its own history.
+        if not ("".join(space).isascii() and "user" in scopes):
+            return False
+        # A claim from before the beginning of the history has no record, also if it has expired.
+        is_held = self.engine.replica.facts.users.finder(space, scopes)(fact_id) is not None
+        return not is_held and await self.histories.lacks_records(space, fact_id)
 
     async def moment(
         self, *, at_us: Moment | None = None, region: str | None = None, dot: str | None = None

@@ -22,7 +22,7 @@ from crdtmem.agent.memory_tools import parameters_of as parameters_of
 from crdtmem.agent.message_lists import TURN_GOES_ON as TURN_GOES_ON
 from crdtmem.agent.message_lists import unanswered as unanswered
 from crdtmem.agent.open_turns import OpenTurns
-from crdtmem.agent.options import AgentOptions
+from crdtmem.agent.options import AgentOptions, Zone
 from crdtmem.agent.participant import AgentParts
 from crdtmem.agent.team_state import TeamState, no_team
 from crdtmem.agent.team_tools import SETTLE, TEAM_TOOLS
@@ -82,6 +82,9 @@ class AgentMemory:
       store, such as one without card numbers, or ``None`` to store nothing.
     - ``team``, a name or a ``Team``, lets agents share findings, with or without a user.
     - ``agent_authors=True`` makes each agent the author of its answers, as a team does.
+    - ``timezone`` is that of the users' dates, such as "tomorrow": a name like ``"Europe/Oslo"``, a
+      ``tzinfo``, or a function that returns either for a user. Without one, the zone of a message's
+      ``created_at`` counts, or else UTC.
 
     The provider may count more requests than ``calls_per_hour``, because a rejected call can be
     retried with other parameters.
@@ -135,6 +138,7 @@ class AgentMemory:
         store_filter: Callable[[str, str], str | None] | None = None,
         team: Team | str | None = None,
         agent_authors: bool = False,
+        timezone: Zone | Callable[[str], Zone] = None,
     ) -> None:
         if extractor is not None and not callable(getattr(extractor, "extract", None)):
             raise InvalidValue(
@@ -155,6 +159,7 @@ class AgentMemory:
             place=place,
             durability=durability,
             store_filter=store_filter,
+            timezone=timezone,
         )
         CallBudget(calls_per_hour)
         in_team = (

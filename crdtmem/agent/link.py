@@ -15,6 +15,7 @@ from crdtmem.agent.open_turns import enclosing_turn, part_of_turn
 from crdtmem.agent.options import AgentOptions
 from crdtmem.api.facts.cross_encoder import load_cross_encoder
 from crdtmem.api.session import Session
+from crdtmem.common.bounded_dict import BoundedDict
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.errors import CrdtmemError, Forbidden, LocalError, Unreachable
 from crdtmem.recall.embedders.static_files import download_hint
@@ -24,6 +25,7 @@ T = TypeVar("T")
 
 _log = logging.getLogger("crdtmem.agent")
 
+_WARNINGS_KEPT: Final = 10_000
 _WAIT_SHARE: Final = 0.8
 """A wait for other nodes ends before the call's time-out, so that its error names the cause."""
 
@@ -43,7 +45,7 @@ class MemoryLink:
         self._work = work
         rerank = options.rerank
         self._unloaded = "" if rerank is None or callable(rerank) else os.fspath(rerank)
-        self._warnings: set[str] = set()
+        self._warnings = BoundedDict[int, None](_WARNINGS_KEPT)
         if memory.has_own_thread:  # In virtual time, no run may depend on the garbage collector.
             finalize(self, work.retire).atexit = False
 
@@ -89,10 +91,11 @@ class MemoryLink:
         """Return a block that ends at its first write if the API key may only read."""
         return _UnlessReadOnly(self)
 
-    def warn_once(self, template: str, *values: object) -> None:
-        """Log a warning the first time, and the same template later with the level ``INFO``."""
-        _log.log(logging.INFO if template in self._warnings else logging.WARNING, template, *values)
-        self._warnings.add(template)
+    def warn_once(self, template: str, *values: object, about: str = "") -> None:
+        """Log a warning the first time for a template and a user, and later with ``INFO``."""
+        key = hash((template, about))  # No user's name stays here after an erasure.
+        _log.log(logging.INFO if key in self._warnings else logging.WARNING, template, *values)
+        self._warnings.put(key, None)
 
 
 class _UnlessReadOnly:

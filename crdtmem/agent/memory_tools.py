@@ -15,6 +15,7 @@ from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.hits import unfolded
 from crdtmem.api.facts.kinds import ALWAYS, WISH
 from crdtmem.api.facts.linked import LINKED
+from crdtmem.api.facts.long_messages import with_beginnings
 from crdtmem.api.facts.orphans import orphans_among, was_deleted_as, without_orphans
 from crdtmem.api.facts.prompt import line_of, shortened
 from crdtmem.api.facts.prompts.dialogue import as_question
@@ -135,7 +136,8 @@ async def find(facts: Facts, question: str, rerank: Reranker | None) -> list[Fac
         as_question(question), count=_HITS, min_score=WITHOUT_FLOOR, rerank=rerank
     )
     hits = [hit.fact for hit in unfolded(found.hits)]
-    return without_orphans(hits, await orphans_among(facts, hits, {fact.id for fact in hits}))
+    kept = without_orphans(hits, await orphans_among(facts, hits, {fact.id for fact in hits}))
+    return await with_beginnings(kept, facts.get)
 
 
 def recall_answer(found: Sequence[Fact], budget_tokens: int) -> str:

@@ -81,6 +81,7 @@ class MessageStore:
         With ``steps`` only a new message is stored, by one request.
         """
         speaker, agent = self._speaker, self._speaker.parts
+        message = speaker.in_zone(message, session._backend.now_us())
         if not (parts := [*parts_of(message, session._backend.draw_number())]):
             return
         if mark and speaker.conversation:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from dataclasses import dataclass
+from datetime import datetime, timedelta, tzinfo
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from crdtmem.agent.memories import Place, check_place
 from crdtmem.api.facts.reranking import Reranker, check_reranker
@@ -12,6 +14,9 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.user_groups import group_of, groups_of
 from crdtmem.errors import InvalidValue
 from crdtmem.synchronous.reach import check_durability
+
+Zone = str | tzinfo | None
+"""A time zone, or its name such as ``"Europe/Oslo"``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,6 +36,7 @@ class AgentOptions:
     place: Place | None
     durability: str | None
     store_filter: Callable[[str, str], str | None] | None
+    timezone: Zone | Callable[[str], Zone] = None
 
     def __post_init__(self) -> None:
         if self.if_unreachable not in ("raise", "continue"):
@@ -44,6 +50,8 @@ class AgentOptions:
                 "store_filter must be a synchronous function",
                 hint="pass one that takes role and text, and returns the text to store or None",
             )
+        if not callable(self.timezone):
+            _zone_of(self.timezone)
         check_place(self.place)
         check_durability(self.durability)
         if self.rerank is not None:
@@ -57,3 +65,22 @@ class AgentOptions:
     def space_of(self, user: str) -> SpaceName:
         """Return the space with a user's turns and facts."""
         return group_of(self.space, user) if self.spread else self.space
+
+    def offset_minutes(self, user: str, at_us: int) -> int | None:
+        """Return how far a user's zone is east of UTC at a time; ``None`` if it is not known."""
+        zone = _zone_of(self.timezone(user) if callable(self.timezone) else self.timezone)
+        offset = datetime.fromtimestamp(at_us // 1_000_000, zone).utcoffset() if zone else None
+        return None if offset is None else offset // timedelta(minutes=1)
+
+
+def _zone_of(given: object) -> tzinfo | None:
+    if given is None or isinstance(given, tzinfo):
+        return given
+    try:
+        return ZoneInfo(given)  # type: ignore[arg-type]
+    except (ZoneInfoNotFoundError, OSError, TypeError, ValueError):
+        raise InvalidValue(
+            f"no time zone is called {given!r:.60}",
+            hint='pass a name such as "Europe/Oslo", or a tzinfo; names need the package tzdata on '
+            "a system without their database",
+        ) from None

@@ -16,7 +16,7 @@ from crdtmem.agent.open_turns import OpenTurns, earliest
 from crdtmem.agent.options import AgentOptions
 from crdtmem.agent.team_state import TeamState
 from crdtmem.api.facts import Facts
-from crdtmem.api.facts.messages import ASSISTANT, USER, Message
+from crdtmem.api.facts.messages import ASSISTANT, USER, Message, dated
 from crdtmem.api.facts.prompts.dialogue import as_question
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
@@ -93,6 +93,12 @@ class Participant:
                 hint="pass a plain function that returns the text to store, or None",
             )
         return kept or ""
+
+    def in_zone(self, message: Message, now_us: int) -> Message:
+        """Return a message in the user's time zone, if the program has named that."""
+        at_us = dated(message.at_us, now_us).get("valid_at", now_us)
+        offset = self.parts.options.offset_minutes(self.user, at_us)
+        return message if offset is None else message._replace(offset_minutes=offset)
 
     def as_stored(self, said: Iterable[Message]) -> list[Message]:
         """Return some messages with the texts that their turns have."""

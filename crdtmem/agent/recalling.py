@@ -15,7 +15,8 @@ from crdtmem.agent.open_turns import OpenTurn, enclosing_turn, mark_of
 from crdtmem.agent.participant import Participant
 from crdtmem.agent.team_member import TeamMember
 from crdtmem.api.facts import Assembled
-from crdtmem.api.facts.messages import Message
+from crdtmem.api.facts.long_messages import BEGINNING
+from crdtmem.api.facts.messages import USER, Message, dated, day_of
 from crdtmem.api.facts.turn_step import PromptRequest, Step
 from crdtmem.api.session import Session
 from crdtmem.client.client import Client
@@ -115,11 +116,21 @@ class Recall:
         prompt = self._kept if built is None else await self._checked(session, built, self.turn)
         assert prompt is not None
         self._turns.keep_prompt(self.turn, prompt)
-        text = prompt.text and f"{HEADING}\n{prompt.text}"
+        text = prompt.text and f"{HEADING}\n{prompt.text}\n{self._date_line(session)}"
         return Memories(text, prompt, place=speaker.parts.options.place, withdrawn=(*withdrawn,))
+
+    def _date_line(self, session: Session) -> str:
+        """Return the line by which the model counts "last week" among the memories' dates."""
+        now_us = session._backend.now_us()
+        last = next((one for one in self._said[::-1] if one.role == USER), Message(USER, ""))
+        at_us = dated(last.at_us, now_us).get("valid_at", now_us)
+        offset_us = self._speaker.in_zone(last, now_us).offset_minutes * 60_000_000
+        return f"Date of the user's message: {day_of(at_us, offset_us)}."
 
     def _request(self) -> PromptRequest:
         speaker, kept = self._speaker, self._kept
+        if kept is not None and any(BEGINNING in one.metadata for one in kept.facts):
+            kept = None  # Its statements would not show that such a beginning has been deleted.
         options, team = speaker.parts.options, speaker.parts.team
         return PromptRequest(
             {name: value for name, value in speaker.scopes.items() if name != "session"},
@@ -135,8 +146,11 @@ class Recall:
         link = self._speaker.parts.link
         if built.standing_left_out:
             link.warn_once(
-                'a prompt lacks %d facts marked "always": raise budget_tokens, or unmark some',
+                'a prompt lacks %d facts marked "always" of the user %r: raise budget_tokens, or '
+                "unmark some",
                 built.standing_left_out,
+                self._speaker.user,
+                about=self._speaker.user,
             )
         if not built.text:
             await link.layout.check_empty_prompt(self._speaker.facts(session))

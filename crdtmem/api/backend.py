@@ -10,7 +10,7 @@ users, and an implementation has a docstring only where it behaves differently.
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
@@ -490,6 +490,12 @@ class InternalBackend(Backend, Protocol):
     def _local_prompts(self) -> LocalPrompts | None:
         """Reads the candidates of a prompt; ``None`` unless the index is in this process."""
         return None
+
+    async def _surely_never_had(
+        self, space: SpaceName, scopes: Mapping[str, str], fact_id: str
+    ) -> bool:
+        """Return true if a fact's ``history`` is empty, and this process can tell that quickly."""
+        return False
 
     async def count_facts(self, space: SpaceName, query: FactQuery) -> int:
         """Return the number of facts that ``find_facts`` finds for ``query`` on all its pages."""

@@ -42,6 +42,11 @@ KEY_VARIABLE: Final = "LEARN_API_KEY"
 @click.option(
     "--spread", is_flag=True, help="Learn from agents that spread the users of SPACE over shards."
 )
+@click.option(
+    "--provider-temperature",
+    is_flag=True,
+    help="Leave the model's temperature to the service, instead of asking for 0.",
+)
 @write_options
 @node_options
 def learn_command(space: str, url: str, model: str, as_json: bool, **given: Any) -> None:
@@ -57,7 +62,10 @@ def learn_command(space: str, url: str, model: str, as_json: bool, **given: Any)
     """
     key, timeout_ms = os.environ.get(KEY_VARIABLE, ""), given.pop("model_timeout")
     headers = given.pop("model_headers")
-    extractor = ModelExtractor(url, model, key=key, timeout_ms=timeout_ms, headers=headers)
+    temperature = None if given.pop("provider_temperature") else 0
+    extractor = ModelExtractor(
+        url, model, key=key, timeout_ms=timeout_ms, headers=headers, temperature=temperature
+    )
     writer = {name: given.pop(name) for name in ("author", "trust", "durability")}
     calls, concurrency, spread = map(given.pop, ("calls", "concurrency", "spread"))
 

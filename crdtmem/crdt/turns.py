@@ -28,6 +28,15 @@ ANSWER: Final = "answer"
 MESSAGE: Final = "_message"
 """The metadata of a turn with the digest of the id of the user's message that it is or answers."""
 
+PART: Final = "_part"
+"""The metadata of each part of a long message, with the id of the first part."""
+
+OFFSET: Final = "_offset"
+"""The metadata of a turn and its facts with the minutes by which the user's zone is east of UTC."""
+
+EXTRACTOR: Final = "extractor"
+"""The author of learned facts and their verdicts, by which ``undo`` takes them back."""
+
 RESENT: Final = "resent"
 """The judge of the ending that a reused id gives an earlier message."""
 
@@ -61,6 +70,12 @@ def digests_in(mark: Any) -> dict[str, str]:
     """Return the digests of a learner's mark by id. Facts of 0.5.0 come first, and have none."""
     ids, digests = listed_in(mark, "facts"), listed_in(mark, "digests")
     return dict(zip(ids[max(len(ids) - len(digests), 0) :], digests, strict=False))
+
+
+def offset_us_in(metadata: Mapping[str, Any]) -> int:
+    """Return the user's ``OFFSET`` in microseconds; 0 if a client has stored anything else."""
+    minutes = metadata.get(OFFSET)
+    return minutes * 60_000_000 if type(minutes) is int and abs(minutes) < 24 * 60 else 0
 
 
 def text_digest(text: str) -> str:

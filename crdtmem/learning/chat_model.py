@@ -55,7 +55,7 @@ class ChatModel:
 
     Its answers should follow the JSON ``schema``, within ``tokens``; an answer that is cut off gets
     up to ``most_tokens``. Every server should accept ``plain_question``. ``timeout_ms`` limits a
-    whole call.
+    whole call. Without a ``temperature``, the provider chooses it.
     """
 
     def __init__(
@@ -71,6 +71,7 @@ class ChatModel:
         tokens: int,
         most_tokens: int = _REASONING_TOKENS,
         plain_question: str,
+        temperature: float | None = 0,
     ) -> None:
         self._service = ModelService(url, "chat/completions", f"the {role} {model}", key, headers)
         self._most_tokens = most_tokens
@@ -82,7 +83,7 @@ class ChatModel:
         self._parameters: dict[str, Any] = {
             "response_format": {"type": "json_schema", "json_schema": shape},
             "max_tokens": tokens,
-            "temperature": 0,
+            **({} if temperature is None else {"temperature": temperature}),
         }
 
     async def __call__(self, instructions: str, question: str) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from datetime import date
 from typing import Final, Protocol, cast
 
 from crdtmem.api.facts import Fact
@@ -36,6 +37,10 @@ class NewFact:
     """The ids of those that say the same."""
     kind: str = ""
     """``"always"`` for identity, health, safety and how to answer; ``"wish"`` for a preference."""
+    until: date | None = None
+    """The last day on which a passing state is likely to hold; it becomes ``invalid_at``."""
+    is_over: bool = False
+    """Whether it only says that a state has ended, so that it inherits no mark from that state."""
 
 
 class Extractor(Protocol):
@@ -59,7 +64,8 @@ class Extractor(Protocol):
     ) -> Sequence[NewFact]:
         """Return the facts that the user states in ``turn``.
 
-        ``before`` are the turns that precede it, the oldest first. ``known`` are the nearest facts
+        ``before`` are the turns that precede it, the oldest first; for a later part of a long
+        message they include the first part. ``known`` are the nearest facts
         and those of the kind ``always``, the most important first. A second call for a turn has
         further facts, which are close to those of the first answer. A later call has the facts
         that were learned concurrently, and only the relations of its answer are stored.

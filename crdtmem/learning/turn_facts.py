@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.kinds import ALWAYS, of_kind
+from crdtmem.api.facts.long_messages import first_part_of
 from crdtmem.api.facts.model_calls import CallBudget
 from crdtmem.api.facts.nearest import BY_LIKENESS
 from crdtmem.api.facts.prompts.candidates import Nearest
@@ -26,7 +27,7 @@ from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.fact import SCOPES
 from crdtmem.crdt.slices import sliced
-from crdtmem.crdt.turns import LEARNED, NO_TURNS, SPEAKERS, USER_TURN, text_digest
+from crdtmem.crdt.turns import EXTRACTOR, LEARNED, NO_TURNS, SPEAKERS, USER_TURN, text_digest
 from crdtmem.errors import (
     ConditionFailed,
     InvalidValue,
@@ -52,8 +53,7 @@ from crdtmem.replica.facts.index import FOUND_AT_MOST
 
 _log = logging.getLogger("crdtmem.learning")
 
-AUTHOR: Final = "extractor"
-"""The author of learned facts and their verdicts, by which ``undo`` takes them back."""
+AUTHOR: Final = EXTRACTOR
 
 MARK: Final = LEARNED
 """The name in a turn's metadata that says that its facts are stored."""
@@ -136,6 +136,9 @@ class TurnFacts:
         known, (before, said) = await asyncio.gather(
             self._known(facts, turn), self._around(turn, later_ids)
         )
+        first = first_part_of(turn)
+        if first and first not in [one.id for one in before]:
+            before[:0] = filter(None, [await facts._without_verdicts(first)])
         if len(said) > 1 and not known.is_complete:
             text = " ".join(map(str, _of_user(said[1:])))[:_SEARCHED_CHARACTERS]
             more = await self._nearest(facts, turn, text, _KNOWN_FACTS)
@@ -233,7 +236,7 @@ class TurnFacts:
     async def _nearest(self, facts: Facts, turn: Fact, text: str, wanted: int) -> Known:
         """Return the facts of a turn's user that hold, and are nearest to a text."""
         for count in (wanted + max(wanted // 4, _SPARE_HITS), 2 * wanted):
-            near, is_full, is_by_meaning, marked = await _search(facts, turn, text, count)
+            near, is_full, is_by_meaning, marked = await _search(facts, turn, text, count, wanted)
             own = [one for one in near if one.user == turn.user and not one.replaced_by]
             if not (is_short := is_full and len(own) < wanted == _KNOWN_FACTS):
                 break
@@ -359,11 +362,14 @@ class TurnFacts:
             self.counts.verdicts += 1
 
 
-async def _search(facts: Facts, turn: Fact, text: str, count: int) -> Nearest:
+async def _search(facts: Facts, turn: Fact, text: str, count: int, wanted: int) -> Nearest:
     """Search the facts that are no turns, in a state that has a turn."""
     local = facts._backend._local_prompts
-    if local is not None and (near := await local.nearest(facts._space, facts.scopes, text, count)):
-        return near
+    if local is not None:
+        # An agent's scope also has the facts of its users, which do not count as wanted.
+        wanted = wanted if "user" in facts.scopes else count
+        if near := await local.nearest(facts._space, facts.scopes, text, count, wanted):
+            return near
     found = await facts.recall(
         text,
         count=count,
@@ -387,6 +393,8 @@ def _learned_together(turn: Fact, following: Sequence[Fact], ids: Sequence[str])
         room -= len(str(one))
         if one.source == USER_TURN:
             is_alike = (one.trust, one.about, one.scopes) == (turn.trust, turn.about, turn.scopes)
+            # A later part of a message needs the first part, which only a call of its own gets.
+            is_alike &= not first_part_of(one)
             if room < 0 or not is_alike or one.id != next(expected, "") or MARK in one.metadata:
                 break
             end = at

@@ -16,11 +16,13 @@ from typing import Any, Final
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.claim_input import CheckedStatement, Said
 from crdtmem.api.facts.fact import Verdict, began_us
-from crdtmem.api.facts.kinds import KINDS, stored_kind, without_kind
+from crdtmem.api.facts.kinds import ALWAYS, KINDS, stored_kind, without_kind
+from crdtmem.api.facts.prompts.phrases import has_cue
 from crdtmem.api.facts.repetitions import same_groups
 from crdtmem.api.facts.verdicts import twin_writes
 from crdtmem.crdt.fact_ids import citation, normalised
-from crdtmem.crdt.turns import LEARNED, MESSAGE, RESENT, learned_key, text_digest
+from crdtmem.crdt.text.timestamps import microseconds
+from crdtmem.crdt.turns import LEARNED, MESSAGE, PART, RESENT, learned_key, text_digest
 from crdtmem.crdt.verdicts import CONFLICTS, REPLACED_BY, REPLACES, SAME, VERDICTS
 from crdtmem.learning.extractor import Answers, Extractor, NewFact
 from crdtmem.replica.transaction import Operation, Options
@@ -75,7 +77,7 @@ class TurnWrites:
             for new in [*map(self._with_ids, found[:_MOST_FACTS])]:
                 verdicts = verdicts_of("", new, turn, known) or self._sharing_ending(new, turn)
                 kind = await self._kind_of(new, known, verdicts)
-                fact = self._add(turn, learned_key(turn.id, len(mark["facts"])), new.text, kind)
+                fact = self._add(turn, learned_key(turn.id, len(mark["facts"])), new, kind)
                 mark["facts"].append(fact.id)
                 mark["digests"].append(text_digest(new.text))
                 mark["verdicts"] += [self._relate(fact, *one[1:]) for one in verdicts]
@@ -109,18 +111,20 @@ class TurnWrites:
         def ids(names: Sequence[str]) -> list[str]:
             return [*names, *[fact.id for fact in self.added if fact.text in names]]
 
-        return NewFact(
-            new.text, ids(new.replaces), ids(new.contradicts), ids(new.repeats), new.kind
-        )
+        relations = ids(new.replaces), ids(new.contradicts), ids(new.repeats)
+        # An extractor may return its own class, with only the fields that were released first.
+        ending = getattr(new, "until", None), getattr(new, "is_over", False)
+        return NewFact(new.text, *relations, new.kind, *ending)
 
     async def _kind_of(
         self, new: NewFact, known: Sequence[Fact], verdicts: Sequence[ListedVerdict]
     ) -> str | None:
         """Return the kind to store with a new fact, ``None`` for no mark.
 
-        A repetition takes the kind of the known fact, so that an unmarking lasts. A replacement
-        takes the stronger of both kinds, so that a new dose stands where the old dose stood. A
-        replaced fact of lower trust passes its kind on only if the new fact would have none.
+        A repetition takes the stronger of both kinds, but a fact that was unmarked stays so. A
+        replacement takes the stronger kind too, so that a new dose stands where the old dose stood;
+        a recovery inherits nothing. A replaced fact of lower trust passes its kind on only if the
+        new fact would have none.
         """
         text, relations = normalised(new.text), {one[2]: one[1] for one in verdicts}
         equal = [old for old in known if old.id in new.repeats or normalised(str(old)) == text]
@@ -128,8 +132,13 @@ class TurnWrites:
         equal_ids, trust = {old.id for old in equal}, self._facts._trust
         present = [now for old in known if (now := self._present.get(old.id, old))]
         trusted = [old for old in present if old.trust >= trust]
+        of_equals = {stored_kind(old.metadata) for old in trusted if old.id in equal_ids} - {None}
+        if new.replaces and (new.is_over or has_cue(new.text, "ended")):
+            # A wish passes on: the end of a preference matters wherever the preference did.
+            present = [old for old in present if old.kind != ALWAYS]
+            trusted = [old for old in trusted if old.kind != ALWAYS]
         for candidates in (
-            {stored_kind(old.metadata) for old in trusted if old.id in equal_ids},
+            of_equals | {new.kind} if of_equals and "" not in of_equals else of_equals,
             {new.kind, *[old.kind for old in trusted if old.id in new.replaces]} - {""},
             {old.kind for old in present if relations.get(old.id) == REPLACES} - {""},
         ):
@@ -137,19 +146,22 @@ class TurnWrites:
                 return kinds[0]
         return None
 
-    def _add(self, turn: Fact, key: str, text: str, kind: str | None) -> Fact:
+    def _add(self, turn: Fact, key: str, new: NewFact, kind: str | None) -> Fact:
         """Add the write of a fact, and return the fact as later turns of this commit know it."""
         now_us, labels = self._facts._backend.now_us(), without_kind(turn.metadata)
         said: Said = {
-            "text": text,
+            "text": new.text,
             "kind": kind,
             "evidence": [citation(turn.id)],
             "valid_at": began_us(turn),
             "tags": turn.tags,
             "metadata": {
-                name: one for name, one in labels.items() if name not in (MESSAGE, LEARNED)
+                name: one for name, one in labels.items() if name not in (MESSAGE, LEARNED, PART)
             },
         }
+        if new.until is not None:
+            last_us = microseconds(f"{new.until:%Y-%m-%d}T23:59:59Z")
+            said["invalid_at"] = max(last_us, began_us(turn))
         if turn.expires_at_us is not None:
             said["ttl_ms"] = max(1, (turn.expires_at_us - now_us) // 1_000)
         statement = CheckedStatement(said, turn.scopes)

@@ -14,11 +14,12 @@ from typing import Any, Final, NamedTuple
 
 from crdtmem.api.facts import Facts
 from crdtmem.api.facts.claim_input import CheckedStatement
+from crdtmem.api.facts.long_messages import PART_CHARACTERS as PART_CHARACTERS
 from crdtmem.api.facts.messages import USER, Message, dated
 from crdtmem.api.session import OpenTransaction, Session
 from crdtmem.api.tasks.tasks import Task, Tasks
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.turns import ANSWER, ASSISTANT_TURN, USER_TURN
+from crdtmem.crdt.turns import ANSWER, ASSISTANT_TURN, OFFSET, PART, USER_TURN
 from crdtmem.crdt.turns import LEARNING as LEARNING
 from crdtmem.errors import LimitExceeded, UnknownName
 from crdtmem.learning.own_turns import MOST_CLAIMS, FreeSlot
@@ -26,9 +27,6 @@ from crdtmem.replica.transaction import Committed, Transaction
 
 ANSWERS: Final = "answers"
 """The stream with an event for each answer of an agent, under the key of its conversation."""
-
-PART_CHARACTERS: Final = 4_000
-"""A longer message becomes several turns, so that a model reads each of them whole."""
 
 MESSAGE_CHARACTERS: Final = 1_000_000
 """The limit of a message: about 400 pages."""
@@ -125,7 +123,11 @@ async def store_turns(
         async with OpenTransaction(session._backend, transaction, commit) as together:
             place = together.space(*space, about=about)
             turns = place.facts.of(**scopes)
+            if len(parts) > 1:
+                said["metadata"] = {**said.get("metadata", {}), PART: turn_id(turns, parts[0][0])}
             for key, turn in parts:
+                if turn.offset_minutes:
+                    said["metadata"] = {**said.get("metadata", {}), OFFSET: turn.offset_minutes}
                 said |= dated(turn.at_us, session._backend.now_us())
                 said |= {
                     "text": turn.text,
@@ -171,8 +173,11 @@ def turn_id(facts: Facts, key: str) -> str:
 
 async def is_in_history(facts: Facts, key: str) -> bool:
     """Return whether the history shows that a conversation has had the turn with a key."""
+    name = turn_id(facts, key)
+    if await facts._backend._surely_never_had(facts._space, facts.scopes, name):
+        return False
     try:
-        await facts.history(turn_id(facts, key), limit=1)
+        await facts.history(name, limit=1)
     except UnknownName:
         return False
     return True

@@ -194,6 +194,7 @@ class NodeLearners(_SpaceWorkers):
                 key=self._key,
                 timeout_ms=settings.timeout_ms,
                 headers=self._headers,
+                temperature=None if settings.provider_temperature else 0,
             ),
             calls_per_hour=settings.calls_per_hour,
             progress=lambda counts: self._failures.update({space: counts.failure}),

@@ -410,6 +410,9 @@ class LearnSettings(Section):
     trust: Annotated[int, Field(ge=-(1 << 31), lt=1 << 31)] = 0
     """Highest trust of a learned fact. No fact has more than its turn."""
 
+    provider_temperature: bool = False
+    """Whether to leave the model's temperature to the service, instead of asking for 0."""
+
     @model_validator(mode="after")
     def _check_service(self) -> LearnSettings:
         _require_all_or_none("learning", "learn", self.url, self.model, self.spaces)

@@ -7,11 +7,10 @@ from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from crdtmem.api.facts.hits import note_on_backlog
-from crdtmem.api.facts.nearest import BY_LIKENESS
 from crdtmem.api.facts.prompt import Assembled
 from crdtmem.api.facts.prompts.candidates import Candidates, Nearest
 from crdtmem.api.facts.prompts.dialogue import Dialogue
-from crdtmem.api.facts.search_query import ANY_SCORE, RecallQuery
+from crdtmem.api.facts.search_query import RecallQuery
 from crdtmem.api.facts.turn_step import PromptRequest
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.errors import StoreCorrupt, StoreFailed, StoreVersion
@@ -24,8 +23,7 @@ from crdtmem.replica.facts.views import FactViews
 from crdtmem.replica.read_results import SpaceReader
 
 if TYPE_CHECKING:
-    from crdtmem.recall.prompt_ranking import Ranked
-    from crdtmem.recall.space_index import Hit
+    from crdtmem.recall.prompt_ranking import NearFacts, Ranked
 
 T = TypeVar("T")
 Select = Callable[[Candidates], Assembled]
@@ -45,11 +43,11 @@ class ColumnPrompts:
         return await self._on_index(partial(self._choose, wanted=wanted, select=select), space)
 
     async def nearest(
-        self, space: SpaceName, scopes: Mapping[str, str], text: str, count: int
+        self, space: SpaceName, scopes: Mapping[str, str], text: str, count: int, wanted: int
     ) -> Nearest | None:
         """See ``LocalPrompts``."""
-        query = RecallQuery(text, scopes, count=count, least=ANY_SCORE, weights=BY_LIKENESS)
-        return await self._on_index(partial(self._nearest, query=query), space)
+        query = RecallQuery(text, scopes, count=count)
+        return await self._on_index(partial(self._nearest, query=query, wanted=wanted), space)
 
     async def _on_index(self, read: Callable[[SpaceName], Awaitable[T]], space: SpaceName) -> T:
         self._indexer.runtime.check_alive()
@@ -70,28 +68,24 @@ class ColumnPrompts:
         is_divided = facts.users.of(space) and not facts.has_whole_facts(space, query)
         return None if is_divided else searched
 
-    async def _nearest(self, space: SpaceName, query: RecallQuery) -> Nearest | None:
+    async def _nearest(self, space: SpaceName, query: RecallQuery, wanted: int) -> Nearest | None:
         indexer, searches = self._indexer, self._searches
         searched = await self._searched(space, FactQuery(query.scopes))
         if searched is None or not indexer.has_facts(searched):
             return None
-        half_life_days = indexer.runtime.engine.replica.policy(space).half_life_days or 0
 
-        def plan(index: FollowedIndex) -> Callable[[], tuple[list[Hit], list[str]]]:
+        def plan(index: FollowedIndex) -> Callable[[], NearFacts]:
             from crdtmem.recall.prompt_ranking import ranked_for_extractor
 
-            now_us = searches.now_us()
-            return partial(ranked_for_extractor, index.keeper, query, half_life_days, now_us)
+            return partial(ranked_for_extractor, index.keeper, query, searches.now_us())
 
-        done = await indexer.search(searched, plan, whole=True, needs_turns=False)
-        (hits, marked), degraded = done.found, done.degraded
+        near = (await indexer.search(searched, plan, whole=True, needs_turns=False)).found
         from crdtmem.recall.prompt_facts import nearest_facts, shared_facts
 
-        is_by_meaning = not degraded and any(hit.parts["semantic"] for hit in hits)
-
         def nearest(read: ReadFacts) -> Nearest:
-            facts, standing = nearest_facts(hits, read.rulings), shared_facts(marked, read.rulings)
-            return Nearest(facts, len(hits) >= query.count, is_by_meaning, standing)
+            facts = nearest_facts(near.nearest, read.rulings, wanted)
+            marked = shared_facts(near.marked, read.rulings)
+            return Nearest(facts, near.is_full, near.is_by_meaning, marked)
 
         return searches.read_facts(space, query, nearest, keeps=True)
 

@@ -24,6 +24,7 @@ from numpy.typing import NDArray
 from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
 from crdtmem.crdt.text.spelling import composed
+from crdtmem.crdt.turns import ASSISTANT_TURN, SPEAKERS
 from crdtmem.recall.query_terms import name_words, speaker_before
 
 ONE: Final = 1_000_000
@@ -173,6 +174,8 @@ class Catalogue:
         """The flags that ``prompt_ranking`` computes when it first needs them; 0 until then."""
         self.has_trusts = False
         """Whether any document has had a trust other than 0."""
+        self.has_lone_replies = False
+        """Whether the assistant has said any document outside a thread."""
         self.owners = Owners()
         self._documents: list[tuple[str, int, str, str, int] | None] = []
         self._slots: dict[int, int] = {}
@@ -341,6 +344,8 @@ class Catalogue:
         for slot, document in documents:
             if document.thread:
                 self._link(document.thread, (document.position, document.dot, slot))
+            elif document.speaker == SPEAKERS[ASSISTANT_TURN]:
+                self.has_lone_replies = True
 
     def _grow(self, capacity: int) -> None:
         for name in _ZEROED_ARRAYS:

@@ -216,6 +216,14 @@ class Texts(ABC):
         """Return the ``text`` of each of up to 999 slots."""
         return [*map(self.text, slots)]
 
+    def having_any(self, asked: Sequence[str], allowed: NDArray[np.bool_]) -> Slots:
+        """Return the allowed slots whose texts contain any of some words or phrases, ascending."""
+        return self.scores(asked, allowed)[0]
+
+    def lengths(self, slots: Slots) -> NDArray[np.int64]:
+        """Return the number of words in each of some texts."""
+        return self._lengths[slots]
+
     def few_holders(self, holders: Any) -> Collection[int] | None:
         """Return the slots in one result of ``holders_of``; ``None`` if that takes long."""
         return None

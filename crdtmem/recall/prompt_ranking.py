@@ -1,8 +1,8 @@
 """Ranks the candidates of a prompt in the columns of an index, without reading any fact.
 
-One matrix product gives the cosines of all rows with all questions. Each queue of the selection is
-then a mask over the rows and a column of scores. Of a user with very many texts, only those that
-``SpaceIndex.seeds`` names are scored.
+One matrix product gives the cosines of all facts with all questions, and another those of the
+user's turns that have no fact. The other turns are scored as in ``recall``. Of a user with very
+many texts, only those that ``SpaceIndex.seeds`` names are scored. ``relevance`` judges the scores.
 
 Invariant: the result is a function of the documents, their vectors, the request and the time, so it
 is equal whether the columns were kept up to date, loaded or rebuilt.
@@ -11,39 +11,64 @@ is equal whether the columns were kept up to date, loaded or rebuilt.
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import replace
+from collections.abc import Sequence
+from itertools import repeat
 from typing import Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
+from crdtmem.api.facts.long_messages import PART_CHARACTERS
 from crdtmem.api.facts.outdated_turns import ONE_WRITE_US
 from crdtmem.api.facts.prompts.candidates import (
     BY_MEANING,
+    NUMBER,
     PREFERENCE,
     RECAP_RECORDS,
     RECENT_TURNS,
     STANDING_WORDS,
+    TOKENS_PER_FACT,
+    TOKENS_PER_HIT,
+    TOKENS_PER_STANDING,
+    TOKENS_PER_STATEMENT,
+    VITAL,
     Candidates,
-    Ranking,
     cues_in,
-    fused,
-    fused_wishes,
     hits_for,
     is_crowded,
 )
-from crdtmem.api.facts.prompts.dialogue import MAJOR, Dialogue, StoredTurn, has_topic, turns_for
+from crdtmem.api.facts.prompts.dialogue import (
+    MAJOR,
+    MINOR,
+    Aim,
+    Dialogue,
+    StoredTurn,
+    aim_of,
+    has_topic,
+    turns_for,
+)
+from crdtmem.api.facts.prompts.relevance import (
+    NUMBER_LEAD,
+    OF_GUESS,
+    SHORT_REPLY_WORDS,
+    WISH_LEADS,
+    Found,
+    ScoredHit,
+    ScoredText,
+    searched,
+)
 from crdtmem.api.facts.prompts.selection import exceed_half, standing_cues
 from crdtmem.api.facts.search_query import RecallQuery
 from crdtmem.api.facts.trusted_answers import trusted_answers
 from crdtmem.api.facts.turn_step import PromptRequest
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN
-from crdtmem.recall.documents import NONE, Slots, latest, ranked
-from crdtmem.recall.index_keeper import IndexKeeper, Search, filter_of
+from crdtmem.recall import cues
+from crdtmem.recall.documents import NONE, ONE, Slots, latest, ranked
+from crdtmem.recall.index_keeper import IndexKeeper, filter_of
 from crdtmem.recall.labels import JUDGED, KIND, MARKED_ALWAYS, MARKED_WISH, STRUCTURED, TURN
-from crdtmem.recall.scoring import MANNER, WEAK, Weights, around, chosen, faded
-from crdtmem.recall.space_index import Hit, Matches, Pool
+from crdtmem.recall.scoring import MANNER, WEAK, Weights, faded, matching, of_dates
+from crdtmem.recall.space_index import Matches, Pool, SpaceIndex
 from crdtmem.replica.facts.index import FOUND_AT_MOST
 
 Mask = NDArray[np.bool_]
@@ -51,7 +76,12 @@ Scores = NDArray[np.int64]
 
 _ALL_SCORED: Final = 2_500
 """Up to so many texts, scoring all is quicker than choosing the seeds."""
+_ALL_COMPARED: Final = 5_000
+"""The same limit for facts, which need no neighbours."""
 _CUES_KNOWN: Final = 128
+_STANDING_STATEMENTS: Final = 12
+_WORDS_OF_NOTES: Final = 3
+_SPARE_CANDIDATES: Final = 10
 _CROWDED_ROUNDS: Final = 3
 _TEXTS_AT_ONCE: Final = 900
 
@@ -64,6 +94,8 @@ class Ranked(NamedTuple):
     """The candidates that may have verdicts."""
     preceding: dict[str, str]
     """For each reply among the candidates, the id of the text before it in its conversation."""
+    first_parts: dict[str, str]
+    """For each turn that seems to continue a long message, the id of that message's first part."""
     changed: list[str]
     """The newest facts of the user that have verdicts, and the candidates that were rewritten."""
 
@@ -75,16 +107,69 @@ def ranked_for(
     return _Ranker(keeper, wanted, Weights(half_life_days=half_life_days), now_us).ranked()
 
 
-def ranked_for_extractor(
-    keeper: IndexKeeper, query: RecallQuery, half_life_days: int, now_us: int
-) -> tuple[list[Hit], list[str]]:
-    """Return the nearest facts of some scopes, and the ids of the newest of the kind ``always``."""
-    catalogue, weights = keeper.index.catalogue, chosen(query, half_life_days)
-    search = Search(query.question, query.count, query.least, weights, no_turns=True)
-    is_marked = (catalogue.marks & (KIND | TURN) == MARKED_ALWAYS) & catalogue.live
-    (marked,) = (is_marked & filter_of(query.scopes, None)(catalogue)).nonzero()
-    newest = catalogue.keys_in(latest(marked, catalogue, FOUND_AT_MOST).tolist())
-    return keeper.search(search, query.scopes, now_us, guesses=False), newest
+class NearFacts(NamedTuple):
+    """The ids of the facts for an extractor."""
+
+    nearest: dict[str, bool]
+    """The nearest facts, the best first, and whether each may have verdicts."""
+    is_full: bool
+    is_by_meaning: bool
+    marked: list[str]
+    """The newest facts of the kind ``always``."""
+
+
+def ranked_for_extractor(keeper: IndexKeeper, query: RecallQuery, now_us: int) -> NearFacts:
+    """Return the facts of some scopes that are most like a text, without turns."""
+    index, catalogue = keeper.index, keeper.index.catalogue
+    is_fact = catalogue.live & filter_of(query.scopes, None)(catalogue)
+    is_fact &= (catalogue.marks & TURN == 0) & catalogue.unexpired(now_us)
+    (facts,) = is_fact.nonzero()
+    marked = latest(facts[catalogue.marks[facts] & KIND == MARKED_ALWAYS], catalogue, FOUND_AT_MOST)
+    (match,) = keeper.matches((query.question,), is_fact, now_us)
+    rows = _compared(index, facts, [match], query.count)
+    ((_, lexical, semantic),) = _own_scores(index, [match], rows)
+    scores = lexical + semantic
+    if not match.has_vector:
+        rows, scores = rows[lexical > 0], lexical[lexical > 0]
+    best = rows[ranked(rows, scores, catalogue.dots, query.count)]
+    keys, is_judged = catalogue.keys_in(best.tolist()), catalogue.marks[best] & JUDGED != 0
+    nearest = dict(zip(keys, is_judged.tolist(), strict=True))
+    is_by_meaning = match.has_vector and not keeper.degraded
+    return NearFacts(
+        nearest, len(best) >= query.count, is_by_meaning, catalogue.keys_in(marked.tolist())
+    )
+
+
+def _compared(index: SpaceIndex, rows: Slots, matches: Sequence[Matches], count: int) -> Slots:
+    """Return the slots to compare with some questions: all ``rows``, or else their seeds."""
+    if len(rows) <= _ALL_COMPARED:
+        return rows
+    is_row = np.zeros(len(index.catalogue.live), np.bool_)
+    is_row[rows] = True
+    masks = is_row, is_row & (index.catalogue.marks & KIND == MARKED_WISH)
+    seeds = [one.seeds(mask, count, Weights()) for one in matches for mask in masks]
+    return np.unique(np.concatenate(seeds))
+
+
+class _OwnScores(NamedTuple):
+    """The scores of some slots for one question, by their own words and by their meaning."""
+
+    rows: Slots
+    lexical: Scores
+    semantic: Scores
+
+
+def _own_scores(index: SpaceIndex, matches: Sequence[Matches], rows: Slots) -> list[_OwnScores]:
+    vectors = [one.vector for one in matches if one.vector is not None]
+    cosines = iter(index.vectors.cosines_of_all(rows, np.array(vectors)) if vectors else ())
+    scores = []
+    for match in matches:
+        by_slot = np.zeros(len(index.catalogue.live), np.int64)
+        by_slot[match.by_words[0]] = match.by_words[1]
+        lexical = by_slot[rows]
+        semantic = match.standardised(next(cosines)) if match.has_vector else 0 * lexical
+        scores.append(_OwnScores(rows, lexical, semantic))
+    return scores
 
 
 class _Ranker:
@@ -107,7 +192,7 @@ class _Ranker:
         self._texts: dict[int, str] = {}
 
     def ranked(self) -> Ranked:
-        catalogue, found = self._catalogue, Candidates(self._dialogue())
+        catalogue, found = self._catalogue, Candidates(self._dialogue(), now_us=self._now_us)
         marked = self._facts[catalogue.marks[self._facts] & KIND == MARKED_ALWAYS]
         found.marked = self._ids(latest(marked, catalogue, FOUND_AT_MOST, catalogue.trust))
         if len(marked) > FOUND_AT_MOST:
@@ -130,18 +215,43 @@ class _Ranker:
         facts = slots[marks & TURN == 0]
         ages_us = catalogue.recorded_us[facts] - catalogue.positions_of(facts.tolist())
         changed += self._keys(facts[ages_us > ONE_WRITE_US])
-        return Ranked(found, with_verdicts, preceding, changed)
+        return Ranked(found, with_verdicts, preceding, self._first_parts(slots), changed)
+
+    def _first_parts(self, slots: Slots) -> dict[str, str]:
+        """Find the later parts of messages that were stored without ``PART``, as by 0.6.0."""
+        catalogue, found = self._catalogue, dict[str, str]()
+
+        def continues(later: Slots) -> Mask:
+            earlier = catalogue.before[later].astype(np.int64)
+            is_same: Mask = catalogue.recorded_us[earlier] == catalogue.recorded_us[later]
+            is_same &= catalogue.speaker[earlier] == catalogue.speaker[later]
+            return is_same & self._is_turn(earlier) & self._is_turn(later)
+
+        for slot in slots[continues(slots), None]:
+            first = slot
+            # A message is cut in the second half of a part.
+            while continues(first)[0]:
+                if len(self._texts_of(catalogue.before[first])[0]) < PART_CHARACTERS // 2 - 100:
+                    break
+                first = catalogue.before[first]
+            if first is not slot:
+                found[self._keys(slot)[0]] = self._keys(first)[0]
+        return found
 
     def _keys(self, slots: Slots) -> list[str]:
         return self._catalogue.keys_in(slots.tolist())
 
-    def _ids(self, slots: Slots) -> list[str]:
-        """Return the ids of some candidates; a fact with several claims counts by its best."""
+    def _noted(self, slots: Slots) -> list[str]:
+        """Return the id for each of some slots, and note them as candidates."""
         listed = slots.tolist()
         keys = self._catalogue.keys_in(listed)
         for key, slot in zip(keys, listed, strict=True):
             self._slots.setdefault(key, slot)
-        return [*dict.fromkeys(keys)]
+        return keys
+
+    def _ids(self, slots: Slots) -> list[str]:
+        """Return the ids of some candidates; a fact with several claims counts by its best."""
+        return [*dict.fromkeys(self._noted(slots))]
 
     def _texts_of(self, slots: Slots) -> list[str]:
         listed = slots.tolist()
@@ -181,116 +291,157 @@ class _Ranker:
 
     def _search(self, found: Candidates) -> None:
         """Fill the lists that depend on the questions."""
-        questions, catalogue = found.dialogue.questions, self._catalogue
+        questions, index = found.dialogue.questions, self._index
         asked = [STANDING_WORDS, *[one.text for one in questions]]
         matches = self._keeper.matches(asked, self._is_own, self._now_us)
-        counts = [self._count(found, weight) for weight in (1, *[one.weight for one in questions])]
-        standing, *pools = self._index.pools(matches, self._scored(matches, counts), self._weights)
-        rows = standing.found.slots
-        marks = catalogue.marks[rows]
-        is_fact = marks & TURN == 0
-        near = self._best(rows, self._likeness(standing), is_fact, counts[0])
-        found.unmarked = self._ids(near[self._cues(near) & standing_cues(found) != 0])
-        hits, facts, wishes, guessed = (list[Ranking]() for _ in range(4))
-        for (_, weight), match, pool, count in zip(
-            questions, matches[1:], pools, counts[1:], strict=True
-        ):
-            # The guess of an update is dear, and too fine for a minor question.
-            weights = self._weights if weight >= MAJOR else replace(self._weights, update=0)
-            parts, scores = self._index.scored(match, pool, weights)
-            # Without a vector, only a word or a neighbour relates a text to the question.
-            is_found = np.ones(len(rows), np.bool_) if match.has_vector else scores != parts[WEAK]
-            if not hits:
-                best = self._uncrowded(pool, scores - parts[MANNER] - parts[WEAK], is_found, count)
-                found.replies = self._ids(best[self._is_reply[best] & self._is_turn(best)])
-            hits.append((weight, self._ids(self._uncrowded(pool, scores, is_found, count))))
-            found.trusted += self._trusted(match, pool, scores, weight >= MAJOR)
-            if weight >= MAJOR:
-                likeness, is_near = self._likeness(pool), is_fact & is_found
-                facts.append(
-                    (weight, self._ids(best := self._best(rows, likeness, is_near, count)))
-                )
-                is_unsorted = catalogue.marks[best] & MARKED_WISH == 0
-                seeming = best[is_unsorted & (self._cues(best) & PREFERENCE != 0)]
-                guessed.append((weight, self._ids(seeming)))
-                is_wish = is_near & (marks & KIND == MARKED_WISH)
-                wishes.append((weight, self._ids(self._best(rows, likeness, is_wish, count))))
-        if self._wanted.reranked and hits:
-            hits[0] = hits[0][0], self._wanted.reranked
-        found.hits, found.facts = fused(hits), fused(facts)
-        found.wishes = fused_wishes(wishes, guessed)
+        count = self._count(found, 1, TOKENS_PER_FACT)
+        facts = _compared(index, self._facts, matches, count)
+        said = _compared(index, self._statements(), matches, count)
+        of_facts, of_said = _own_scores(index, matches, facts), _own_scores(index, matches, said)
+        found.unmarked = self._unmarked(found, of_facts[0], of_said[0])
+        results = []
+        for at, (text, weight) in enumerate(questions, 1):
+            match, aim, hits, statements = matches[at], aim_of(text), [], []
+            if aim is Aim.ANSWER and match.sought.wishes and not match.sought.tense:
+                aim = Aim.REQUEST
+            count = self._count(found, weight, TOKENS_PER_FACT)
+            nearest = self._nearest(match, of_facts[at], count, aim)
+            if weight > MINOR:
+                hits = self._hits(found, match, weight)
+                if aim is not Aim.SUM:
+                    count = self._count(found, weight, TOKENS_PER_STATEMENT)
+                statements = self._nearest(match, of_said[at], count, aim)
+            results.append(Found(weight, aim, hits, nearest, statements))
+        found.searched = searched(results, self._wanted.reranked)
 
-    def _count(self, found: Candidates, weight: float) -> int:
-        return hits_for(self._wanted.budget_tokens, weight, found.dialogue)
+    def _statements(self) -> Slots:
+        """Return the user's turns without a fact. A learned fact has the time of its turn."""
+        turns, since_us = self._turns, self._catalogue.since_us
+        said: Slots = turns[self._is_own[turns] & ~self._is_reply[turns]]
+        if not len(learned_us := np.sort(since_us[self._facts])):
+            return said
+        said_us = since_us[said]
+        is_alone: Mask = learned_us.take(learned_us.searchsorted(said_us), mode="clip") != said_us
+        return said[is_alone]
+
+    def _unmarked(self, found: Candidates, facts: _OwnScores, said: _OwnScores) -> list[str]:
+        """Return the facts, and the statements of one sentence, whose words suggest a mark."""
+        count = self._count(found, 1, TOKENS_PER_STANDING)
+        near = self._best(facts.rows, self._likeness(facts), count)
+        seeming = near[self._cues(near) & standing_cues(found) != 0]
+        near = self._best(said.rows, self._likeness(said), _STANDING_STATEMENTS)
+        near = near[self._catalogue.marks[near] & (cues.ASKS | cues.STATEMENT) == cues.STATEMENT]
+        return self._ids(np.concatenate([seeming, near[self._cues(near) & VITAL != 0]]))
+
+    def _hits(self, found: Candidates, match: Matches, weight: float) -> list[ScoredHit]:
+        """Return the best facts and turns as ``recall`` scores them, and note trusted answers."""
+        count, weights = self._count(found, weight, TOKENS_PER_HIT), self._weights
+        if len(self._own) <= _ALL_SCORED:
+            pool = match.whole_pool(self._is_own, weights)
+        else:
+            pool = match.pool(self._is_own, count, weights)
+        parts, scores = self._index.scored(match, pool, weights)
+        if not match.sought.wishes:
+            is_short = self._index.texts.lengths(pool.found.slots) <= SHORT_REPLY_WORDS
+            scores = scores - np.minimum(parts[MANNER], 0) * is_short
+        found.trusted += self._trusted(match, pool, scores, weight >= MAJOR)
+        # Without a vector, only a word or a neighbour relates a text to the question.
+        is_found = None if match.has_vector else scores != parts[WEAK]
+        best = self._uncrowded(pool, scores, is_found, count)
+        slots = pool.found.slots[best]
+        columns = self._noted(slots), (scores[best] / ONE).tolist(), self._is_turn(slots).tolist()
+        return [*map(tuple.__new__, repeat(ScoredHit), zip(*columns, strict=True))]
+
+    def _nearest(self, match: Matches, own: _OwnScores, count: int, aim: Aim) -> list[ScoredText]:
+        """Return the texts that are most like a question, counting the lead of wishes."""
+        catalogue, rows, scores = self._catalogue, own.rows, self._likeness(own)
+        if (nearness := match.nearness(self._weights)) is not None:
+            scores += of_dates(catalogue, rows, 1_000 * scores, match.sought, nearness) // 1_000
+        marks, unit = catalogue.marks[rows], ONE * match.scale
+        is_wish, of_wish = marks & KIND == MARKED_WISH, int(WISH_LEADS[aim] * unit)
+        if aim is Aim.REQUEST:
+            is_wish |= (marks & TURN != 0) & (marks & (cues.WISH | cues.PREFERENCE) != 0)
+        leads = is_wish * of_wish
+        best = ranked(rows, scores + leads, catalogue.dots, count)
+        if not match.has_vector:
+            best = best[scores[best] + leads[best] > 0]
+        # Some candidates are copies or replaced, but most of a list of long texts would never fit.
+        words = (self._index.texts.lengths(rows[best]) + _WORDS_OF_NOTES).cumsum()
+        best = best[: words.searchsorted(self._wanted.budget_tokens) + _SPARE_CANDIDATES]
+        slots, leads = rows[best], leads[best]
+        if aim is Aim.SUM:
+            leads = (self._cues(slots) & NUMBER != 0) * int(NUMBER_LEAD * unit)
+        elif not np.count_nonzero(is_wish):
+            # Without any mark, the words of a fact are the only sign of a wish.
+            (unsorted,) = (marks[best] & (MARKED_WISH | TURN) == 0).nonzero()
+            seems_wish = self._cues(slots[unsorted]) & PREFERENCE != 0
+            leads[unsorted] = seems_wish * int(of_wish * OF_GUESS)
+        is_related = matching(own.lexical[best], own.semantic[best], match.sought, match.floor)
+        values = (scores[best] / unit).tolist(), is_related.tolist(), (leads / unit).tolist()
+        columns = zip(self._noted(slots), *values, strict=True)
+        return [*map(tuple.__new__, repeat(ScoredText), columns)]
+
+    def _count(self, found: Candidates, weight: float, tokens_per_hit: int) -> int:
+        return hits_for(self._wanted.budget_tokens, weight, found.dialogue, tokens_per_hit)
 
     def _is_turn(self, slots: Slots) -> Mask:
         return (self._catalogue.marks[slots] & TURN).astype(np.bool_)
 
-    def _scored(self, matches: list[Matches], counts: list[int]) -> Mask:
-        """Return which slots are scored: all of the user's, or else the seeds of each queue."""
-        if len(self._own) <= _ALL_SCORED:
-            return self._is_own
-        catalogue, is_own = self._catalogue, self._is_own
-        is_fact = is_own & (catalogue.marks & TURN == 0)
-        is_wish = is_fact & (catalogue.marks & KIND == MARKED_WISH)
-        is_scored = np.zeros(len(is_own), np.bool_)
-        is_scored[matches[0].seeds(is_fact, counts[0] // 2, self._weights)] = True
-        for match, count in zip(matches[1:], counts[1:], strict=True):
-            seeds = match.seeds(is_own, count, self._weights)
-            is_scored[around(catalogue, seeds, len(self._weights.neighbours) + 1)] = True
-            for is_admitted in (is_fact, is_wish):
-                is_scored[match.seeds(is_admitted, count // 2, self._weights)] = True
-        return is_scored & is_own
-
-    def _likeness(self, pool: Pool) -> Scores:
-        """Return the scores of the rows by their own words and meaning."""
-        found = pool.found
-        scores = found.lexical[1:] + found.semantic[1:] * BY_MEANING["semantic"] // 1000
+    def _likeness(self, own: _OwnScores) -> Scores:
+        """Return the scores of some texts by their own words and meaning."""
+        rows, scores = own.rows, own.lexical + own.semantic * BY_MEANING["semantic"] // 1000
         if half_life_days := self._weights.half_life_days:
             gained = np.maximum(scores, 0)
-            scores -= faded(self._catalogue, found.slots, gained, self._now_us, half_life_days)
+            scores -= faded(self._catalogue, rows, gained, self._now_us, half_life_days)
         return scores
 
-    def _best(self, rows: Slots, scores: Scores, is_admitted: Mask, count: int) -> Slots:
-        slots = rows[is_admitted]
-        return slots[ranked(slots, scores[is_admitted], self._catalogue.dots, count)]
+    def _best(self, rows: Slots, scores: Scores, count: int) -> Slots:
+        return rows[ranked(rows, scores, self._catalogue.dots, count)]
 
-    def _uncrowded(self, pool: Pool, scores: Scores, is_admitted: Mask, count: int) -> Slots:
-        """Return the best slots, followed by further ones if copies of a few turns fill them."""
-        rows, found = pool.found.slots, list[Slots]()
+    def _uncrowded(self, pool: Pool, scores: Scores, is_admitted: Mask | None, count: int) -> Slots:
+        """Return the indexes of the best rows, and further ones if copies of turns fill them."""
+        rows, dots, found = pool.found.slots, self._catalogue.dots, list[Slots]()
         for _ in range(_CROWDED_ROUNDS):
-            found.append(best := self._best(rows, scores, is_admitted, count))
-            turns = best[self._is_turn(best)]
-            copies = Counter(texts := self._texts_of(turns))
+            if is_admitted is None:
+                best = ranked(rows, scores, dots, count)
+            else:
+                (among,) = is_admitted.nonzero()
+                best = among[ranked(rows[among], scores[among], dots, count)]
+            found.append(best)
+            turns = best[self._is_turn(rows[best])]
+            copies = Counter(texts := self._texts_of(rows[turns]))
             if not is_crowded(copies, len(best), count):
                 break
             # Copies match equally, so they are found without reading further texts.
-            matching = pool.found.lexical[1:] + pool.found.semantic[1:]
-            copied = matching[rows.searchsorted(turns[[copies[text] > 1 for text in texts]])]
-            is_copy = np.isin(matching, copied) & self._is_turn(rows)
-            is_admitted = is_admitted & ~(is_copy | np.isin(rows, best))
+            own = (pool.found.lexical + pool.found.semantic)[pool.found.own]
+            copied = own[turns[[copies[text] > 1 for text in texts]]]
+            is_other = ~(np.isin(own, copied) & self._is_turn(rows))
+            is_other[best] = False
+            is_admitted = is_other if is_admitted is None else is_admitted & is_other
         return np.concatenate(found)
 
     def _trusted(self, match: Matches, pool: Pool, scores: Scores, among_facts: bool) -> list[str]:
         """Return the trusted answers among all texts, and with ``among_facts`` among the facts."""
         rows, trust = pool.found.slots, self._catalogue.trust
+        if not self._catalogue.has_trusts:
+            return []
         lowest, ids = int(trust[self._own].min()), list[str]()
         if not np.count_nonzero(trust[rows] > lowest):
             return ids
         holding, shares = match.by_words
         for kept in [np.ones(len(holding), np.bool_), ~self._is_turn(holding)][: 1 + among_facts]:
             is_answer = np.isin(rows, self._index.answers(match, holding[kept], shares[kept]))
-            best = self._best(rows, scores, is_answer, len(rows))
+            best = self._best(rows[is_answer], scores[is_answer], len(rows))
             trusts = [*trust[best].tolist(), lowest]
             ids += self._ids(best[trusted_answers(trusts, [True] * len(trusts))])
         return ids
 
     def _cues(self, slots: Slots) -> NDArray[np.uint8]:
         """Return the ``cues_in`` of some facts, which are computed once for each text."""
-        cues = self._catalogue.cues
-        if len(new := slots[cues[slots] == 0]):
-            cues[new] = [cues_in(text) | _CUES_KNOWN for text in self._texts_of(new)]
-        return cues[slots]
+        known = self._catalogue.cues
+        if len(new := slots[known[slots] == 0]):
+            known[new] = [cues_in(text) | _CUES_KNOWN for text in self._texts_of(new)]
+        return known[slots]
 
     def _previous(self) -> Slots:
         """Return the end of the latest other conversation, or else the earlier part of this one."""

@@ -201,7 +201,8 @@ def parts(
     """
     slots, own = found.slots, found.own
     rows = np.zeros((len(PARTS), len(slots)), np.int64)
-    is_plain = not (catalogue.has_threads or speakers or wanted.when or wanted.wishes)
+    has_replies = catalogue.has_threads or catalogue.has_lone_replies
+    is_plain = not (has_replies or speakers or wanted.when or wanted.wishes)
     if is_plain and nearness is None and weights is DEFAULT_WEIGHTS:
         # The same numbers as below: the weights are a whole and a half.
         rows[0], rows[1] = found.lexical[own], found.semantic[own] >> 1
@@ -215,14 +216,14 @@ def parts(
     if speakers:
         named = (catalogue.speaker[slots] == np.array([*speakers])[:, None]).any(axis=0)
         rows[3] = np.where(named, said * weights.speaker // _THOUSAND, 0)
-    if weights.manner and wanted.people and catalogue.has_threads:
+    if weights.manner and wanted.people and has_replies:
         handed = _from_replies(found, matches)
         manner = handed + _of_replies(found.marks[own], rows[0], said + handed, wanted)
         if speakers:
             manner += handed * named * weights.speaker // _THOUSAND
         rows[7] = manner * weights.manner // _THOUSAND
     if nearness is not None or wanted.when:
-        gained = _of_dates(catalogue, slots, rows.sum(axis=0), wanted, nearness)
+        gained = of_dates(catalogue, slots, rows.sum(axis=0), wanted, nearness)
         rows[DATE] = gained * weights.date // _THOUSAND
     if wanted.wishes and weights.manner:
         allowed = catalogue.live if allowed is None else allowed
@@ -271,7 +272,7 @@ def _length(wanted: Wanted) -> int:
     return max(wanted.length, _SHORT_QUESTION)
 
 
-def _of_dates(
+def of_dates(
     catalogue: Catalogue,
     slots: Slots,
     scores: NDArray[np.int64],
@@ -295,19 +296,27 @@ def of_question(lexical: NDArray[np.int64], wanted: Wanted) -> NDArray[np.int64]
 
 
 def related(found: Surroundings, wanted: Wanted, floor: Floor) -> NDArray[np.bool_]:
-    """Return which candidates match the question, or have a neighbour that does.
+    """Return which candidates match the question, or have a neighbour that does."""
+    is_match = matching(found.lexical, found.semantic, wanted, floor)
+    is_related: NDArray[np.bool_] = is_match[found.own]
+    return is_related | is_match.take(found.near).any(axis=0) if len(found.near) else is_related
+
+
+def matching(
+    lexical: NDArray[np.int64], semantic: NDArray[np.int64], wanted: Wanted, floor: Floor
+) -> NDArray[np.bool_]:
+    """Return which texts match the question by their own scores.
 
     A text matches by two fifths of the words of a short question, or as many of a longer one; by a
     semantic part of ``floor``; or, if the floor allows it, by a mix of the two. Without a floor,
     any word or any positive part will do. No weight and no bonus counts, so the answer is the same
     for every caller.
     """
-    of_words = of_question(found.lexical, wanted) * max(floor.cosine, 1)
-    of_meaning = np.maximum(found.semantic, 0) * RELATING_SHARE
+    of_words = of_question(lexical, wanted) * max(floor.cosine, 1)
+    of_meaning = np.maximum(semantic, 0) * RELATING_SHARE
     share = of_words + of_meaning if floor.adds_words else np.maximum(of_words, of_meaning)
-    is_match = share >= max(floor.cosine * RELATING_SHARE, 1)
-    is_related: NDArray[np.bool_] = is_match[found.own]
-    return is_related | is_match.take(found.near).any(axis=0) if len(found.near) else is_related
+    is_match: NDArray[np.bool_] = share >= max(floor.cosine * RELATING_SHARE, 1)
+    return is_match
 
 
 def weakness(

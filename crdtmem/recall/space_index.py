@@ -24,13 +24,14 @@ from numpy.typing import NDArray
 from crdtmem.api.facts.search_query import ANY_SCORE
 from crdtmem.api.facts.trusted_answers import kept_hits, trusted_answers
 from crdtmem.common.lean_dataclass import hashable_dataclass
+from crdtmem.crdt.turns import ASSISTANT_TURN, SPEAKERS
 from crdtmem.errors import InvalidValue
-from crdtmem.recall.cues import STATEMENT, Wanted, marks_of_document
+from crdtmem.recall.cues import REPLY, STATEMENT, Wanted, marks_of_document
 from crdtmem.recall.cues import wanted as wanted_by
 from crdtmem.recall.dates import OUTSIDE, named_periods
 from crdtmem.recall.documents import NONE, Catalogue, SearchDocument, Slots, highest, ranked
-from crdtmem.recall.embedders.traits import PLAIN, Floor, Traits
-from crdtmem.recall.labels import JUDGED, LABELS
+from crdtmem.recall.embedders.traits import DEFAULT_FLOOR, PLAIN, Floor, Traits
+from crdtmem.recall.labels import JUDGED, LABELS, TURN
 from crdtmem.recall.lexical import LexicalIndex, Statistics, Texts
 from crdtmem.recall.query_terms import question_words
 from crdtmem.recall.scoring import (
@@ -158,6 +159,11 @@ class Matches:
         """Whether the model has embedded the question."""
         return self.vector is not None
 
+    @property
+    def scale(self) -> float:
+        """How many times as widely the model's standardised cosines vary as the default model's."""
+        return self._traits.floor / DEFAULT_FLOOR or 1.0
+
     def nearness(self, weights: Weights) -> NDArray[np.int64] | None:
         """Return ``Periods.nearness`` for all slots, if the question names a period that counts."""
         periods = self.periods if weights.date else None
@@ -176,55 +182,59 @@ class Matches:
         index, catalogue, steps = self._index, self._index.catalogue, len(weights.neighbours)
         has_vectors = self.vector is not None and len(index.vectors) == len(index)
         if has_vectors and np.count_nonzero(live) <= seeds_for(count):
-            slots = candidates = live.nonzero()[0]  # All of them are seeds.
-            near = neighbours(catalogue, candidates, steps)
-        else:
-            seeds = self.seeds(live, count, weights)
-            candidates = united(seeds, neighbours(catalogue, seeds, steps), live)
-            near = neighbours(catalogue, candidates, steps)
-            slots = united(candidates, near, live) if len(near) else candidates
-        found = unmatched(catalogue, slots, candidates, near)
-        cosines = None if self.vector is None else index.vectors.cosines(slots, self.vector)
-        return Pool(live, self.matched(*found, cosines), self.nearness(weights))
+            return self.whole_pool(live, weights)  # All of them are seeds.
+        seeds = self.seeds(live, count, weights)
+        candidates = united(seeds, neighbours(catalogue, seeds, steps), live)
+        near = neighbours(catalogue, candidates, steps)
+        slots = united(candidates, near, live) if len(near) else candidates
+        return self._pool_of(live, slots, candidates, near, weights)
 
-    def matched(
-        self, found: Surroundings, places: Slots, cosines: NDArray[np.int64] | None
-    ) -> Surroundings:
-        """Return the result of ``unmatched`` with the scores by words, and with some cosines."""
-        size = len(found.marks)
-        lexical, semantic = np.zeros(size, np.int64), np.zeros(size, np.int64)
+    def whole_pool(self, live: NDArray[np.bool_], weights: Weights) -> Pool:
+        """Return all ``live`` slots as candidates."""
+        (slots,) = live.nonzero()
+        near = neighbours(self._index.catalogue, slots, len(weights.neighbours))
+        return self._pool_of(live, slots, slots, near, weights)
+
+    def standardised(self, cosines: NDArray[np.int64]) -> NDArray[np.int64]:
+        """Return cosines with the question on the scale of all models."""
+        return self._traits.standardised(cosines)
+
+    def _pool_of(
+        self,
+        live: NDArray[np.bool_],
+        slots: Slots,
+        candidates: Slots,
+        near: Slots,
+        weights: Weights,
+    ) -> Pool:
+        """Score ``slots``, which are the candidates and the admitted ones of those ``near``."""
+        size, catalogue = len(slots) + 1, self._index.catalogue
+        # For every slot its index in the arrays; in a large index the type is as small as can be.
+        is_large = len(live) > _LARGE_PLACES
+        places = np.zeros(len(live), np.min_scalar_type(size) if is_large else np.int64)
+        places[slots] = np.arange(1, size)
+        marks, (lexical, semantic) = np.zeros(size, np.uint16), np.zeros((2, size), np.int64)
+        marks[1:] = catalogue.marks.take(slots)
+        if catalogue.has_lone_replies:
+            # A turn outside a named conversation has no thread, and so lacks that flag.
+            is_reply = catalogue.said_by(SPEAKERS[ASSISTANT_TURN])[slots] & (marks[1:] & TURN != 0)
+            marks[1:][is_reply] |= REPLY
         lexical[places[self.by_words[0]]] = self.by_words[1]
         lexical[0] = 0
-        if cosines is not None:
-            semantic[1:] = self._traits.standardised(cosines)
-        return Surroundings(*found[:-2], lexical, semantic)
+        if self.vector is not None:
+            semantic[1:] = self.standardised(self._index.vectors.cosines(slots, self.vector))
+        own: Slots | slice = slice(1, None)
+        if candidates is not slots:
+            own = places.take(candidates).astype(np.int64, copy=False)
+        if len(near):
+            near = places.take(near).astype(np.int64, copy=False)
+        found = Surroundings(candidates, own, near, marks, lexical, semantic)
+        return Pool(live, found, self.nearness(weights))
 
 
 def seeds_for(count: int) -> int:
     """Return the number of documents that each index names for ``count`` hits."""
     return max(CANDIDATES, 2 * count)
-
-
-def unmatched(
-    catalogue: Catalogue, slots: Slots, candidates: Slots, near: Slots
-) -> tuple[Surroundings, Slots]:
-    """Return surroundings without scores, and for every slot its index in their arrays.
-
-    ``slots`` are the candidates with the admitted ones of their neighbours ``near``.
-    """
-    size = len(slots) + 1
-    # The array is as long as the index, so in a large one its type is as small as can be.
-    is_large = len(catalogue.live) > _LARGE_PLACES
-    places = np.zeros(len(catalogue.live), np.min_scalar_type(size) if is_large else np.int64)
-    places[slots] = np.arange(1, size)
-    marks = np.zeros(size, np.uint16)
-    marks[1:] = catalogue.marks.take(slots)
-    own: Slots | slice = slice(1, None)
-    if candidates is not slots:
-        own = places.take(candidates).astype(np.int64, copy=False)
-    if len(near):
-        near = places.take(near).astype(np.int64, copy=False)
-    return Surroundings(candidates, own, near, marks, slots, slots), places
 
 
 class SpaceIndex:
@@ -394,24 +404,6 @@ class SpaceIndex:
             best = best[scores[best] >= least]
         return self._hits(candidates[best], rows.take(best, 1), answers, guesses, shown)
 
-    def pools(
-        self, matches: Sequence[Matches], live: NDArray[np.bool_], weights: Weights
-    ) -> list[Pool]:
-        """Return for each question a pool of all ``live`` slots, by one matrix product."""
-        (slots,) = live.nonzero()
-        near = neighbours(self.catalogue, slots, len(weights.neighbours))
-        found = unmatched(self.catalogue, slots, slots, near)
-        vectors = [one.vector for one in matches if one.vector is not None]
-        cosines = iter(self.vectors.cosines_of_all(slots, np.array(vectors)) if vectors else ())
-        return [
-            Pool(
-                live,
-                one.matched(*found, next(cosines) if one.has_vector else None),
-                one.nearness(weights),
-            )
-            for one in matches
-        ]
-
     def scored(
         self, matches: Matches, pool: Pool, weights: Weights
     ) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
@@ -485,7 +477,7 @@ class SpaceIndex:
         found = np.zeros(len(candidates), np.bool_)
         allowed = np.zeros(len(self.catalogue.live), np.bool_)
         allowed[candidates[self.catalogue.marks[candidates] & STATEMENT != 0]] = True
-        found[candidates.searchsorted(self.texts.scores(sought.changes, allowed)[0])] = True
+        found[candidates.searchsorted(self.texts.having_any(sought.changes, allowed))] = True
         return found
 
     def seeds(
@@ -515,7 +507,7 @@ class SpaceIndex:
             seeds += self._dated(vector, most // 2, live & (nearness > 0), scored)
         changed = holding[:0]
         if sought.changes:
-            found, _ = self.texts.scores(sought.changes, live)
+            found = self.texts.having_any(sought.changes, live)
             since_us = catalogue.since_us[found]
             changed = found[ranked(found, since_us, catalogue.dots, _CHANGE_CANDIDATES)]
         newest = Seeds("changes", _CHANGE_CANDIDATES, changed, lambda: catalogue.since_us[changed])

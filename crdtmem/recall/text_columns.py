@@ -3,6 +3,7 @@
 A *posting* is the code of a term and the slot of a text that has it. All postings lie in two arrays
 that are sorted by code, so one binary search finds the texts for all words of a question, and the
 arrays are saved and loaded as they are (see ``column_files``). A code is a hash of 64 bits.
+An insertion moves both arrays, so the postings of the latest texts wait in a dict.
 
 Invariants: scores equal those of ``LexicalIndex`` with the same documents. A removed text is gone
 at once.
@@ -14,7 +15,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import reduce
 from hashlib import blake2b
-from itertools import chain, pairwise, starmap
+from itertools import chain
 from typing import Any, Final
 
 import numpy as np
@@ -35,10 +36,13 @@ _MOST_CHARACTERS: Final = 10_000_000
 _QUICK_TEXTS: Final = 3_000
 _QUICK_CHARACTERS: Final = 1_000_000
 _FEW_POSTINGS: Final = 150
+_MOST_WAITING: Final = 4_000
+"""The most postings that wait; an eighth of the sorted postings, if that is less."""
+_BYTES_PER_WAITING: Final = 110
+_SLOT: Final = np.dtype("<i4")
 _KEPT_PHRASES: Final = 32
 _BYTES_PER_TEXT: Final = 550
 _CODE: Final = np.dtype("<u8")
-_SIDES: Final = ("left", "right")
 
 
 def _codes(terms: Iterable[bytes]) -> NDArray[np.uint64]:
@@ -52,13 +56,6 @@ def _asked(word: str) -> tuple[int, list[bytes]]:
     (terms,) = terms_of_words([searchable(word)])
     # No text has the empty term, so a word without terms matches no text.
     return int(_codes(terms[:1] or [b""])[0]), terms
-
-
-def _interleaved(old: NDArray[Any], spans: list[slice], new: NDArray[Any]) -> NDArray[Any]:
-    """Return the ``spans`` of an array with one new element between each two."""
-    pieces = [old] * (2 * len(spans) - 1)
-    pieces[::2], pieces[1::2] = map(old.__getitem__, spans), new[:, None]
-    return np.concatenate(pieces)
 
 
 def _spaced(texts: Iterable[str]) -> list[bytes]:
@@ -88,7 +85,9 @@ class TextColumns(Texts):
         self._documents: dict[int, SearchDocument] = {}
         self._codes: NDArray[np.uint64] = np.zeros(0, _CODE)
         self._slots: NDArray[np.int32] = np.zeros(0, np.int32)
-        self._characters = 0
+        # The slots of the waiting postings by code, as bytes, which no garbage collection visits.
+        self._waiting: dict[int, bytes] = {}
+        self._waiting_count = self._characters = 0
         # By the codes of a phrase: whether the text in each slot has it; -1 if it was not read.
         self._phrases: BoundedDict[bytes, NDArray[np.int8]] = BoundedDict(_KEPT_PHRASES)
 
@@ -106,12 +105,13 @@ class TextColumns(Texts):
 
     def arrays(self) -> tuple[NDArray[Any], ...]:
         """Return the arrays that a file of the columns holds."""
+        self._sort_in()
         return self._codes, self._slots, self._lengths
 
     @property
     def size_bytes(self) -> int:
         """The memory that the texts and their postings take, roughly."""
-        postings = self._codes.nbytes + self._slots.nbytes
+        postings = self._codes.nbytes + self._slots.nbytes + _BYTES_PER_WAITING * len(self._waiting)
         return self._characters + _BYTES_PER_TEXT * len(self) + postings
 
     @property
@@ -152,26 +152,41 @@ class TextColumns(Texts):
         self._digest = digest
 
     def _post(self, slots: list[int], terms: list[set[bytes]]) -> None:
-        """Insert the postings of some texts at their places."""
+        """Add the postings of some texts."""
         posted = [*chain.from_iterable(terms)]
-        numbers = {term: number for number, term in enumerate(dict.fromkeys(posted))}
-        codes = _codes(numbers).take([*map(numbers.__getitem__, posted)])
-        order = codes.argsort()
-        codes, holders = codes[order], np.repeat(slots, [*map(len, terms)])[order]
-        places = self._codes.searchsorted(codes)
-        if len(places) > _FEW_POSTINGS:
-            self._codes = np.insert(self._codes, places, codes)
-            self._slots = np.insert(self._slots, places, holders)
+        if self._waiting_count + len(posted) > min(_MOST_WAITING, len(self._codes) // 8):
+            numbers = {term: number for number, term in enumerate(dict.fromkeys(posted))}
+            codes = _codes(numbers).take([*map(numbers.__getitem__, posted)])
+            self._sort_in(codes, np.repeat(slots, [*map(len, terms)]))
             return
-        spans = [*starmap(slice, pairwise([0, *places.tolist(), None]))]
-        self._codes = _interleaved(self._codes, spans, codes)
-        self._slots = _interleaved(self._slots, spans, holders.astype(np.int32))
+        waiting = self._waiting
+        for slot, own in zip(slots, terms, strict=True):
+            packed = slot.to_bytes(_SLOT.itemsize, "little")
+            for code in _codes(own).tolist():
+                waiting[code] = waiting.get(code, b"") + packed
+        self._waiting_count += len(posted)
+
+    def _sort_in(self, *new: NDArray[Any]) -> None:
+        """Insert the waiting postings at their places, with the codes and slots of ``new`` ones."""
+        if not (self._waiting or new):
+            return
+        counts = [len(held) // _SLOT.itemsize for held in self._waiting.values()]
+        codes = np.fromiter(self._waiting, _CODE).repeat(np.array(counts, np.int64))
+        holders = np.frombuffer(b"".join(self._waiting.values()), _SLOT)
+        if new:
+            codes, holders = np.concatenate([codes, new[0]]), np.concatenate([holders, new[1]])
+        order = codes.argsort()
+        places = self._codes.searchsorted(codes := codes[order])
+        self._codes = np.insert(self._codes, places, codes)
+        self._slots = np.insert(self._slots, places, holders[order])
+        self._waiting, self._waiting_count = {}, 0
 
     def remove(self, slots: Iterable[int], *, digest: bytes = b"") -> None:
         """See ``Texts``."""
         removed = [slot for slot in dict.fromkeys(slots) if slot in self._documents]
         for slot in removed:
             self._characters -= len(self._documents.pop(slot).text)
+        self._sort_in()
         self._remove_lengths(removed)
         self._phrases = BoundedDict(_KEPT_PHRASES)
         is_kept = self._lengths.take(self._slots) > 0
@@ -185,26 +200,44 @@ class TextColumns(Texts):
             self._documents[slot] = replace(old, marks=new.marks, expires_us=new.expires_us)
         self._digest = b""
 
-    def holders_of(self, asked: Sequence[str]) -> list[NDArray[np.int32]]:
-        """See ``Texts``."""
+    def having_any(self, asked: Sequence[str], allowed: NDArray[np.bool_]) -> Slots:
+        """See ``Texts``. No other text is read to find a phrase."""
+        is_found = np.zeros(len(allowed), np.bool_)
+        is_found[np.concatenate([self._slots[:0], *self.holders_of(asked, allowed)])] = True
+        return (is_found & allowed).nonzero()[0]
+
+    def holders_of(
+        self, asked: Sequence[str], among: NDArray[np.bool_] | None = None
+    ) -> list[NDArray[np.int32]]:
+        """See ``Texts``. A phrase is only looked for ``among`` some slots."""
         by_word = [*map(_asked, asked)]
-        codes = np.array([code for code, _ in by_word], _CODE)
-        firsts = self._codes.searchsorted(codes).tolist()
-        ends = self._codes.searchsorted(codes, "right").tolist()
+        held = self._holding([code for code, _ in by_word])
         return [
-            self._slots[first:end] if len(terms) < 2 else self._with_phrase(terms)
-            for (_, terms), first, end in zip(by_word, firsts, ends, strict=True)
+            slots if len(terms) < 2 else self._with_phrase(terms, among)
+            for (_, terms), slots in zip(by_word, held, strict=True)
         ]
+
+    def _holding(self, codes: list[int]) -> list[NDArray[np.int32]]:
+        """Return for each code the slots of the texts that have its term, in any order."""
+        wanted = np.array(codes, _CODE)
+        firsts = self._codes.searchsorted(wanted).tolist()
+        ends = self._codes.searchsorted(wanted, "right").tolist()
+        held = [*map(self._slots.__getitem__, map(slice, firsts, ends))]
+        for at, waiting in enumerate(map(self._waiting.get, codes) if self._waiting else ()):
+            if waiting is not None:
+                held[at] = np.concatenate([held[at], np.frombuffer(waiting, _SLOT)])
+        return held
 
     def few_holders(self, holders: NDArray[np.int32]) -> set[int] | None:
         """See ``Texts``."""
         return {*holders.tolist()} if len(holders) <= _FEW_POSTINGS else None
 
-    def _with_phrase(self, terms: Sequence[bytes]) -> NDArray[np.int32]:
+    def _with_phrase(
+        self, terms: Sequence[bytes], among: NDArray[np.bool_] | None
+    ) -> NDArray[np.int32]:
         codes = _codes(terms)
-        spans = zip(*[self._codes.searchsorted(codes, at) for at in _SIDES], strict=True)
-        held = sorted([self._slots[first:end] for first, end in spans], key=len)
-        slots = held[0]
+        held = sorted(self._holding(codes.tolist()), key=len)
+        slots = held[0] if among is None else held[0][among[held[0]]]
         if not len(slots):
             return slots
         known = self._phrases.get(codes.tobytes())

@@ -44,13 +44,12 @@ def texts(shared):
     return sorted(fact.text for fact in shared.run(lambda memory: alice(memory).get_all()))
 
 
-def test_later_conversation_gets_the_fact_with_its_turn_in_one_line(agent):
+def test_later_conversation_gets_the_fact_without_a_turn_that_says_no_more(agent):
     assert tell(agent, "I moved to Oslo.").text == ""
     memories = agent.of("alice", "june").before("Where do I live?")
     (line,) = [line for line in memories.text.splitlines() if "Oslo" in line]
-    assert line.startswith("- The user lives in Oslo. (extractor, 20")
-    assert line.endswith("; user said: I moved to Oslo.)")
-    assert [fact.text for fact in memories.prompt.quoted] == ["I moved to Oslo."]
+    assert line.startswith("- The user lives in Oslo. (20")
+    assert "I moved to Oslo." in [one.text for one in memories.prompt.left_out]
     assert agent.of("bob").before("Where do I live?").text == ""
 
 

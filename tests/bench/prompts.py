@@ -1,8 +1,9 @@
 """Measures the share of an agent's default prompts that lack the memory which a message needs.
 
 Every prompt comes from ``Conversation.before``, in a new conversation, and only its text is judged.
-``--only`` chooses among the parts ``tuning`` (the default) and ``held-out``, the marks ``right``,
-``wrong`` and ``none``, and the scenes ``months`` and ``questions``. ``--show`` prints the prompts.
+``--only`` chooses among the parts ``tuning`` (the default) and ``held-out``, the extractors
+``right``, ``wrong``, ``none``, ``missing`` and ``turns``, and the scenes ``months``, ``remarks``
+and ``questions``. ``--show`` prints the prompts.
 
 The suite prints the share of faulty prompts, while docs/benchmarks.md gives the share that contain
 the memory. With wrong marks, a fifth of all facts get another kind, so many trivial facts are
@@ -37,6 +38,7 @@ from tests.bench.prompts_data import (
     NAME,
     History,
     Turn,
+    entries_of,
     filler_of,
     sessions_of,
     statement,
@@ -57,12 +59,13 @@ LIMITS = {
 }
 """The highest share of faulty prompts that passes, with right marks."""
 
-_SCENES = ("months", "questions")
+_SCENES = ("months", "remarks", "questions")
 _FOLLOW_UPS = ("Yes, please.", "Sure, go ahead.", "OK, do that", "Yes, look it up.")
 _DAY_US = 86_400_000_000
 _DAYS = 180
 _SESSION_TURNS = 20
 _TURNS_AFTER_CHANGES = 100
+_TURNS_PER_REMARK = 8
 
 
 @dataclass(frozen=True)
@@ -167,6 +170,31 @@ class Trial:
                 for request in requests:
                     is_there = has(await self._prompt(agent, request), text, f"The user {fact}")
                     self._note(f"no {name} after {passed:,} turns", not is_there, text)
+
+    async def remarks(self) -> None:
+        """Make remarks and report entries amid other talk, and later need them in other words."""
+        cases, filler = CASES[self._part], cycle(filler_of(self._part))
+        days = count(time.time_ns() // 1_000 - _DAYS * _DAY_US, _DAY_US)
+        sums = {case[-1]: entries_of(*case[:-1]) for case in cases["sums"]}
+        told = [statement(*case[:2], "always") for case in cases["rules"]]
+        told += [statement(*case[:2], "wish") for case in cases["preferences"]]
+        told += [statement(*case[:2]) for case in cases["remarks"]]
+        told += [entry for entries in sums.values() for entry in entries]
+        Random(0).shuffle(told)
+        async with self._new_user() as (history, agent):
+            for turns in told:
+                await history.store(next(days), [*islice(filler, _TURNS_PER_REMARK), *turns])
+            for text, fact, message in cases["remarks"]:
+                is_there = has(await self._prompt(agent, message), text, f"The user {fact}")
+                self._note("no remark", not is_there, text)
+            for question, entries in sums.items():
+                prompt = await self._prompt(agent, question)
+                lacks = [not has(prompt, one[2].text, one[2].fact) for one in entries]
+                for is_lacking, entry in zip(lacks, entries, strict=True):
+                    self._note("no entry of a sum", is_lacking, entry[2].text)
+                self._note("a sum lacks entries", any(lacks), question)
+                is_silent = any(lacks) and "incomplete" not in prompt
+                self._note("a sum lacks entries, unsaid", is_silent, question)
 
     async def questions(self) -> None:
         """Ask questions that one turn answers, of a user who also has rules and preferences."""

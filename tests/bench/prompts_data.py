@@ -13,7 +13,7 @@ import tomllib
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from itertools import groupby, zip_longest
+from itertools import cycle, groupby, zip_longest
 from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple
@@ -26,13 +26,16 @@ from tests.recall.conversations import Conversation, conversations
 from tests.support.capabilities import SHARED_DATA
 
 CASES = tomllib.loads(Path(__file__).with_name("prompts_cases.toml").read_text("utf-8"))
-MARKS = ("right", "wrong", "none")
+MARKS = ("right", "wrong", "none", "missing", "turns")
+"""The qualities of an extractor. The first three differ in their marks; ``missing`` lacks a third
+of the facts, and ``turns`` all."""
 NAME, SPACE = "alice", ("memories",)
 
 _TALKS = {"tuning": ("conv-26", "conv-41", "conv-49"), "held-out": ("conv-43", "conv-47")}
 _WRONG_SHARE = 0.2
 _ABOUT_SPEAKER = re.compile(r"(?:^|[.!?:] )I((?:'m|'ve)? [^.!?]{20,140})[.!]")
 _WISH = re.compile(r"\b(love|prefer|enjoy|favorite|hate)\b")
+_SMALL_TALK = ("What a day! Funny how much there is to say about {}.", "Any thoughts on {}?")
 _THIRD_PERSON = {"'m": " is", "'ve": " has", "I": "they", "my": "their", "me": "them"}
 
 
@@ -50,6 +53,17 @@ def statement(text: str, fact: str, kind: str = "", replaces: str = "") -> list[
     """Return a user's statement and its reply; both facts lack their subject."""
     told = Turn(USER, text, f"The user {fact}", kind, replaces and f"The user {replaces}")
     return [told, Turn(ASSISTANT, "Thanks, I will keep that in mind.")]
+
+
+def entries_of(said: str, fact: str, things: str, count: int) -> list[list[Turn]]:
+    """Return the entries of a sum. Each follows small talk about the same thing."""
+    chance, entries = Random(said), []
+    for thing, number in zip(cycle(things.split(", ")), chance.sample(range(11, 400), count)):
+        told = (one.format(n=number, x=thing) for one in (said, fact))
+        chat = Turn(USER, chance.choice(_SMALL_TALK).format(thing))
+        reply = Turn(ASSISTANT, f"Many people feel that way about {thing}. Anything to log?")
+        entries.append([chat, reply, *statement(*told)])
+    return entries
 
 
 def _recorded_turn(role: str, text: str, subject: str = "The user") -> Turn:
@@ -102,6 +116,11 @@ def kind_of(turn: Turn, marks: str) -> str:
     return "" if marks == "none" else turn.kind
 
 
+def is_missed(turn: Turn, marks: str) -> bool:
+    """Return whether an extractor of some quality finds no fact in a turn that has one."""
+    return marks == "turns" or (marks == "missing" and Random(turn.text).random() < 1 / 3)
+
+
 @dataclass
 class History:
     """Stores a user's conversations, and is the extractor for the turns that change a fact.
@@ -129,9 +148,10 @@ class History:
         agent, stored = self.memory.session(author="agent"), []
         async with agent.transaction() as together:
             facts = together.space(*SPACE, about=[NAME]).facts.of(**scopes)
-            for number, turn in enumerate(turns):
+            for number, whole in enumerate(turns):
+                turn = whole._replace(fact="") if is_missed(whole, self.marks) else whole
                 said: dict[str, Any] = {"source": f"turn:{turn.role}", "valid_at": at_us + number}
-                if turn.role == USER and not turn.fact:
+                if turn.role == USER and not turn.fact and self.marks != "turns":
                     said["metadata"] = {MARK: {"facts": []}}
                 stored.append((await facts.add(turn.text, key=f"turn {number}", **said), turn))
         async with self.memory.session(author="extractor").transaction() as together:
@@ -159,4 +179,5 @@ class History:
         self.calls[change.text] += 1
         replaced = [fact.id for fact in known if str(fact) == change.replaces]
         self.replaced.update([change.replaces] if replaced else [])
-        return [NewFact(change.fact, replaced, **self._mark(change))]
+        found = NewFact(change.fact, replaced, **self._mark(change))
+        return [] if is_missed(change, self.marks) else [found]

@@ -218,18 +218,30 @@ def _walks() -> Lines:
         yield label, figure(row["value"] / users), figure(row["peer_value"] / users)
 
 
+_EXTRACTORS = {
+    "right": "correct marks",
+    "wrong": "a fifth of marks wrong",
+    "none": "no marks",
+    "missing": "a third of facts missed",
+    "turns": "no extractor",
+}
+
+
 def _prompts() -> Lines:
-    yield "the prompt has", "prompts", "correct marks", "a fifth of marks wrong", "no marks"
+    yield "the prompt has", "prompts", *_EXTRACTORS.values()
     for kind, label in {
         "no rule after 2,000 turns": "a standing rule, after 2,000 turns",
         "no preference after 300 turns": "a preference in other words, after 300 turns",
         "no preference after 2,000 turns": "the same after 2,000",
+        "no remark": "an earlier remark that matters in other words",
+        "no entry of a sum": "an entry of a sum",
+        "a sum lacks entries": "all entries of a sum",
         "no evidence for a question": "the turn that answers a question",
         "no evidence after a follow-up": 'the same after "Yes, please"',
         "no new statement": "the new statement after a change",
         "outdated statement, unmarked": "no outdated statement, unless it is flagged",
     }.items():
-        names = [f"held-out, {marks}: {kind}" for marks in ("right", "wrong", "none")]
+        names = [f"held-out, {marks}: {kind}" for marks in _EXTRACTORS]
         count = row_of("prompts-held-out", names[0])["unit"].removeprefix("of ")
         yield label, count, *(_found("prompts-held-out", name) for name in names)
 

@@ -162,3 +162,12 @@ def test_filtered_earlier_message_or_known_fact_does_not_cost_the_turn(word, rep
     with ScriptedModel(lambda asked: refusal if word in str(asked) else answer) as server:
         found = asyncio.run(ModelExtractor(server.url, "m").extract(TURN, [REPLY], KNOWN))
     assert found == [NewFact("In Oslo.", replaces=replaces)]
+
+
+@pytest.mark.parametrize(
+    ("options", "sent"), [({}, 0), ({"temperature": 0.3}, 0.3), ({"temperature": None}, "nothing")]
+)
+def test_temperature_is_zero_unless_it_is_given_or_left_to_the_provider(options, sent):
+    with ScriptedModel() as server:
+        asyncio.run(ModelExtractor(server.url, "m", **options).extract(TURN, [], []))
+    assert [one.get("temperature", "nothing") for one in server.asked] == [sent]

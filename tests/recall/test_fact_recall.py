@@ -562,3 +562,12 @@ def test_node_sends_keepalives_while_model_is_loaded(monkeypatch: pytest.MonkeyP
 
     monkeypatch.setattr(indexer, "make_embedder", load)
     with_memory(fresh_url(), body)
+
+
+def test_reply_outside_a_named_conversation_ranks_below_a_fact():
+    with SyncMemory.open("memory:", tune_gc=False) as memory:
+        alice = memory.space("t").facts.of(user="alice")
+        alice.add("Alice cannot eat nuts.")
+        alice.add("Congratulations!", source="turn:assistant")
+        fact, reply = alice.recall("Any allergies?")
+        assert (str(fact.fact), reply.parts["manner"] < 0) == ("Alice cannot eat nuts.", True)

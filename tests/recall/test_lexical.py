@@ -264,6 +264,24 @@ def test_text_columns_score_as_sqlite_does(texts: list[str], gone: set[int], que
     large.close()
 
 
+@given(st.lists(_odd_texts, min_size=1, max_size=8), st.sets(st.integers(0, 8)), _odd_texts)
+@example(["x y", "y x", "Hikes"], {1}, "x\u19b0y hiking")
+@settings(max_examples=examples(60))
+def test_waiting_postings_count_like_sorted_ones(texts, gone, question) -> None:
+    long_text = " ".join([f"word{number}" for number in range(400)])
+    with closing(filled([long_text, *texts])) as large:
+        small, allowed = TextColumns(), np.arange(10) % 2 == 1
+        for document in large.documents():
+            small.add([document])
+        assert scores(small, question, 10) == scores(large, question, 10)
+        asked = question_words(question)
+        assert [*small.having_any(asked, allowed)] == [*large.having_any(asked, allowed)]
+        loaded = TextColumns.of_arrays(dict(small.documents()), small.arrays(), b"")
+        for index in (large, loaded):
+            index.remove(gone)
+        assert scores(loaded, question, 10) == scores(large, question, 10)
+
+
 @given(st.lists(_odd_texts, max_size=8), st.sets(st.integers(0, 8)), _odd_texts)
 @example(["x y", "y x", "耀ed", "!", "Hikes"], {1}, "x\u19b0y \u19b0 耀ed hiking")
 @settings(max_examples=examples(60))

@@ -231,8 +231,10 @@ class Facts(FactsRead):
     ) -> Assembled:
         """Build the text with the memories that an agent needs to answer a user's last message.
 
-        It has the facts of the kind ``always``, and the wishes, facts and turns that suit the
-        conversation. Turns that are among the messages are left out. Nothing is stored.
+        It has three labelled sections: the facts of the kind ``always``, the other facts that suit
+        the conversation, and relevant turns. Its last line says so if matching facts did not fit.
+        Below 150 tokens it is a plain list. Turns that are among the messages are left out. Nothing
+        is stored.
 
         - ``messages`` are a text, or the messages of a model's call: see ``Conversation``.
         - ``conversation`` is the session in which their turns are stored. If ``messages`` has only
@@ -246,18 +248,26 @@ class Facts(FactsRead):
 
         1. Facts marked ``always``: all if they fit into half of the budget. Otherwise they get two
            fifths, or up to three quarters for the most trusted. At equal trust, health, the user's
-           name and answer style come first, then the oldest.
+           name and answer style come first, then the three newest, then the others from both ends
+           of their history. A fact whose ``invalid_at`` has passed counts as unmarked.
         2. All other facts, if the user's facts together fit into half of the budget.
         3. The best hits of higher trust.
-        4. Unmarked facts with words such as "allergic", until a quarter of the budget is used. They
-           may always use a twelfth.
-        5. The best hits, assistant replies, wishes and nearest facts. A fact with a word such as
-           "prefers" counts as a wish. If the best hit does not fit, it is shortened.
-        6. The remaining facts marked ``always``.
+        4. Unmarked facts and unlearned turns with words such as "allergic", until a quarter of the
+           budget is used. They may always use a twelfth.
+        5. The three best hits. If the first does not fit, it is shortened.
+        6. The facts that match nearly as well as the best. A question for a sum or a count gets all
+           related facts, and the user's turns with a number from which no fact was learned.
+        7. The six nearest facts, and turns that match strongly, within a quarter of the remaining
+           room. Any other question to the memory gets weaker turns too, and most of that room.
+        8. The other near facts. Wishes have a lead; if the user has none, so have facts with a word
+           such as "prefers".
+        9. The remaining facts marked ``always``, related turns, and turns that no extractor has
+           read. Room that only unrelated turns would fill stays empty.
 
         Guesses from words work best in English; ``update(id, kind="")`` disables them for a fact. A
         follow-up is linked to a request up to six user messages earlier. References to the previous
-        conversation are recognised in 24 languages, and get up to two thirds of step 5.
+        conversation are recognised in 24 languages, and get up to two thirds of the room
+        after step 4.
 
         A prompt ranks the user's texts in the columns of the index, and reads only the facts that
         may get a line. Equal state and messages give an equal prompt.

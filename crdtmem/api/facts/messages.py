@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, timedelta
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.text.timestamps import microseconds
@@ -17,6 +18,8 @@ _THOUGHTS: Final = frozenset({"reasoning", "reasoning_text", "summary_text", "th
 _TIMES: Final = ("created_at", "timestamp", "createdAt", "create_time", "created")
 _EXTRAS: Final = ("additional_kwargs", "response_metadata", "metadata")
 """The dicts in which frameworks keep the further fields of a message."""
+_OFFSET: Final = re.compile(r"[T ]\d[\d:.,]* ?([+-])(\d\d):?(\d\d)?$", re.IGNORECASE)
+_WEEKDAYS: Final = ("Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday")
 _UNITS_US: Final = (1_000_000, 1_000, 1, 0.001)
 _EARLIEST_US: Final = 10**14
 """A day in 1973. From there to a thousand times as much, a number fits only one unit."""
@@ -29,6 +32,8 @@ class Message(NamedTuple):
     text: str
     id: str = ""
     at_us: int | None = None
+    offset_minutes: int = 0
+    """How far the zone of its time is east of UTC."""
 
 
 def message_of(given: Any) -> Message:
@@ -48,16 +53,31 @@ def message_of(given: Any) -> Message:
     if role is None or any(_field(part, "type") == "tool_result" for part in parts):
         role = "tool"
     name = str(_field(given, "id") or "")
-    return Message(_ROLES.get(role, role), text_of_content(content), name, sent_us(given))
+    return Message(_ROLES.get(role, role), text_of_content(content), name, *sent_at(given))
 
 
-def sent_us(message: Any) -> int | None:
-    """Return the time that a dict or object has in a field such as ``created_at``, if any."""
+def sent_at(message: Any) -> tuple[int | None, int]:
+    """Return the time in a field such as ``created_at``, if any, and the minutes of its zone."""
     for fields in (message, *filter(None, [_field(message, name) for name in _EXTRAS])):
         for name in _TIMES:
             if (given := _field(fields, name)) is not None and (at_us := time_us(given)):
-                return at_us
-    return None
+                return at_us, _offset_minutes(given)
+    return None, 0
+
+
+def _offset_minutes(time: Any) -> int:
+    """Return the zone of a value that ``time_us`` reads; 0 for a number."""
+    if isinstance(time, datetime):
+        aware = time if time.utcoffset() is not None else time.astimezone()
+        return (aware.utcoffset() or timedelta()) // timedelta(minutes=1)
+    found = _OFFSET.search(time.strip()) if isinstance(time, str) else None
+    return int(f"{found[1]}1") * (60 * int(found[2]) + int(found[3] or 0)) if found else 0
+
+
+def day_of(at_us: int, offset_us: int) -> str:
+    """Return the weekday and the date of a time in a zone, such as ``Friday 2026-03-06``."""
+    day = datetime.fromtimestamp((at_us + offset_us) // 1_000_000, UTC)
+    return f"{_WEEKDAYS[day.weekday()]} {day.date()}"
 
 
 def time_us(given: Any) -> int | None:

@@ -26,17 +26,26 @@ import json
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import lru_cache
 from itertools import starmap
 from numbers import Real
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, cast
 
-from crdtmem.api.facts.fact import Claim, Fact, began_us, one_line, until
+from crdtmem.api.facts.fact import Fact, one_line
 from crdtmem.api.facts.hits import Recalled, turn_groups
+from crdtmem.api.facts.lines import (
+    BRIEF,
+    FULL,
+    MOST_QUOTED,
+    QUOTED_LETTERS,
+    Line,
+    Wording,
+    other_claims,
+)
+from crdtmem.api.facts.lines import line_of as line_of
 from crdtmem.api.facts.outdated_turns import BY_EVIDENCE, changes_of
-from crdtmem.api.facts.quoting import quoted_name, quoted_note, quoted_text
+from crdtmem.api.facts.quoting import quoted_name, quoted_text
 from crdtmem.api.facts.repetitions import same_groups
-from crdtmem.api.facts.shared_fact import once_per_fact
+from crdtmem.api.facts.sections import Form, section_of, text_of
 from crdtmem.api.facts.tokens import about_tokens, quarters_in, tokens_of
 from crdtmem.api.facts.trusted_answers import trusted_answers
 from crdtmem.api.taken_back import without_undone
@@ -70,10 +79,6 @@ REASONS: Final = {
 }
 """The reasons for which a prompt lacks a fact, with their descriptions for users."""
 
-_DAY_US: Final = 86_400_000_000
-_QUOTED_LETTERS: Final = 300
-_MOST_QUOTED: Final = 3
-"""The most rivals, and the most replaced facts, in the line of a fact."""
 _ONE_STATEMENT_LETTERS: Final = 300
 """A longer text says more than the thing that was replaced, so it stays, marked as outdated."""
 
@@ -123,7 +128,7 @@ class Assembled:
     """
 
     text: str
-    """One line per fact and event, each with its authors and date."""
+    """One line per fact and event, each with its authors and date; see also ``Facts.prompt``."""
     tokens: int
     """The size of the text, as ``count_tokens`` counts it."""
     facts: list[Fact]
@@ -193,21 +198,26 @@ def assembled_from(
     budget_tokens: int,
     count: Callable[[str], int] = about_tokens,
     events: Sequence[Event] = (),
+    form: Form = Form.PLAIN,
 ) -> Assembled:
-    """Do as ``assembled`` for some facts in place of the hits, with checked arguments."""
+    """Do as ``assembled`` for some facts in place of the hits, with checked arguments.
+
+    A ``form`` with sections has no events, and its labels come on top of the budget.
+    """
     recent = _recent_event_lines(events, budget_tokens // 2, count)
     # Each turn follows its fact, and so finds that line.
-    hits = {facts[at].id: facts[at] for group in turn_groups(facts).values() for at in group}
+    grouped = facts if form else [facts[at] for one in turn_groups(facts).values() for at in one]
+    hits = {fact.id: fact for fact in grouped}
     holders = holders_among(hits)
     order = _in_order_of_lines(hits, holders)
     judged = [fact for fact in hits.values() if fact.verdicts]
-    draft = _Draft(order, recent, budget_tokens, count, same_groups(judged))
+    draft = _Draft(order, recent, budget_tokens, count, same_groups(judged), form)
     for name in _in_order_of_offers(order, holders, [*hits.values()], recalled.trusted):
         if holders[name] == name:
             draft.offer(hits[name])
         else:
             draft.offer_as_former(hits[name], holders[name])
-    lines = draft.lines()
+    text = draft.text(lines := draft.lines())
     quoted = [hits[name] for name in order if name in draft.quoted]
     left_out = [
         draft.left_out.get(name) or LeftOut(name, str(fact), REPLACED, holders[name])
@@ -215,7 +225,7 @@ def assembled_from(
         if not draft.has(name)
     ]
     return Assembled(
-        "\n".join([*[line.text for line in lines], *recent]), draft.tokens,
+        text, about_tokens(text) if form else draft.tokens,
         [line.fact for line in lines], recalled.context,
         len([one for one in left_out if one.reason == BUDGET]), draft.is_cut,
         list(events[len(events) - len(recent) :]), quoted, [*left_out, *_filtered(recalled, hits)],
@@ -223,20 +233,20 @@ def assembled_from(
     )  # fmt: skip
 
 
-def reworded(facts: Sequence[Fact], events: Sequence[Event]) -> str:
+def reworded(facts: Sequence[Fact], events: Sequence[Event], form: Form = Form.PLAIN) -> str:
     """Return the text of a prompt from its ``facts``, followed by its ``quoted``, and its events.
 
     No budget applies, so a line that was shortened to fit is whole.
     """
     hits = {fact.id: fact for fact in facts}
     recent = _recent_event_lines(events, 0, lambda _: 0)
-    draft = _Draft([*hits], recent, 0, lambda _: 0, same_groups(facts))
+    draft = _Draft([*hits], recent, 0, lambda _: 0, same_groups(facts), form)
     for name, holder in holders_among(hits).items():
         if holder == name:
             draft.offer(hits[name])
         else:
             draft.offer_as_former(hits[name], holder)
-    return "\n".join([*[line.text for line in draft.lines()], *recent])
+    return draft.text(draft.lines())
 
 
 def places_in(prompt: Assembled) -> dict[str, str]:
@@ -356,56 +366,11 @@ def _in_order_of_offers(
     return offers
 
 
-class _Line(NamedTuple):
-    """The line of a fact, with the facts that it quotes."""
-
-    fact: Fact
-    rivals: tuple[Claim, ...]
-    before: tuple[Fact, ...]
-    turns: tuple[Fact, ...]
-    text: str
-
-
-def _line(
-    fact: Fact,
-    rivals: tuple[Claim, ...] = (),
-    before: tuple[Fact, ...] = (),
-    turns: tuple[Fact, ...] = (),
-) -> _Line:
-    said = "".join([f"; {SPEAKERS[one.source]} said: {_quoted(one)}" for one in turns])
-    text = f"- {_quoted(fact)} ({_notes(fact, rivals, before)}{said})"
-    return _Line(fact, rivals, before, turns, text)
-
-
-@once_per_fact
-def _quoted(fact: Fact) -> str:
-    return quoted_text(str(fact))
-
-
-@once_per_fact
-def line_of(fact: Fact) -> str:
-    """Return a fact with its origin and its state, as a prompt words it."""
-    return _line(fact, _other_claims(fact)).text.removeprefix("- ")
-
-
 def shortened(fact: Fact, tokens: int) -> Fact:
     """Return a fact with as much of its text as a number of tokens allows."""
     text = str(fact)
     end = bisect_right(range(1, len(text) + 1), tokens, key=lambda at: about_tokens(text[:at]))
     return fact if end == len(text) else replace(fact, text=f"{text[:end]}…", object=None)
-
-
-def _other_claims(fact: Fact) -> tuple[Claim, ...]:
-    """Return the claims that a resolver has passed over, although they have as much trust."""
-    if not fact.contested:
-        return ()
-    claims = [one for one in fact.claims if one.trust >= fact.trust]
-    other = {str(one): one for one in claims if str(one) != str(fact)}
-    if len(other) > _MOST_QUOTED:
-        from crdtmem.api.facts.claim_order import by_support
-
-        other = {said: other[said] for said in map(str, by_support(claims)) if said in other}
-    return tuple(other.values())[:_MOST_QUOTED]
 
 
 class _Draft:
@@ -418,13 +383,16 @@ class _Draft:
         budget: int,
         count: Callable[[str], int],
         groups: Mapping[str, str],
+        form: Form,
     ) -> None:
+        self._form = form
+        self._wording: Wording = BRIEF if form else FULL
         self._order = order
         self._groups = groups
         self._recent = recent
         self._budget = budget
         self._count = count
-        self._lines: dict[str, _Line] = {}
+        self._lines: dict[str, Line] = {}
         # The trust of each fact that the text says, also by an equal one.
         self._said: dict[str, int] = {}
         self.tokens = count("\n".join(recent)) if recent else 0
@@ -434,9 +402,16 @@ class _Draft:
         self.quoted: set[str] = set()
         self.left_out: dict[str, LeftOut] = {}
 
-    def lines(self) -> list[_Line]:
+    def lines(self) -> list[Line]:
         """Return the lines in their order."""
-        return [self._lines[name] for name in self._order if name in self._lines]
+        lines = [self._lines[name] for name in self._order if name in self._lines]
+        return sorted(lines, key=section_of) if self._form else lines
+
+    def text(self, lines: Sequence[Line]) -> str:
+        """Return the text of ``lines``, and of the events."""
+        if self._form:
+            return text_of(lines, self._form)
+        return "\n".join([*[line.text for line in lines], *self._recent])
 
     def has(self, name: str) -> bool:
         """Return whether a fact has a line, or is quoted whole."""
@@ -460,12 +435,14 @@ class _Draft:
     def offer_as_former(self, fact: Fact, holder: str) -> None:
         """Quote a replaced fact in the line of the fact that holds, if there is room."""
         line = self._lines.get(holder)
-        if line is not None and len(line.before) < _MOST_QUOTED and not self.is_cut:
-            if self._take(_line(line.fact, line.rivals, (*line.before, fact), line.turns)):
+        if line is not None and len(line.before) < MOST_QUOTED and not self.is_cut:
+            if self._take(
+                self._wording.line(line.fact, line.rivals, (*line.before, fact), line.turns)
+            ):
                 self.quoted.add(fact.id)
 
     def _quote(self, fact: Fact) -> bool:
-        return self._quote_as_turn(fact) or self._quote_as_rival(fact)
+        return (not self._form and self._quote_as_turn(fact)) or self._quote_as_rival(fact)
 
     def _quote_as_turn(self, turn: Fact) -> bool:
         """Quote a turn in the line of a fact that was learned from it; return whether it fits."""
@@ -474,7 +451,9 @@ class _Draft:
         cited = citation(turn.id)
         for line in self._lines.values():
             if cited in line.fact.evidence:
-                if self._take(_line(line.fact, line.rivals, line.before, (*line.turns, turn))):
+                if self._take(
+                    self._wording.line(line.fact, line.rivals, line.before, (*line.turns, turn))
+                ):
                     self.quoted.add(turn.id)
                 break
         return turn.id in self.quoted
@@ -485,11 +464,11 @@ class _Draft:
             return False
         for name in [name for name in fact.rivals if name in self._lines]:
             line = self._lines[name]
-            if len(line.rivals) < _MOST_QUOTED and line.fact.trust >= fact.trust:
+            if len(line.rivals) < MOST_QUOTED and line.fact.trust >= fact.trust:
                 is_quoted = self._take(
-                    _line(line.fact, (*line.rivals, fact), line.before, line.turns)
+                    self._wording.line(line.fact, (*line.rivals, fact), line.before, line.turns)
                 )
-                if is_quoted and len(str(fact)) <= _QUOTED_LETTERS:
+                if is_quoted and len(str(fact)) <= QUOTED_LETTERS:
                     self.quoted.add(fact.id)
                 break
         return fact.id in self.quoted
@@ -500,20 +479,20 @@ class _Draft:
             # Most hits fail by their bare texts, which spares wording their lines.
             if tokens_of(self._quarters + len(one_line(str(fact)))) > self._budget:
                 return False
-        claims = _other_claims(fact)
-        whole = _Line(fact, claims, (), (), f"- {line_of(fact)}")
-        return self._take(whole) or bool(claims and self._take(_line(fact)))
+        claims = other_claims(fact)
+        whole = Line(fact, claims, (), (), self._wording.whole(fact))
+        return self._take(whole) or bool(claims and self._take(self._wording.line(fact)))
 
     def _take_cut(self, fact: Fact) -> bool:
         """Add the beginning of a fact, if it is the first that is offered."""
         if self._lines or self.left_out:
             return False
-        origin = f" ({_notes(fact, (), ())})"
+        origin = f" ({self._wording.notes(fact)})"
         text = _cut(one_line(str(fact)), origin, self._budget, self._size_with)
-        self.is_cut = bool(text) and self._take(_Line(fact, (), (), (), text))
+        self.is_cut = bool(text) and self._take(Line(fact, (), (), (), text))
         return self.is_cut
 
-    def _take(self, line: _Line) -> bool:
+    def _take(self, line: Line) -> bool:
         """Add or replace a line, if the text then fits."""
         former = self._lines.get(line.fact.id)
         quarters = self._quarters + quarters_in(line.text)
@@ -530,52 +509,6 @@ class _Draft:
     def _size_with(self, *lines: str) -> int:
         # The whole text is counted, since a tokenizer may join the ends of two lines.
         return self._count("\n".join((*lines, *self._recent)))
-
-
-def _notes(fact: Fact, rivals: Sequence[Claim], before: Sequence[Fact]) -> str:
-    """Return the brackets behind a fact: its origin and state, its rivals, and what it replaced."""
-    if not (fact.verdicts or rivals or before) and fact.object is None:
-        return _provenance_text(fact)
-    notes = [_provenance_text(fact)]
-    if fact.text is not None and fact.object is not None:
-        # ``update`` may have changed the object alone.
-        if str(fact.object).casefold() not in fact.text.casefold():
-            notes.append(quoted_note(str(replace(fact, text=None))))
-    if len(rivals) < len(fact.rivals) and not fact.contested:
-        notes[0] += ", contested"
-    if fact.replaced_by:
-        notes[0] += ", outdated"
-    notes += ["now: {} ({})".format(*_cited(one)) for one in changes_of(fact).values() if str(one)]
-    notes += ["contradicted by: {}, {}".format(*_cited(rival)) for rival in rivals]
-    notes += [f"before: {quoted_note(str(one))}, {_provenance_text(one)}" for one in before]
-    return one_line("; ".join(notes))
-
-
-def _cited(claim: Claim) -> tuple[str, str]:
-    """Return the beginning of a claim and its origin, for the line of another fact."""
-    said = str(claim)
-    said = said if len(said) <= _QUOTED_LETTERS else f"{said[:_QUOTED_LETTERS]}…"
-    return quoted_note(said), _origin_text(claim, (quoted_name(claim.author),))
-
-
-@lru_cache(1_024)
-def _day_text(day: int) -> str:
-    return as_text(day * _DAY_US)[:10]
-
-
-def _origin_text(claim: Claim, authors: Sequence[str]) -> str:
-    """Return the authors and the dates of a claim."""
-    when = _day_text(began_us(claim) // _DAY_US)
-    return ", ".join((*filter(None, authors), when + until(claim)))
-
-
-@once_per_fact
-def _provenance_text(fact: Fact) -> str:
-    """Return a line with a fact's authors, its dates, and ``contested`` if its claims differ."""
-    contested = ", contested" if fact.contested else ""
-    speaker = SPEAKERS.get(fact.source)
-    speakers = [f"{speaker} said"] if speaker else [*map(quoted_name, fact.authors)]
-    return one_line(_origin_text(fact, speakers) + contested)
 
 
 def _recent_event_lines(

@@ -19,7 +19,7 @@ _STRUCTURE: Final = re.compile(
     | [,(]\s*\d{4}\W\d\d\W\d\d                          # the date of an origin
     | \([^(),]*,[^()]{0,40}\d{4}                        # an origin with another form of date
     | \)\s*[-*\u2010-\u2015\u2022\u2212]\s              # the beginning of the next line
-    | ;[^;:]{0,80}\b(?:said|before|now|by|earlier|written|evidence)\s*:  # a note
+    | ;[^;:]{0,80}\b(?:said|before|now|by|earlier|written|evidence|began)\s*:  # a note
     """,
     re.VERBOSE | re.IGNORECASE,
 )

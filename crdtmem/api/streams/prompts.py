@@ -13,9 +13,11 @@ from typing import Any, Final, NamedTuple
 
 from crdtmem.api.backend import InternalBackend
 from crdtmem.api.facts.fact import Claim, Fact
+from crdtmem.api.facts.long_messages import with_beginning
 from crdtmem.api.facts.outdated_turns import MOST_CHANGES, derived_verdict
 from crdtmem.api.facts.prompt import reworded
 from crdtmem.api.facts.search_query import HITS_AT_MOST
+from crdtmem.api.facts.sections import Form
 from crdtmem.api.streams.audit import PastFacts, events_at, listed_in
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.slices import sliced
@@ -61,7 +63,7 @@ async def rebuilt_prompt(
             page = await events_at(backend, space, name, {*dots} - found.keys(), context)
             found |= {one.dot: one for one in page}
     events = [found[dot] for dot in dict.fromkeys(dots) if dot in found]
-    shown, gone = [], set[str]()
+    shown, gone, parts = [], set[str](), basis.get("parts")
     for _, fact in facts:
         verdicts = [*fact.verdicts]
         for name in listed_in(basis.get("outdated"), fact.id)[:MOST_CHANGES]:
@@ -70,7 +72,12 @@ async def rebuilt_prompt(
             if name and name not in names and not isinstance(new, tuple):
                 gone.add(name)
         shown.append(replace(fact, verdicts=tuple(verdicts)))
-    text = await asyncio.to_thread(reworded, shown, events)
+        if type(parts) is dict and type(first_id := parts.get(fact.id)) is str:
+            found_first = await _fact_at(past, first_id, context)
+            first = found_first[1] if isinstance(found_first, tuple) else None
+            shown[-1] = with_beginning(shown[-1], first_id, first)
+    form = next((one for one in Form if one == basis.get("form")), Form.PLAIN)
+    text = await asyncio.to_thread(reworded, shown, events, form)
     lacking = len(names) - len(facts) + len(gone), len(dots) - len(events)
     return RebuiltPrompt(text, context, facts, *lacking, is_history_gone)
 

@@ -18,7 +18,9 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, overload
 
 from crdtmem.api.backend import CommitSteps, InternalBackend
 from crdtmem.api.facts.fact import Fact
+from crdtmem.api.facts.long_messages import first_part_of
 from crdtmem.api.facts.outdated_turns import changes_of
+from crdtmem.api.facts.sections import form_of
 from crdtmem.api.handles import R, Write
 from crdtmem.api.places import page_size
 from crdtmem.api.streams.groups import Group, StreamPlace, count_events, describe_group
@@ -436,6 +438,8 @@ def _basis_of(basis: Any) -> dict[str, Any]:
     ``basis`` is a context, or a result that has a context and facts or hits. Of a prompt, the
     quoted facts count too, and the dots of its events follow. ``outdated`` has for each such turn
     the ids of the facts that were shown with it, or an empty id if the filter excluded one.
+    ``parts`` has for each later part of a long message the id of the first part, and ``form`` is
+    the ``Form`` of a text with sections.
     """
     facts = getattr(basis, "facts", None) or [hit.fact for hit in getattr(basis, "hits", ())]
     context = str(Context.of(getattr(basis, "context", basis)))
@@ -446,5 +450,10 @@ def _basis_of(basis: Any) -> dict[str, Any]:
         if isinstance(fact, Fact) and (changes := changes_of(fact))
     }
     events = [event.dot for event in getattr(basis, "events", ())]
-    more = {name: part for name, part in (("events", events), ("outdated", outdated)) if part}
+    parts = {
+        one.id: name for one in shown if isinstance(one, Fact) and (name := first_part_of(one))
+    }
+    form = int(form_of(getattr(basis, "text", None)))
+    named = {"events": events, "outdated": outdated, "parts": parts, "form": form}
+    more = {name: part for name, part in named.items() if part}
     return {"context": context, "facts": [fact.id for fact in shown], **more}

@@ -28,6 +28,9 @@ from crdtmem.recall.embedders.base import Attempt, Embedder, attempted
 from crdtmem.recall.query_terms import focused, is_english, question_words
 from crdtmem.recall.vectors import Rows, cosines, inverse_lengths
 
+DEFAULT_FLOOR: Final = 200_000
+"""The floor of the default model."""
+
 _DEVIATIONS: Final = 4
 _LEAST_DEVIATION: Final = 10_000
 _ROUNDED_TO: Final = 2_000
@@ -102,8 +105,8 @@ _UNMEASURED: Final = Traits(reads_sentences=True)
 
 _KNOWN: Final = {
     # The weights of the score were chosen for these two, whose mean is 0.
-    ("wordllama", "l2_supercat"): Traits(floor=200_000, is_english=True),
-    ("hashed", "char_wb_3_5"): Traits(floor=200_000),
+    ("wordllama", "l2_supercat"): Traits(floor=DEFAULT_FLOOR, is_english=True),
+    ("hashed", "char_wb_3_5"): Traits(floor=DEFAULT_FLOOR),
     ("sentence-transformers", "all-MiniLM-L6-v2"): _of_transformer(36_000, 72_000)._replace(
         is_english=True
     ),

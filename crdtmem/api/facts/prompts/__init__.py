@@ -1,6 +1,7 @@
 """Chooses the memories of ``Facts.prompt``.
 
-``dialogue`` derives questions from the messages, and ``selection`` divides the budget among the
-``candidates``. These come from the columns of an index (``recall.prompt_ranking``), or at an older
-node from ``requests``. ``building`` joins these steps; all modules but the last two are pure.
+``dialogue`` derives questions from the messages, ``relevance`` judges their results, and
+``selection`` divides the budget among the ``candidates``. These come from the columns of an index
+(``recall.prompt_ranking``), or at an older node from ``requests``. ``building`` joins these steps;
+all modules but the last two are pure.
 """

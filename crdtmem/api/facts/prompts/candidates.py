@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import chain
 from typing import Final, NamedTuple, Protocol
@@ -13,13 +14,11 @@ from crdtmem.api.facts.nearest import BY_LIKENESS
 from crdtmem.api.facts.prompt import Assembled
 from crdtmem.api.facts.prompts.dialogue import Dialogue
 from crdtmem.api.facts.prompts.phrases import has_cues
+from crdtmem.api.facts.prompts.relevance import Searched
 from crdtmem.api.facts.search_query import HITS_AT_MOST
 from crdtmem.api.facts.turn_step import PromptRequest
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.version_vector import Context
-
-Ranking = tuple[float, Sequence[str]]
-"""The weight of a question, and the ids of its hits, the best first."""
 
 STANDING_WORDS: Final = (
     "allergic allergy intolerant coeliac diabetes epilepsy asthma pregnant wheelchair blind deaf "
@@ -36,14 +35,16 @@ RECENT_TURNS: Final = 40
 RECAP_RECORDS: Final = 4 * RECENT_TURNS
 """The most turns and facts of the previous conversation."""
 
-VITAL, PROFILE, PREFERENCE = 1, 2, 4
+VITAL, PROFILE, PREFERENCE, NUMBER = 1, 2, 4, 8
 """The flags of ``cues_in``."""
 
-_TOKENS_PER_HIT: Final = 20
+TOKENS_PER_HIT, TOKENS_PER_FACT, TOKENS_PER_STATEMENT = 30, 14, 40
+"""The budget for which a search gets one candidate: among all texts, facts, and statements."""
+TOKENS_PER_STANDING: Final = 20
+"""The same for ``STANDING_WORDS``."""
+
 _FEWEST_HITS: Final = 10
-_OF_GUESS: Final = 0.5
-"""The weight of a fact that only reads like a wish, beside a marked wish."""
-_RANK_OFFSET: Final = 2
+_DIGIT: Final = re.compile(r"\d")
 
 
 @dataclass(slots=True)
@@ -51,12 +52,7 @@ class Candidates:
     """The ids of all memories that a prompt may have, each list in the order of its choice."""
 
     dialogue: Dialogue
-    hits: list[str] = field(default_factory=list)
-    """The best of both facts and turns."""
-    replies: list[str] = field(default_factory=list)
-    """The assistant's turns that are among the best if they count as much as the user's."""
-    facts: list[str] = field(default_factory=list)
-    wishes: list[str] = field(default_factory=list)
+    searched: Searched = field(default_factory=Searched)
     trusted: list[str] = field(default_factory=list)
     """The answers that keep their place against hits of lower trust."""
     unmarked: list[str] = field(default_factory=list)
@@ -74,10 +70,13 @@ class Candidates:
     """Returns a candidate with its verdicts, or ``None`` if it is gone."""
     context: Context | None = None
     degraded: str = ""
+    now_us: int = 0
+    """The time by which the validity of a marked fact may have ended."""
 
     def ids(self) -> dict[str, None]:
         """Return the ids of all candidates, the best hit first."""
-        searched = self.hits, self.replies, self.facts, self.wishes, self.trusted, self.unmarked
+        found = self.searched
+        searched = found.hits, found.facts, found.statements, self.trusted, self.unmarked
         return dict.fromkeys(chain(*searched, self.previous, self.marked, self.few))
 
 
@@ -102,17 +101,20 @@ class LocalPrompts(Protocol):
         """Call ``select`` with the candidates; ``None`` if no single index has the user's facts."""
 
     async def nearest(
-        self, space: SpaceName, scopes: Mapping[str, str], text: str, count: int
+        self, space: SpaceName, scopes: Mapping[str, str], text: str, count: int, wanted: int
     ) -> Nearest | None:
-        """Return ``SharedFact`` objects, without turns; ``None`` as ``choose`` does."""
+        """Return ``SharedFact`` objects, without turns; ``None`` as ``choose`` does.
+
+        Of ``count`` hits, the first are read until more than ``wanted`` facts hold.
+        """
 
     def existing(self, space: SpaceName, scopes: Mapping[str, str], ids: Iterable[str]) -> set[str]:
         """Return those of some ids that name a live fact of one user."""
 
 
-def hits_for(budget_tokens: int, weight: float, dialogue: Dialogue) -> int:
+def hits_for(budget_tokens: int, weight: float, dialogue: Dialogue, tokens_per_hit: int) -> int:
     """Return the number of candidates that a question of some weight gets."""
-    hits = max(int(budget_tokens * weight) // _TOKENS_PER_HIT, _FEWEST_HITS)
+    hits = max(int(budget_tokens * weight) // tokens_per_hit, _FEWEST_HITS)
     # The facts of present turns stay candidates, since they may replace a hit.
     return min(hits + len(dialogue.present) // 2, HITS_AT_MOST)
 
@@ -120,25 +122,10 @@ def hits_for(budget_tokens: int, weight: float, dialogue: Dialogue) -> int:
 def cues_in(text: str) -> int:
     """Return the flags that the words of a fact suggest."""
     is_vital, is_profile, is_preference = has_cues(text, "vital", "profile", "preference")
-    return VITAL * is_vital | PROFILE * is_profile | PREFERENCE * is_preference
+    cued = VITAL * is_vital | PROFILE * is_profile | PREFERENCE * is_preference
+    return cued | NUMBER * (_DIGIT.search(text) is not None)
 
 
 def is_crowded(copies: Counter[str], hits: int, count: int) -> bool:
     """Return whether a search for ``count`` hits is full, and mostly of repeated turns' texts."""
     return hits >= count and 2 * (copies.total() - len(copies)) > count
-
-
-def fused(rankings: Sequence[Ranking]) -> list[str]:
-    """Merge the hits of several questions by weighted reciprocal ranks."""
-    if len(rankings) == 1:
-        return [*rankings[0][1]]
-    scores = defaultdict[str, float](float)
-    for weight, ranked in rankings:
-        for rank, name in enumerate(ranked, _RANK_OFFSET):
-            scores[name] -= weight / rank
-    return sorted(scores, key=scores.__getitem__)
-
-
-def fused_wishes(marked: Sequence[Ranking], guessed: Sequence[Ranking]) -> list[str]:
-    """Merge the marked wishes with the facts that only read like wishes."""
-    return fused([*marked, *[(weight * _OF_GUESS, ranked) for weight, ranked in guessed]])

@@ -11,11 +11,12 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Collection, Sequence
+from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
-from crdtmem.api.facts.prompts.phrases import has_cue, topic_words
+from crdtmem.api.facts.prompts.phrases import has_cue, has_cues, topic_words
 from crdtmem.crdt.fact_ids import CITATION_PREFIX
 from crdtmem.crdt.turns import SPEAKERS, USER_TURN
 
@@ -23,9 +24,11 @@ EARLIER_MESSAGES: Final = 6
 """The most messages of the user between a request and its follow-up."""
 
 MAJOR: Final = 0.5
-"""The weight from which a question also gets searches among facts and among wishes."""
+"""The weight from which a question is a topic of the conversation."""
 
-_MINOR: Final = 0.15
+MINOR: Final = 0.15
+"""The weight of an earlier topic, for which only facts are searched."""
+
 _TURNS_PER_MESSAGE: Final = 3
 """A generous number of the turns that one message leaves, with its answer."""
 _MOST_STORED: Final = 400
@@ -116,6 +119,28 @@ def is_learned_from(fact: Fact, turn_ids: Collection[str]) -> bool:
     return bool(fact.evidence)
 
 
+class Aim(Enum):
+    """What a message is for, as far as its wording shows."""
+
+    SUM = auto()
+    """A question that needs every entry: "What have I spent in all?"."""
+    ANSWER = auto()
+    """Any other question to the memory: "When did we meet?"."""
+    REQUEST = auto()
+    """A request for advice or work, to which wishes apply."""
+    REMARK = auto()
+
+
+def aim_of(message: str) -> Aim:
+    """Return the aim of a message."""
+    is_request, is_past, is_sum = has_cues(message, "requests", "past", "sums")
+    if is_request and not is_past:
+        return Aim.REQUEST
+    if is_sum:
+        return Aim.SUM
+    return Aim.ANSWER if is_past or any(map(message.__contains__, _QUESTION_MARKS)) else Aim.REMARK
+
+
 def has_topic(message: str) -> bool:
     """Return whether a message says more than "Hello" or "Where were we?"."""
     return topic_words(message) > 2 * has_cue(message, "resumes")
@@ -128,19 +153,19 @@ def _questions(last: str, before: Sequence[Message]) -> list[Question]:
     is_asked = reply.endswith(_QUESTION_MARKS)
     answers = is_asked and not last.endswith(_QUESTION_MARKS)
     if has_cue(last, "resumes"):
-        own, earlier = 1.0, _MINOR
+        own, earlier = 1.0, MINOR
     elif not (words or last.endswith(_QUESTION_MARKS)):
         own, earlier = 0.0 if continues else MAJOR, 1.0
     elif words <= _FEW_WORDS:
         own, earlier = (MAJOR, 1.0) if continues or answers or not words else (1.0, MAJOR)
     else:
         is_short = words <= 2 * _FEW_WORDS
-        own, earlier = 1.0, MAJOR if (continues or answers) and is_short else _MINOR
+        own, earlier = 1.0, MAJOR if (continues or answers) and is_short else MINOR
     found = [Question(last, own), Question(request, earlier)] if request else [Question(last, 1.0)]
     # "Yes" may accept an offer whose topic only the assistant has named.
     offer = _SENTENCE_END.split(reply[-_PART_LETTERS:])[-1]
     if is_asked and own < earlier and topic_words(offer) > 1:
-        found.append(Question(offer, 2 * _MINOR if request else 1.0))
+        found.append(Question(offer, 2 * MINOR if request else 1.0))
     return sorted([one for one in found if one.weight], key=lambda one: -one.weight)
 
 

@@ -16,19 +16,20 @@ Purpose = Literal[
     "continues",
     "filler",
     "requests",
-    "recalls",
     "past",
+    "sums",
     "idioms",
     "preference",
     "vital",
     "profile",
+    "ended",
     "forgets",
     "deletes",
     "disowns",
     "reminds",
 ]
 
-_OF_FACTS: Final = ("preference", "vital", "profile")
+_OF_FACTS: Final = ("preference", "vital", "profile", "ended")
 
 _UNSPACED: Final = re.compile("[\u0900-\u097f\u0e00-\u0eff\u3040-\u9fff\uac00-\ud7a3]")
 """Letters of scripts in which ``\\b`` does not find the ends of words."""

@@ -15,40 +15,57 @@ from functools import reduce
 from typing import Any, Final
 
 from crdtmem.api.facts.fact import Fact, began_us
-from crdtmem.api.facts.hits import Recalled
+from crdtmem.api.facts.hits import Recalled, Recollection
 from crdtmem.api.facts.kinds import ALWAYS, WISH, of_kind, stored_kind
+from crdtmem.api.facts.long_messages import with_beginnings
 from crdtmem.api.facts.outdated_turns import changes_of
 from crdtmem.api.facts.prompts.candidates import (
     BY_MEANING,
+    NUMBER,
     PREFERENCE,
     RECAP_RECORDS,
     RECENT_TURNS,
     STANDING_WORDS,
+    TOKENS_PER_FACT,
+    TOKENS_PER_HIT,
+    TOKENS_PER_STANDING,
     Candidates,
-    Ranking,
     cues_in,
-    fused,
-    fused_wishes,
     hits_for,
     is_crowded,
 )
 from crdtmem.api.facts.prompts.dialogue import (
     MAJOR,
+    MINOR,
+    Aim,
     Dialogue,
     Question,
     StoredTurn,
+    aim_of,
     has_topic,
     turns_for,
+)
+from crdtmem.api.facts.prompts.relevance import (
+    NUMBER_LEAD,
+    OF_GUESS,
+    SHORT_REPLY_WORDS,
+    WISH_LEADS,
+    Found,
+    ScoredHit,
+    ScoredText,
+    searched,
 )
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.turn_step import PromptRequest
-from crdtmem.crdt.turns import ASSISTANT_TURN, NO_TURNS, SPEAKERS, TURNS, USER_TURN
+from crdtmem.crdt.turns import LEARNED, NO_TURNS, SPEAKERS, TURNS, USER_TURN, listed_in
 from crdtmem.crdt.version_vector import Context
 from crdtmem.replica.facts.index import FOUND_AT_MOST
 
 _MARKED_PAGES: Final = 8
-_TOKENS_PER_FACT: Final = 10
+_TO_BY_MEANING: Final = 4
+"""``BY_MEANING`` gives the meaning so many times the weight that ``recall`` gives it."""
+_TOKENS_PER_LISTED: Final = 10
 """A list of more facts than the budget divided by this is taken to exceed half of the budget."""
 
 
@@ -63,7 +80,10 @@ async def reranked_ids(facts: FactsRead, wanted: PromptRequest, rerank: Reranker
     """Return the hits for the weightiest question of a request, in the order of a reranker."""
     dialogue = await dialogue_of(facts, wanted)
     for text, weight in dialogue.questions[:1]:
-        count, where = hits_for(wanted.budget_tokens, weight, dialogue), _without(dialogue)
+        count, where = (
+            hits_for(wanted.budget_tokens, weight, dialogue, TOKENS_PER_HIT),
+            _without(dialogue),
+        )
         found = await facts.recall(text, count=count, where=where, fold_turns=False, rerank=rerank)
         return [hit.fact.id for hit in found]
     return []
@@ -85,10 +105,16 @@ class CandidateRequests:
         listing = dialogue_of(self._facts, self._wanted), self._marked(), self._few()
         self._dialogue, (marked, unread), few = await _together(*listing)
         found = Candidates(self._dialogue, marked=marked, unread_marked=unread, few=few)
-        await _together(self._find_hits(found), self._find_facts(found), self._find_previous(found))
+        finding = [*map(self._found_for, self._dialogue.questions)]
+        *results, _, _ = await _together(
+            *finding, self._find_unmarked(found), self._find_previous(found)
+        )
+        reranked = [name for name in self._wanted.reranked if name in self._read]
+        found.searched, found.now_us = searched(results, reranked), self._facts._backend.now_us()
+        read = await with_beginnings([*self._read.values()], self._facts.get)
         searches, contexts = self._searches, [one.context for one in self._searches]
         found.trusted = [name for one in searches for name in one.trusted]
-        found.find = self._read.get
+        found.find = {one.id: one for one in read}.get
         found.degraded = next((one.degraded for one in searches if one.degraded), "")
         known = [one for one in contexts if one is not None]
         found.context = reduce(Context.merge, known) if len(known) == len(contexts) > 0 else None
@@ -116,7 +142,7 @@ class CandidateRequests:
         return [*listed], max(count - len(listed), 0)
 
     async def _few(self) -> list[str]:
-        limit = min(self._wanted.budget_tokens // _TOKENS_PER_FACT + 1, FOUND_AT_MOST)
+        limit = min(self._wanted.budget_tokens // _TOKENS_PER_LISTED + 1, FOUND_AT_MOST)
         page = await self._facts.get_all(where=NO_TURNS, limit=limit)
         return self._ids(page.facts) if page.after is None else []
 
@@ -124,61 +150,51 @@ class CandidateRequests:
         self,
         question: Question,
         where: Mapping[str, Any],
+        count: int,
         weights: Mapping[str, int] | None = None,
-        count: int = 0,
-    ) -> tuple[float, list[str]]:
-        count = count or hits_for(self._wanted.budget_tokens, question.weight, self._dialogue)
+    ) -> list[Recollection]:
         found = await self._facts.recall(
             question.text, count=count, where=where, weights=weights, fold_turns=False
         )
         self._searches.append(found)
-        return question.weight, self._ids([hit.fact for hit in found])
+        self._ids([hit.fact for hit in found])
+        return found.hits
 
-    async def _uncrowded(self, question: Question, where: Mapping[str, Any]) -> Ranking:
+    def _count(self, weight: float, tokens_per_hit: int) -> int:
+        return hits_for(self._wanted.budget_tokens, weight, self._dialogue, tokens_per_hit)
+
+    async def _hits(self, question: Question) -> list[Recollection]:
         """Search, and once more without the copies if a few repeated turns fill the hits."""
-        weight, ids = await self._search(question, where)
-        hits = [self._read[name] for name in ids]
-        copies = Counter([str(one) for one in hits if one.source in SPEAKERS])
-        count = hits_for(self._wanted.budget_tokens, weight, self._dialogue)
-        if weight >= MAJOR and is_crowded(copies, len(ids), count):
+        if question.weight <= MINOR:
+            return []
+        # Twice as many, since short replies rise afterwards, and statements come from these too.
+        where, count = _without(self._dialogue), self._count(question.weight, TOKENS_PER_HIT // 2)
+        hits = await self._search(question, where, count)
+        copies = Counter([str(one.fact) for one in hits if one.fact.source in SPEAKERS])
+        if question.weight >= MAJOR and is_crowded(copies, len(hits), count):
             copied = [text for text, times in copies.items() if times > 1]
-            _, more = await self._search(question, {**where, "text": {"nin": copied}})
-            ids = [*dict.fromkeys(ids + more)]
-        return weight, ids
+            hits = hits + await self._search(question, {**where, "text": {"nin": copied}}, count)
+        return hits
 
-    async def _find_hits(self, found: Candidates) -> None:
-        if not (questions := self._dialogue.questions):
-            return
-        where = _without(self._dialogue)
-        # ``manner`` halves the score of a reply. A filter by source would hide what outdates one.
-        plain = self._search(questions[0], where, {"manner": 0})
-        searches = [self._uncrowded(question, where) for question in questions]
-        (_, replies), *hits = await _together(plain, *searches)
-        if self._wanted.reranked:
-            leading = [name for name in self._wanted.reranked if name in self._read]
-            hits[0] = questions[0].weight, leading
-        found.hits = fused(hits)
-        found.replies = [name for name in replies if self._read[name].source == ASSISTANT_TURN]
-
-    async def _find_facts(self, found: Candidates) -> None:
-        major = [one for one in self._dialogue.questions if one.weight >= MAJOR]
-        of_wishes = {**of_kind(WISH), **NO_TURNS}
-        (_, found.unmarked), *rankings = await _together(
-            self._search(Question(STANDING_WORDS, 1), NO_TURNS, BY_MEANING),
-            *[
-                self._search(one, kind, BY_MEANING)
-                for kind in (NO_TURNS, of_wishes)
-                for one in major
-            ],
+    async def _found_for(self, question: Question) -> Found:
+        aim, count = aim_of(question.text), self._count(question.weight, TOKENS_PER_FACT)
+        hits, facts, wishes = await _together(
+            self._hits(question),
+            self._search(question, NO_TURNS, count, BY_MEANING),
+            self._search(question, {**of_kind(WISH), **NO_TURNS}, count // 2, BY_MEANING),
         )
-        facts, wishes = rankings[: len(major)], rankings[len(major) :]
-        guessed = [(weight, [*filter(self._seems_wish, ids)]) for weight, ids in facts]
-        found.facts, found.wishes = fused(facts), fused_wishes(wishes, guessed)
+        scored = sorted([_scored_hit(hit, aim) for hit in hits], key=lambda one: -one.score)
+        guesses = not wishes
+        nearest = {hit.fact.id: _scored_text(hit, aim, 1, guesses) for hit in (*wishes, *facts)}
+        said = [hit for hit in hits if _is_statement(hit.fact)]
+        statements = [_scored_text(hit, aim, _TO_BY_MEANING, True) for hit in said]
+        return Found(question.weight, aim, scored, [*nearest.values()], statements)
 
-    def _seems_wish(self, name: str) -> bool:
-        fact = self._read[name]
-        is_unsorted = stored_kind(fact.metadata) not in (WISH, "")
-        return is_unsorted and bool(cues_in(str(fact)) & PREFERENCE)
+    async def _find_unmarked(self, found: Candidates) -> None:
+        standing, count = Question(STANDING_WORDS, 1), self._count(1, TOKENS_PER_STANDING)
+        found.unmarked = [
+            hit.fact.id for hit in await self._search(standing, NO_TURNS, count, BY_MEANING)
+        ]
 
     async def _find_previous(self, found: Candidates) -> None:
         """Read the end of the latest other conversation, or else the earlier part of this one."""
@@ -193,7 +209,29 @@ class CandidateRequests:
             since_us = min([one.recorded_at_us for one in turns if one.session == latest.session])
             recent = {"session": latest.session, "recorded_at_us": {"gte": since_us}}
             question = self._dialogue.questions[0]
-            _, found.previous = await self._search(question, recent, count=RECAP_RECORDS)
+            hits = await self._search(question, recent, RECAP_RECORDS)
+            found.previous = [hit.fact.id for hit in hits]
+
+
+def _is_statement(turn: Fact) -> bool:
+    return turn.source == USER_TURN and not listed_in(turn.metadata.get(LEARNED), "facts")
+
+
+def _scored_hit(hit: Recollection, aim: Aim) -> ScoredHit:
+    is_short = aim is not Aim.REQUEST and len(str(hit.fact).split()) <= SHORT_REPLY_WORDS
+    halved = min(hit.parts.get("manner", 0), 0) if is_short else 0
+    return ScoredHit(hit.fact.id, hit.score - halved, hit.fact.source in SPEAKERS)
+
+
+def _scored_text(hit: Recollection, aim: Aim, times_meaning: float, guesses: bool) -> ScoredText:
+    fact, parts, cues = hit.fact, hit.parts, cues_in(str(hit.fact))
+    score = sum([parts.get(name, 0) for name in ("lexical", "date", "recency", "verdict")])
+    if aim is Aim.SUM:
+        lead = NUMBER_LEAD * bool(cues & NUMBER)
+    else:
+        seems_wish = guesses and stored_kind(fact.metadata) != "" and cues & PREFERENCE
+        lead = WISH_LEADS[aim] * (1 if fact.kind == WISH else OF_GUESS if seems_wish else 0)
+    return ScoredText(fact.id, score + times_meaning * parts.get("semantic", 0), not hit.weak, lead)
 
 
 def _detail(fact: Fact) -> tuple[int, int, bool]:

@@ -1,9 +1,9 @@
 """Divides the budget of a prompt among its candidates, and accounts for each of them.
 
-Standing facts come first, then all facts if they are few. The rest is shared by weighted fair
-queueing among the whole search, replies, wishes, facts, and the previous conversation. Shares
-are counted in tokens, so long replies take no room from facts, and an unused share goes to the
-other queues. A candidate is read when it reaches the head of its queue and its text may fit.
+Standing facts come first, then all facts if they are few. The rest goes to the lists of
+``relevance``, in the order of ``_fill_searched``: facts that match, relevant turns, and other
+facts. A turn that is on no list stays out even if there is room. A candidate is read only if its
+text may fit.
 
 Invariants: ``chosen`` is a pure function. Every candidate is in exactly one of ``facts``,
 ``quoted`` and ``left_out``. No replaced fact is chosen without a replacement that exists.
@@ -11,15 +11,15 @@ Invariants: ``chosen`` is a pure function. Every candidate is in exactly one of 
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import chain, zip_longest
-from typing import Final, NamedTuple
+from typing import Final
 
 from crdtmem.api.facts.fact import Fact, began_us, one_line
 from crdtmem.api.facts.hits import Recalled
 from crdtmem.api.facts.kinds import ALWAYS, stored_kind
+from crdtmem.api.facts.lines import BRIEF, FULL
 from crdtmem.api.facts.outdated_turns import changes_of
 from crdtmem.api.facts.prompt import (
     BUDGET,
@@ -32,39 +32,35 @@ from crdtmem.api.facts.prompt import (
     assembled_from,
     hiding_ending,
     left_out_of,
-    line_of,
     shortened,
 )
 from crdtmem.api.facts.prompts.candidates import PROFILE, VITAL, Candidates, cues_in
 from crdtmem.api.facts.prompts.dialogue import is_learned_from
 from crdtmem.api.facts.prompts.phrases import has_cue, topic_words
+from crdtmem.api.facts.prompts.relevance import Searched
 from crdtmem.api.facts.repetitions import same_groups
+from crdtmem.api.facts.sections import (
+    INCOMPLETE_TOKENS,
+    LABEL_TOKENS,
+    LEAST_BUDGET_TOKENS,
+    Form,
+)
 from crdtmem.api.facts.shared_fact import once_per_fact, own_copy
-from crdtmem.api.facts.tokens import about_tokens, tokens_of
-from crdtmem.crdt.fact_ids import CITATION_PREFIX
-from crdtmem.crdt.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN
+from crdtmem.api.facts.tokens import about_tokens, quarters_in, tokens_of
+from crdtmem.crdt.turns import ASSISTANT_TURN, LEARNED, SPEAKERS, USER_TURN, listed_in
 from crdtmem.crdt.verdicts import SAME
 
-
-class Shares(NamedTuple):
-    """The weights by which the queues divide their tokens."""
-
-    hits: float
-    replies: float
-    wishes: float
-    facts: float
-
-
-_FOR_RECALL: Final = Shares(6, 3, 0.3, 0.7)
-_FOR_REQUEST: Final = Shares(2, 0, 6.5, 1.5)
-_FOR_OTHERS: Final = Shares(5, 1.5, 2.5, 1)
-_OF_PREVIOUS: Final = 20
-_OF_PREVIOUS_WITH_TOPIC: Final = 3
-"""The weight for "When was the last time I hiked in Norway?", which a search answers better."""
+_OF_PREVIOUS: Final = 2 / 3
+_OF_PREVIOUS_WITH_TOPIC: Final = 1 / 4
+"""The share for "When was the last time I hiked in Norway?", which a search answers better."""
+_BEST_HITS, _BEST_FACTS = 3, 6
+"""So many hits, and so many facts or wishes, go before the turns."""
+_OF_BEST_HITS, _OF_ENTRIES, _OF_FEW_TURNS, _OF_ANSWERS = 0.6, 0.5, 0.25, 0.85
+_NEWEST_MARKS: Final = 3
+"""So many of the latest marks go before older marks, unless those have a vital cue."""
+_SHORTEST_TURN_TOKENS: Final = 12
 _SHORTEST_CUT_TOKENS: Final = 30
 _CUT_MARK_TOKENS: Final = 4
-_ORIGIN_TOKENS: Final = 3
-"""The tokens that a turn saves by standing in the line of its fact."""
 _SHORTEST_NOTES: Final = len("-  (YYYY-MM-DD)\n")
 
 
@@ -83,7 +79,7 @@ def _fit_into_half(facts: Iterable[Fact], budget_tokens: int) -> bool:
         seen.add(fact.id)
     if exceed_half([one_line(str(one)) for one in holding.values()], budget_tokens):
         return False
-    lines = [f"- {line_of(one)}" for one in holding.values()]
+    lines = [*map(BRIEF.whole, holding.values())]
     return 2 * about_tokens("\n".join(lines)) <= budget_tokens
 
 
@@ -97,7 +93,7 @@ def chosen(found: Candidates, budget_tokens: int) -> Assembled:
 
 
 def _filled(found: Candidates, budget_tokens: int, too_long: Fact | None = None) -> _Selection:
-    """Return a selection in which the hit ``too_long`` is cut to the share of all hits."""
+    """Return a selection in which the hit ``too_long`` is cut to the share of the best hits."""
     selection = _Selection(found, budget_tokens)
     standing = selection.standing
 
@@ -108,29 +104,45 @@ def _filled(found: Candidates, budget_tokens: int, too_long: Fact | None = None)
     )
     selection.take(standing, room)
     if _fit_into_half(few := selection.read(found.few), budget_tokens):
-        selection.take(selection.read(filter({*found.few}.__contains__, found.hits)))
+        selection.take(selection.read(filter({*found.few}.__contains__, found.searched.hits)))
         selection.take(filter(selection.holds, few))
     selection.take(sorted(selection.read(found.trusted), key=lambda one: -one.trust))
     guessed = filter(selection.holds, _seemingly_standing(selection.read(found.unmarked), found))
     selection.take(guessed, max(budget_tokens // 4, selection.tokens + budget_tokens // 12))
-    asked = found.dialogue.questions[0].text if found.dialogue.questions else ""
-    shares = shares_for(asked)
-    queues = [
-        (_weight_of_previous(found, asked), _in_order_of_recap(selection.read(found.previous))),
-        (shares.hits, found.hits),
-        (shares.replies, found.replies if shares.replies else []),
-        (shares.wishes, found.wishes + found.facts),
-        (shares.facts, found.facts),
-    ]
     if too_long is not None:
-        selection.cut(too_long, shares.hits / sum([weight for weight, ids in queues if ids]))
-    selection.share(queues)
-    selection.take(standing)
+        selection.cut(too_long, _OF_BEST_HITS)
+    if found.previous:
+        has_topic = topic_words(found.dialogue.questions[0].text) > 2
+        share = _OF_PREVIOUS_WITH_TOPIC if has_topic else _OF_PREVIOUS
+        selection.fill(_in_order_of_recap(selection.read(found.previous)), share)
+    if too_long is not None:
+        selection.fill([too_long.id])
+    _fill_searched(selection, found.searched)
     return selection
 
 
-def _weight_of_previous(found: Candidates, asked: str) -> int:
-    return _OF_PREVIOUS_WITH_TOPIC if found.previous and topic_words(asked) > 2 else _OF_PREVIOUS
+def _fill_searched(selection: _Selection, lists: Searched) -> None:
+    """Fill the room that standing facts have left. Each share is of the room that then remains."""
+    turns = [*lists.entries, *lists.turns, *lists.possible_answers, *lists.related_statements]
+    best = selection.read(lists.hits[:_BEST_HITS])
+    selection.fill([one.id for one in best if _is_relevant(one, turns)], _OF_BEST_HITS)
+    selection.keep_room_for_note()
+    selection.fill(lists.matching)
+    selection.fill(lists.entries, _OF_ENTRIES)
+    selection.fill(lists.facts[:_BEST_FACTS])
+    selection.fill(lists.turns, _OF_ANSWERS if lists.possible_answers else _OF_FEW_TURNS)
+    selection.fill(lists.possible_answers, _OF_ANSWERS)
+    selection.fill(lists.matching_statements, _OF_FEW_TURNS)
+    selection.fill(lists.facts)
+    selection.fill(lists.hit_facts)
+    selection.take(selection.standing)
+    selection.fill(turns)
+    selection.fill(selection.unlearned(lists.statements))
+    selection.note_lacking([*lists.matching, *lists.entries])
+
+
+def _is_relevant(hit: Fact, turns: Sequence[str]) -> bool:
+    return hit.source not in SPEAKERS or hit.id in turns
 
 
 @once_per_fact
@@ -139,30 +151,38 @@ def _cues(fact: Fact) -> int:
 
 
 @once_per_fact
-def _urgency(fact: Fact) -> tuple[int, bool, bool, int, tuple[int, int]]:
-    """Return the key that sorts standing facts: by trust, then by cues, then the oldest first."""
-    cues = _cues(fact)
-    return -fact.trust, not cues & VITAL, not cues & (VITAL | PROFILE), began_us(fact), fact.order
+def _says_ended(fact: Fact) -> bool:
+    return has_cue(str(fact), "ended")
+
+
+def _by_urgency(facts: Iterable[Fact]) -> list[Fact]:
+    """Sort standing facts by trust, then by cues, and otherwise from both ends of their history.
+
+    The first statements of a user are a profile, and the latest are the present state, such as a
+    new medicine. The ailments of past years lie between.
+    """
+    by_age = sorted(facts, key=lambda one: (began_us(one), one.order))
+
+    def urgency(place: int) -> tuple[int, bool, int, int]:
+        fact, newer = by_age[place], len(by_age) - 1 - place
+        cues = _cues(fact)
+        rank = 0 if cues & VITAL else 1 if cues & PROFILE or newer < _NEWEST_MARKS else 2
+        return -fact.trust, _says_ended(fact), rank, min(2 * newer, 2 * place + 1)
+
+    return [by_age[at] for at in sorted(range(len(by_age)), key=urgency)]
 
 
 def _seemingly_standing(facts: Sequence[Fact], found: Candidates) -> list[Fact]:
     """Return the facts whose words suggest a missing mark, unless they were unmarked on purpose."""
-    cued = [one for one in facts if _cues(one) & standing_cues(found)]
-    return sorted([one for one in cued if stored_kind(one.metadata) != ""], key=_urgency)
+    cued = [
+        one for one in facts if _cues(one) & standing_cues(found) and LEARNED not in one.metadata
+    ]
+    return _by_urgency([one for one in cued if stored_kind(one.metadata) != ""])
 
 
 def standing_cues(found: Candidates) -> int:
     """Return the cues that suggest a missing mark: fewer, if the user has marked facts."""
     return VITAL if found.marked else VITAL | PROFILE
-
-
-def shares_for(message: str) -> Shares:
-    """Return the weights for a question about the past, a request, or any other message."""
-    if has_cue(message, "past"):
-        return _FOR_RECALL
-    if has_cue(message, "requests"):
-        return _FOR_OTHERS if has_cue(message, "recalls") else _FOR_REQUEST
-    return _FOR_RECALL if has_cue(message, "recalls") else _FOR_OTHERS
 
 
 def _in_order_of_recap(conversation: Sequence[Fact]) -> list[str]:
@@ -180,11 +200,6 @@ def _equals(fact: Fact) -> list[str]:
 
 
 @once_per_fact
-def _line_tokens(fact: Fact) -> int:
-    return about_tokens(f"- {line_of(fact)}\n")
-
-
-@once_per_fact
 def _wording(fact: Fact) -> Hashable:
     """Return a key that copies share. A replaced or disputed fact says more than its text."""
     if fact.source in SPEAKERS:
@@ -199,7 +214,10 @@ class _Selection:
 
     def __init__(self, found: Candidates, budget_tokens: int) -> None:
         self._found = found
-        self._budget = budget_tokens
+        self._form = Form.SECTIONS if budget_tokens >= LEAST_BUDGET_TOKENS else Form.PLAIN
+        self._line_of = (BRIEF if self._form else FULL).whole
+        self._budget = budget_tokens - (LABEL_TOKENS if self._form else 0)
+        """The tokens for lines."""
         self._ranks = {name: at for at, name in enumerate(found.ids())}
         self._read: dict[str, Fact | None] = {}
         self._holders = Holders(self._fact)
@@ -208,12 +226,12 @@ class _Selection:
         self._said: dict[str, Fact] = {}
         """The facts that the text says, also by an equal one."""
         self._texts: dict[Hashable, Fact] = {}
-        self._cited: set[str] = set()
         self._sizes: dict[str, int] = {}
         self._uncut: dict[str, Fact] = {}
+        self._has_room_for_note = False
         self.tokens = 0
         marked = [one for one in self.read(found.marked) if one.kind == ALWAYS]
-        self.standing = sorted(filter(self.holds, marked), key=_urgency)
+        self.standing = _by_urgency(filter(self.holds, marked))
         """The marked facts that hold, the most urgent first."""
 
     def _fact(self, name: str) -> Fact | None:
@@ -236,13 +254,18 @@ class _Selection:
         return [name for name in self._said if groups.get(name) == groups[fact.id]]
 
     def holds(self, fact: Fact) -> bool:
-        """Return whether nothing replaces a fact."""
+        """Return whether nothing replaces a fact, and its validity has not ended."""
+        if fact.invalid_at_us is not None and fact.invalid_at_us < self._found.now_us:
+            return False
         return not fact.verdicts or (not fact.replaced_by and self._holders.of(fact).id == fact.id)
 
     def best_hit(self) -> Fact | None:
-        """Return the first hit that the conversation lacks."""
-        hits = map(self._fact, self._found.hits)
-        return next((one for one in hits if one is not None and not self._is_present(one)), None)
+        """Return the first hit that the conversation lacks, if that is relevant."""
+        lists = self._found.searched
+        hits = map(self._fact, lists.hits)
+        best = next((one for one in hits if one is not None and not self._is_present(one)), None)
+        is_strong = best is not None and _is_relevant(best, [*lists.turns, *lists.possible_answers])
+        return best if is_strong else None
 
     def lacks_room_for(self, fact: Fact) -> bool:
         """Return whether only the lines of other facts keep a fact out."""
@@ -267,41 +290,57 @@ class _Selection:
             self._uncut[fact.id], self._read[fact.id] = fact, shortened(fact, tokens)
             del self._sizes[fact.id]
 
-    def share(self, queues: Sequence[tuple[float, Sequence[str]]]) -> None:
-        """Take facts from the queue that has used least of its share, until all are empty."""
-        waiting = [_Queue(at, *queue) for at, queue in enumerate(queues)]
-        waiting = [*filter(self._advance, waiting)]
-        while waiting:
-            queue, before = min(waiting, key=_Queue.turn), self.tokens
-            self.take([queue.head])
-            queue.used += self.tokens - before
-            # A text that no longer fits must not hold up its queue.
-            room = self._budget - self.tokens
-            waiting = [
-                one
-                for one in waiting
-                if (one is not queue and one.head_tokens <= room) or self._advance(one)
-            ]
-
-    def _advance(self, queue: _Queue) -> bool:
-        """Make the next candidate that fits the head of a queue; return whether there is one."""
-        room, texts, read = self._budget - self.tokens, self._found.texts, self._read
-        # Most candidates fail by their bare texts, which spares reading them.
-        longest = 4 * (room + _ORIGIN_TOKENS) - _SHORTEST_NOTES
-        while queue.ids:
-            name = queue.ids.popleft()
-            if name in self._said or (name not in read and len(texts.get(name, "")) > longest):
+    def fill(self, ids: Iterable[str], share: float = 1) -> None:
+        """Take the candidates that fit into a share of the remaining room."""
+        limit, texts = self.tokens + int((self._budget - self.tokens) * share), self._found.texts
+        for name in ids:
+            # Most candidates fail by their bare texts, which spares reading them.
+            longest = 4 * (limit - self.tokens) - _SHORTEST_NOTES
+            if name in self._said or (
+                name not in self._read and len(texts.get(name, "")) > longest
+            ):
                 continue
-            if (fact := self._fact(name)) is not None and (size := self._size(fact)) <= room:
-                queue.head, queue.head_tokens = fact, size
-                return True
-        return False
+            if (fact := self._fact(name)) is not None and not self._is_told_by_facts(fact):
+                self.take((fact,), limit)
+
+    def unlearned(self, ids: Iterable[str]) -> Iterator[str]:
+        """Yield the turns that no extractor has read, while a short line would fit."""
+        for name in ids:
+            if self._budget - self.tokens < _SHORTEST_TURN_TOKENS:
+                return
+            if (turn := self._fact(name)) is not None and LEARNED not in turn.metadata:
+                yield name
+
+    def keep_room_for_note(self) -> None:
+        """Set the tokens aside that the note on lacking facts takes, if they are left."""
+        self._has_room_for_note = (
+            bool(self._form) and self.tokens + INCOMPLETE_TOKENS <= self._budget
+        )
+        self._budget -= INCOMPLETE_TOKENS * self._has_room_for_note
+
+    def note_lacking(self, ids: Sequence[str]) -> None:
+        """Let the text say so if some facts did not fit."""
+        lacking = (name for name in ids if name not in self._said)
+        if self._has_room_for_note and any(map(self._lacks_only_room, lacking)):
+            self._form = Form.INCOMPLETE
+
+    def _lacks_only_room(self, name: str) -> bool:
+        fact = self._fact(name)
+        return fact is not None and self._left_out(fact).reason == BUDGET
+
+    def _is_told_by_facts(self, turn: Fact) -> bool:
+        """Return whether all facts of a turn have lines, and the turn is no longer than they."""
+        if turn.source != USER_TURN or turn.verdicts:
+            return False
+        learned = listed_in(turn.metadata.get(LEARNED), "facts")
+        if not (learned and all(map(self._said.__contains__, learned))):
+            return False
+        return len(str(turn)) <= sum([len(str(self._said[one])) for one in learned])
 
     def _size(self, fact: Fact) -> int:
         if (size := self._sizes.get(fact.id)) is None:
-            size = self._sizes[fact.id] = _line_tokens(fact)
-        is_quoted = fact.id in self._cited and fact.source in SPEAKERS and not fact.verdicts
-        return size - _ORIGIN_TOKENS * is_quoted
+            size = self._sizes[fact.id] = tokens_of(quarters_in(self._line_of(fact)) + 1)
+        return size
 
     def _group(self, fact: Fact) -> list[Fact]:
         """Return a fact with its replacements and rivals, as far as the selection lacks them."""
@@ -327,7 +366,6 @@ class _Selection:
         at = self._taken.index(holder) if holder in self._taken else len(self._taken)
         self._taken.insert(at, fact.id)
         self._said[fact.id] = fact
-        self._cited.update([one.removeprefix(CITATION_PREFIX) for one in fact.evidence])
         self._texts[_wording(self._uncut.get(fact.id, fact))] = fact
 
     def _is_present(self, fact: Fact) -> bool:
@@ -378,10 +416,10 @@ class _Selection:
         """Return the text of the selection; if no line fits, the beginning of the best fact."""
         found, facts = self._found, self.read(self._taken)
         if not facts:
-            best = self.standing[:1] or self.read(found.hits[:1])
+            best = self.standing[:1] or [*filter(None, [self.best_hit()])]
             facts = [one for one in best if self.holds(one) and not self._needless(one)]
         notes = Recalled([], found.context, 0, "", found.degraded)
-        prompt = assembled_from(facts, notes, self._budget)
+        prompt = assembled_from(facts, notes, self._budget, form=self._form)
         offered = {one.id for one in facts}
         left_out = [*prompt.left_out, *self._others(offered)]
         lacking = {one.id for one in left_out if one.reason == BUDGET}
@@ -399,18 +437,3 @@ class _Selection:
 
     def _own(self, facts: Iterable[Fact]) -> list[Fact]:
         return [own_copy(self._uncut.get(one.id, one), self._found.context) for one in facts]
-
-
-class _Queue:
-    """The candidates that wait for a share of the budget, and the tokens that it has used."""
-
-    head: Fact
-
-    def __init__(self, number: int, weight: float, ids: Sequence[str]) -> None:
-        self._number, self._weight = number, weight
-        self.ids = deque(ids)
-        self.used = self.head_tokens = 0
-
-    def turn(self) -> tuple[float, int]:
-        """Return the key by which the next queue is chosen."""
-        return (self.used + self.head_tokens / 2) / self._weight, self._number

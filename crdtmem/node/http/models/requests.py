@@ -263,10 +263,21 @@ class Basis(Body):
         description="By the id of each outdated turn, the `fact_id` of its verdicts whose `judge` "
         "is `evidence`; an empty text for a fact that the filter excluded.",
     )
+    parts: dict[str, str] = Field(
+        {}, description="By the id of each later part of a long message, its metadata `_part`."
+    )
+    form: int = Field(
+        0,
+        ge=0,
+        le=2,
+        description="1 for a text of `prompt` with sections, 2 if that says it is incomplete.",
+    )
 
     def header(self) -> dict[str, Any]:
         """Return the header that ``Stream.publish`` makes; raises ``InvalidToken``."""
-        more = self.model_dump(include={"events", "outdated"}, exclude_defaults=True)
+        more = self.model_dump(
+            include={"events", "outdated", "parts", "form"}, exclude_defaults=True
+        )
         return {"context": str(Context.parse(self.context)), "facts": self.facts, **more}
 
 

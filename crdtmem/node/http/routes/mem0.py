@@ -25,7 +25,7 @@ from aiohttp import web
 
 from crdtmem.api.facts import Facts, Remembered, missing
 from crdtmem.api.facts.fact import Fact
-from crdtmem.api.facts.messages import ASSISTANT, USER, Message, dated, sent_us, time_us
+from crdtmem.api.facts.messages import ASSISTANT, USER, Message, dated, sent_at, time_us
 from crdtmem.api.facts.other_layout import note_on_other_layout
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.facts.spread import SpreadFacts
@@ -362,8 +362,9 @@ async def _add(exchange: HttpExchange) -> web.StreamResponse:
     if body.timestamp is not None:
         said["valid_at"] = moment_of(body.timestamp)
     messages = [
-        Message(one.role, one.text, at_us=sent_us(one) or time_us(said.get("valid_at")))
+        Message(one.role, one.text, "", at_us or time_us(said.get("valid_at")), offset_minutes)
         for one in body.messages
+        for at_us, offset_minutes in [sent_at(one)]
     ]
     for message in messages:
         if message.role != "system":

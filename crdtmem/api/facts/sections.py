@@ -1,0 +1,59 @@
+"""Words the facts and turns that were chosen for an agent's prompt, in labelled sections.
+
+Standing facts come first, then other facts, then turns. An empty section has no label. No stored
+text can pass for a label, since each stands on one line that begins with a dash.
+
+Invariant: the text is a pure function of the chosen facts in their order, and of its ``Form``. So
+the audit words it again from the event of an answer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from enum import IntEnum
+from typing import Final
+
+from crdtmem.api.facts.kinds import ALWAYS
+from crdtmem.api.facts.lines import Line
+from crdtmem.api.facts.tokens import about_tokens
+from crdtmem.crdt.turns import SPEAKERS
+
+STANDING: Final = "Standing facts:"
+FACTS: Final = "Facts, the most relevant first:"
+TURNS: Final = "Earlier messages:"
+INCOMPLETE: Final = "This list is incomplete: more memories match than fit. A search finds them."
+
+LABEL_TOKENS: Final = about_tokens(f"{STANDING}\n{FACTS}\n{TURNS}\n")
+INCOMPLETE_TOKENS: Final = about_tokens(f"{INCOMPLETE}\n")
+LEAST_BUDGET_TOKENS: Final = 150
+"""A smaller budget has no room for labels, and gets the plain list of ``Facts.assemble``."""
+
+
+class Form(IntEnum):
+    """How the text of a prompt is laid out. Events store these numbers."""
+
+    PLAIN = 0
+    SECTIONS = 1
+    INCOMPLETE = 2
+    """Sections, with the note that matching facts did not fit."""
+
+
+def form_of(text: object) -> Form:
+    """Return the form of a prompt's text, whichever version has built it."""
+    if not (isinstance(text, str) and text.startswith((STANDING, FACTS, TURNS))):
+        return Form.PLAIN
+    return Form.INCOMPLETE if f"\n{INCOMPLETE}" in text else Form.SECTIONS
+
+
+def section_of(line: Line) -> int:
+    """Return the number of a line's section, by which lines are sorted."""
+    return 2 if line.fact.source in SPEAKERS else int(line.fact.kind != ALWAYS)
+
+
+def text_of(lines: Iterable[Line], form: Form) -> str:
+    """Return the text of some lines in a form with sections."""
+    sections: tuple[list[str], ...] = [STANDING], [FACTS], [TURNS]
+    for line in lines:
+        sections[section_of(line)].append(line.text)
+    shown = [text for section in sections if len(section) > 1 for text in section]
+    return "\n".join([*shown, INCOMPLETE] if shown and form is Form.INCOMPLETE else shown)
