@@ -40,23 +40,27 @@ conversation: circumstances, people, plans, events, preferences and standing wis
 - Take facts only from the new message. "before" merely explains it, and "known" is no source.
 - If the user chooses or accepts something from "before", such as "the first one", name it in full.
 - Greetings, thanks, questions and small talk have no facts. Nor have role-play, fiction, jokes, \
-suppositions, or pasted and quoted text by someone else, even if they say "I".
+suppositions, or what someone else says of themselves in pasted or quoted text, even with "I". \
+But list what such a text says of the user, such as a note from their doctor.
 - Write one claim in each fact, so that each can end alone: two allergies are two facts.
 - "quote": the words of the new message that state the fact, copied exactly.
 - "text": one short sentence that stands alone, in the language of the message. Call the speaker \
 "the user", in that language. Turn "yesterday" or "next May" into dates, counted from "today".
-- "kind": "always" for the few facts that matter whatever the topic: who the user is, present \
-health and safety, how every answer should be. "wish" for a preference or instruction on some \
+- "kind": "always" for the few facts that matter whatever the topic: who the user is, the \
+present health and safety of the user and of those in their care, how every answer should be. \
+"wish" for a preference or instruction on some \
 topic. "over" for a fact that only says that a state has ended, such as a recovery. "" for all \
 else, which is most facts.
 - "until": for a state that passes by itself, such as a cold, a trip or a course of pills, its \
-last day as YYYY-MM-DD. If the user names none, estimate it generously. "" for all else.
+last day as YYYY-MM-DD. If that is uncertain, as with a due date, name a generously late day. \
+"" for all else.
 - "replaces": numbers of known facts that no longer hold, because this has changed or because the \
 user corrects them, as after a typo. If such a fact has several claims, also list each claim that \
 still holds as a fact of its own, with the same quote and its own kind.
 - "contradicts": numbers of known facts that cannot be true as well, although the user mentions \
 neither a change nor a mistake.
-- "repeats": numbers of known facts that say the same.
+- "repeats": numbers of known facts that say the same. Leave out a fact that only says less \
+than a known one.
 An addition replaces nothing, and neither does an exception for one occasion. If in doubt, leave \
 these lists empty.
 

@@ -11,6 +11,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
+from datetime import date
 from typing import Any, Final
 
 from crdtmem.api.facts import Fact, Facts
@@ -24,6 +25,7 @@ from crdtmem.crdt.fact_ids import citation, normalised
 from crdtmem.crdt.text.timestamps import microseconds
 from crdtmem.crdt.turns import LEARNED, MESSAGE, PART, RESENT, learned_key, text_digest
 from crdtmem.crdt.verdicts import CONFLICTS, REPLACED_BY, REPLACES, SAME, VERDICTS
+from crdtmem.errors import InvalidValue
 from crdtmem.learning.extractor import Answers, Extractor, NewFact
 from crdtmem.replica.transaction import Operation, Options
 
@@ -112,9 +114,7 @@ class TurnWrites:
             return [*names, *[fact.id for fact in self.added if fact.text in names]]
 
         relations = ids(new.replaces), ids(new.contradicts), ids(new.repeats)
-        # An extractor may return its own class, with only the fields that were released first.
-        ending = getattr(new, "until", None), getattr(new, "is_over", False)
-        return NewFact(new.text, *relations, new.kind, *ending)
+        return NewFact(new.text, *relations, new.kind, _until(new), getattr(new, "is_over", False))
 
     async def _kind_of(
         self, new: NewFact, known: Sequence[Fact], verdicts: Sequence[ListedVerdict]
@@ -201,6 +201,16 @@ class TurnWrites:
         return self._facts._operation(fact_id, "write", changes, options=options)
 
 
+def _until(new: NewFact) -> date | None:
+    """Return a fact's last day. An extractor may return a class of its own without that field."""
+    until = getattr(new, "until", None)
+    if not isinstance(until, date | None):
+        raise InvalidValue(
+            f"until of a NewFact must be a date, not {until!r:.40}", hint="pass a datetime.date"
+        )
+    return until
+
+
 def linked_repetitions(repeated: Sequence[Fact]) -> list[Fact]:
     """Return the most trusted and newest facts of each text, and of each of ``same_groups``.
 
@@ -221,7 +231,8 @@ def verdicts_of(
 ) -> list[ListedVerdict]:
     """Return one verdict for each known fact that a new one names: the one that hides least.
 
-    A fact is replaced together with its repetitions, of which a model may name only the first.
+    A fact is replaced together with its repetitions, of which a model may name only the first. A
+    state with an end repeats nothing: the cold of March must not stand for the cold of May.
     """
     verdicts, named = [], {*new.repeats} - {*new.contradicts, *new.replaces}
     repeated = {one.id for one in linked_repetitions([one for one in known if one.id in named])}
@@ -232,7 +243,7 @@ def verdicts_of(
             relation = CONFLICTS
         elif groups.get(other.id) in replaced and other.id not in named:
             relation = REPLACES if began_us(other) <= began_us(turn) else CONFLICTS
-        elif other.id in repeated:
+        elif other.id in repeated and other.invalid_at_us is None and not _until(new):
             relation = SAME
         else:
             continue

@@ -82,6 +82,10 @@ _CUES_KNOWN: Final = 128
 _STANDING_STATEMENTS: Final = 12
 _WORDS_OF_NOTES: Final = 3
 _SPARE_CANDIDATES: Final = 10
+_BRINGING_HITS, _MOST_LEARNED = 6, 3
+_FIRST_ENTRIES: Final = 4
+_LIKE_ENTRY: Final = 450_000
+"""The cosine from which a text has the form of an entry, with the default model."""
 _CROWDED_ROUNDS: Final = 3
 _TEXTS_AT_ONCE: Final = 900
 
@@ -305,14 +309,42 @@ class _Ranker:
             if aim is Aim.ANSWER and match.sought.wishes and not match.sought.tense:
                 aim = Aim.REQUEST
             count = self._count(found, weight, TOKENS_PER_FACT)
-            nearest = self._nearest(match, of_facts[at], count, aim)
+            own, others = of_facts[at], of_said[at]
+            if aim is Aim.SUM:
+                own, others = self._like_entries(match, own, others)
+            nearest = self._nearest(match, own, count, aim)
             if weight > MINOR:
-                hits = self._hits(found, match, weight)
+                hits = self._hits(found, match, weight, aim)
                 if aim is not Aim.SUM:
                     count = self._count(found, weight, TOKENS_PER_STATEMENT)
-                statements = self._nearest(match, of_said[at], count, aim)
+                statements = self._nearest(match, others, count, aim)
             results.append(Found(weight, aim, hits, nearest, statements))
         found.searched = searched(results, self._wanted.reranked)
+
+    def _like_entries(self, match: Matches, *groups: _OwnScores) -> list[_OwnScores]:
+        """Raise the texts that resemble the best entries of a sum, which have a number.
+
+        "Paid 12 for the ferry" is far from "What have I spent on transport?", but near to "Paid 30
+        for a taxi". Such a text counts as at least half as near to the question as to that entry.
+        """
+        vectors, own = (
+            self._index.vectors,
+            next((one for one in groups if len(one.rows)), groups[0]),
+        )
+        best = ranked(own.rows, self._likeness(own), self._catalogue.dots, 3 * _FIRST_ENTRIES)
+        is_entry = matching(own.lexical[best], own.semantic[best], match.sought, match.floor)
+        entries = own.rows[best][is_entry & (self._cues(own.rows[best]) & NUMBER != 0)]
+        rows = [
+            row for row in map(vectors.row, entries[:_FIRST_ENTRIES].tolist()) if row is not None
+        ]
+        if not (rows and match.has_vector):
+            return [*groups]
+        raised = []
+        for one in groups:
+            alike = match.standardised(vectors.cosines_of_all(one.rows, np.array(rows)).max(axis=0))
+            least = np.where(alike >= _LIKE_ENTRY * match.scale, alike // 2, one.semantic)
+            raised.append(one._replace(semantic=np.maximum(one.semantic, least)))
+        return raised
 
     def _statements(self) -> Slots:
         """Return the user's turns without a fact. A learned fact has the time of its turn."""
@@ -333,7 +365,7 @@ class _Ranker:
         near = near[self._catalogue.marks[near] & (cues.ASKS | cues.STATEMENT) == cues.STATEMENT]
         return self._ids(np.concatenate([seeming, near[self._cues(near) & VITAL != 0]]))
 
-    def _hits(self, found: Candidates, match: Matches, weight: float) -> list[ScoredHit]:
+    def _hits(self, found: Candidates, match: Matches, weight: float, aim: Aim) -> list[ScoredHit]:
         """Return the best facts and turns as ``recall`` scores them, and note trusted answers."""
         count, weights = self._count(found, weight, TOKENS_PER_HIT), self._weights
         if len(self._own) <= _ALL_SCORED:
@@ -341,7 +373,7 @@ class _Ranker:
         else:
             pool = match.pool(self._is_own, count, weights)
         parts, scores = self._index.scored(match, pool, weights)
-        if not match.sought.wishes:
+        if aim is not Aim.REQUEST:
             is_short = self._index.texts.lengths(pool.found.slots) <= SHORT_REPLY_WORDS
             scores = scores - np.minimum(parts[MANNER], 0) * is_short
         found.trusted += self._trusted(match, pool, scores, weight >= MAJOR)
@@ -350,7 +382,20 @@ class _Ranker:
         best = self._uncrowded(pool, scores, is_found, count)
         slots = pool.found.slots[best]
         columns = self._noted(slots), (scores[best] / ONE).tolist(), self._is_turn(slots).tolist()
-        return [*map(tuple.__new__, repeat(ScoredHit), zip(*columns, strict=True))]
+        hits: list[ScoredHit] = [*map(tuple.__new__, repeat(ScoredHit), zip(*columns, strict=True))]
+        return self._with_learned(hits, slots)
+
+    def _with_learned(self, hits: list[ScoredHit], slots: Slots) -> list[ScoredHit]:
+        """Let the user's best turns bring their facts, which may be in other words than these."""
+        since_us, best = self._catalogue.since_us, slots[:_BRINGING_HITS]
+        (said,) = (self._is_turn(best) & ~self._is_reply[best]).nonzero()
+        is_learned = since_us[best[said], None] == since_us[self._facts]
+        for at, row in reversed([*zip(said.tolist(), is_learned, strict=True)]):
+            # More facts have one time only if a whole conversation was stored with it.
+            if 0 < len(facts := self._facts[row]) <= _MOST_LEARNED:
+                ids = self._noted(latest(facts, self._catalogue, _MOST_LEARNED))
+                hits[at + 1 : at + 1] = [ScoredHit(one, hits[at].score, False) for one in ids]
+        return hits
 
     def _nearest(self, match: Matches, own: _OwnScores, count: int, aim: Aim) -> list[ScoredText]:
         """Return the texts that are most like a question, counting the lead of wishes."""

@@ -208,6 +208,13 @@ def test_passing_state_gets_its_end_and_an_odd_end_never_costs_the_fact(user, un
     assert f"- The user has a cold. {shown}" in user.prompt("Did I have a cold?")
 
 
+def test_second_cold_is_not_hidden_as_a_repetition_of_one_that_has_passed(user):
+    cold = {"text": "The user has a cold.", "until": "2026-03-20"}
+    user.says("I have a cold.", cold, created_at="2026-03-06T12:00:00Z")
+    user.says("Sneezing again.", {"text": "The user has got a cold.", "repeats": "cold"})
+    assert "has got a cold" in user.prompt("The user has a cold?")
+
+
 def test_questions_about_one_user_begin_alike_up_to_the_last_marked_fact(user):
     marked = [f"The user is allergic to {one}." for one in ("cats", "nuts", "wool")]
     user.says("My allergies.", *[{"text": one, "kind": "always"} for one in marked])

@@ -31,7 +31,7 @@ def test_every_part_of_a_score_is_explained() -> None:
 def test_prompt_prints_memories_of_one_user(run: Run, ask: Run, node: NodeProcess) -> None:
     run("facts", "add", "prompted", "Eve cannot eat nuts.", "--user", "eve", "--node", node.url)
     asked = ("prompt", "prompted", "Order a meal.", "Yes, please.", "--user")
-    assert ask(*asked, "eve").out.startswith("- Eve cannot eat nuts. (")
+    assert ask(*asked, "eve").out.splitlines()[1].startswith("- Eve cannot eat nuts. (")
     assert ask(*asked, "bob", "--json").json["text"] == ""
 
 

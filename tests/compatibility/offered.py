@@ -83,7 +83,8 @@ Finding: earlier finder side {" ".join(one[6:] for one in RELEASED if one.starts
 Team: by_record half_life_ms
 Memories: index_in silent_regions tagged withdrawn
 Message Turn
-Message: at_us id role text
+Message: at_us id offset_minutes role text
+NewFact: is_over until
 Proposal: weak
 Remembered: linked
 Turn: __aenter__ __enter__ aaccept abandon acall_tool accept afinish anote_tool_result arecall began

@@ -45,7 +45,7 @@ from crdtmem.api.facts.lines import line_of as line_of
 from crdtmem.api.facts.outdated_turns import BY_EVIDENCE, changes_of
 from crdtmem.api.facts.quoting import quoted_name, quoted_text
 from crdtmem.api.facts.repetitions import same_groups
-from crdtmem.api.facts.sections import Form, section_of, text_of
+from crdtmem.api.facts.sections import Form, place_of, text_of
 from crdtmem.api.facts.tokens import about_tokens, quarters_in, tokens_of
 from crdtmem.api.facts.trusted_answers import trusted_answers
 from crdtmem.api.taken_back import without_undone
@@ -405,7 +405,7 @@ class _Draft:
     def lines(self) -> list[Line]:
         """Return the lines in their order."""
         lines = [self._lines[name] for name in self._order if name in self._lines]
-        return sorted(lines, key=section_of) if self._form else lines
+        return sorted(lines, key=place_of) if self._form else lines
 
     def text(self, lines: Sequence[Line]) -> str:
         """Return the text of ``lines``, and of the events."""

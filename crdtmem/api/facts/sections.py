@@ -1,7 +1,8 @@
 """Words the facts and turns that were chosen for an agent's prompt, in labelled sections.
 
-Standing facts come first, then other facts, then turns. An empty section has no label. No stored
-text can pass for a label, since each stands on one line that begins with a dash.
+Standing facts come first, then other facts, then turns in the order in which they were said. An
+empty section has no label. No stored text can pass for a label, since each stands on one line that
+begins with a dash.
 
 Invariant: the text is a pure function of the chosen facts in their order, and of its ``Form``. So
 the audit words it again from the event of an answer.
@@ -13,13 +14,14 @@ from collections.abc import Iterable
 from enum import IntEnum
 from typing import Final
 
+from crdtmem.api.facts.fact import began_us
 from crdtmem.api.facts.kinds import ALWAYS
 from crdtmem.api.facts.lines import Line
 from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.crdt.turns import SPEAKERS
 
 STANDING: Final = "Standing facts:"
-FACTS: Final = "Facts, the most relevant first:"
+FACTS: Final = "Possibly relevant facts:"
 TURNS: Final = "Earlier messages:"
 INCOMPLETE: Final = "This list is incomplete: more memories match than fit. A search finds them."
 
@@ -45,15 +47,16 @@ def form_of(text: object) -> Form:
     return Form.INCOMPLETE if f"\n{INCOMPLETE}" in text else Form.SECTIONS
 
 
-def section_of(line: Line) -> int:
-    """Return the number of a line's section, by which lines are sorted."""
-    return 2 if line.fact.source in SPEAKERS else int(line.fact.kind != ALWAYS)
+def place_of(line: Line) -> tuple[int, ...]:
+    """Return the key by which lines are sorted; it begins with the number of the section."""
+    fact = line.fact
+    return (2, began_us(fact), *fact.order) if fact.source in SPEAKERS else (fact.kind != ALWAYS,)
 
 
 def text_of(lines: Iterable[Line], form: Form) -> str:
     """Return the text of some lines in a form with sections."""
     sections: tuple[list[str], ...] = [STANDING], [FACTS], [TURNS]
     for line in lines:
-        sections[section_of(line)].append(line.text)
+        sections[place_of(line)[0]].append(line.text)
     shown = [text for section in sections if len(section) > 1 for text in section]
     return "\n".join([*shown, INCOMPLETE] if shown and form is Form.INCOMPLETE else shown)

@@ -39,7 +39,7 @@ def learn_from_a_turn(step: Step) -> None:
         assert agent.wait_for_learning()
         step.cluster.settle()
         memories = agent.of(step.user).before(f"Is it {town}?", store=False)
-    assert f"- {learned} (extractor, " in memories.text, memories
+    assert f"facts:\n- {learned} (20" in memories.text, memories
     facts = MEMORY.space(*CHATS).facts.of(user=step.user, session=talk)
     (hit,) = step.read(facts.recall(town)).hits
     step.expect((str(hit.fact), [*map(str, hit.turns)]), (learned, [told]))

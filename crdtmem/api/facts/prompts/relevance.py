@@ -26,7 +26,7 @@ OF_GUESS: Final = 0.6
 """The share of that lead for a fact that only reads like a wish."""
 NUMBER_LEAD: Final = 0.2
 """What a text with a number gains for a sum."""
-SHORT_REPLY_WORDS: Final = 80
+SHORT_REPLY_WORDS: Final = 120
 """Recall halves a reply for being wordy. A reply up to this length counts like any turn."""
 
 _STRONG, _STRONG_OF_BEST = 0.85, 0.5
@@ -110,7 +110,7 @@ def _lists_for(found: Found) -> Searched:
     least = -inf if aim is Aim.SUM else top * _MATCHING_OF_BEST
     least_said = max([top, *[one.score for one in statements]]) * _MATCHING_OF_BEST
     best, turns = hits[0].score, [one for one in hits if one.is_turn]
-    strong = max(best * (_MATCHING_OF_BEST if aim is Aim.SUM else _STRONG_OF_BEST), _STRONG)
+    strong = max(best * _STRONG_OF_BEST, _STRONG)
     possible = max(best * _POSSIBLE_OF_BEST, _POSSIBLE) if aim is Aim.ANSWER else inf
     numbered = statements if aim is Aim.SUM else ()
     return Searched(

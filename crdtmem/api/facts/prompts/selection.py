@@ -129,7 +129,7 @@ def _fill_searched(selection: _Selection, lists: Searched) -> None:
     selection.keep_room_for_note()
     selection.fill(lists.matching)
     selection.fill(lists.entries, _OF_ENTRIES)
-    selection.fill(lists.facts[:_BEST_FACTS])
+    selection.fill([*lists.facts[:_BEST_FACTS], *lists.hit_facts[:_BEST_HITS]])
     selection.fill(lists.turns, _OF_ANSWERS if lists.possible_answers else _OF_FEW_TURNS)
     selection.fill(lists.possible_answers, _OF_ANSWERS)
     selection.fill(lists.matching_statements, _OF_FEW_TURNS)
@@ -352,6 +352,8 @@ class _Selection:
             return []
         if not fact.verdicts:
             return [fact]
+        if (fuller := self._fuller(fact)) is not None:
+            return self._group(fuller)
         holder = self._holders.of(fact)
         # A replaced fact that is the better hit answers a question about the past.
         names = [holder.id, *([fact.id] if self._ranks[fact.id] < self._ranks[holder.id] else [])]
@@ -359,6 +361,15 @@ class _Selection:
         rivals = sorted(self.read(holder.rivals), key=lambda one: -one.trust)
         names += [one.id for one in rivals[:1] if one.trust >= holder.trust]
         return self.read([name for name in dict.fromkeys(names) if name not in self._said])
+
+    def _fuller(self, fact: Fact) -> Fact | None:
+        """Return a longer fact that is the same: "has type 1 diabetes" for "has diabetes"."""
+        if not self.holds(fact):
+            return None
+        equals = [one for one in self.read(_equals(fact)) if one.trust >= fact.trust]
+        longer = [one for one in equals if len(str(one)) > len(str(fact)) and self.holds(one)]
+        usable = [one for one in longer if one.kind == fact.kind and not self._needless(one)]
+        return max(usable, key=lambda one: len(str(one)), default=None)
 
     def _add(self, fact: Fact) -> None:
         holder = self._holders.of(fact).id if fact.verdicts else fact.id

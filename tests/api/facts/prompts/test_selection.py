@@ -285,3 +285,21 @@ def test_marked_fact_loses_its_room_when_its_validity_ends_and_is_still_found(me
     assert ("cold" in prompt.text, "pregnant" in prompt.text) == (False, True)
     assert prompt.standing_left_out == 0
     assert "a cold. (agent, 2020-01-01, until 2020-01-09)" in prompt_of(memory, "Had a cold?").text
+
+
+def test_vaguer_repetition_does_not_displace_the_detailed_fact(memory):
+    texts = "The user has type 1 diabetes and a pump.", "The user has diabetes."
+    old, new = (alice(memory).add(text, kind="always") for text in texts)
+    alice(memory).relate(new.id, "same", old.id)
+    prompt = prompt_of(memory, HOTEL)
+    assert ([*map(str, prompt.facts)], prompt.standing_left_out) == ([texts[0]], 0)
+
+
+@pytest.mark.parametrize("memory", ["columns"], indirect=True)
+def test_matching_turn_brings_its_fact_in_other_words(memory):
+    facts, said_at = alice(memory, session="may"), "2026-03-01T10:00:00Z"
+    facts.add("Put the groceries on it.", source=USER_TURN, valid_at=said_at)
+    alice(memory).add("Has an Amex.", valid_at=said_at)
+    for n in range(40):
+        alice(memory).add(f"The user bought vegetables and bread at shop {n}.")
+    assert "Amex" in prompt_of(memory, "Order the groceries.").text
