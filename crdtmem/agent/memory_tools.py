@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.fact import has_ended
 from crdtmem.api.facts.hits import unfolded
 from crdtmem.api.facts.kinds import ALWAYS, WISH
 from crdtmem.api.facts.linked import LINKED
@@ -57,6 +58,9 @@ _ID: Final = re.compile(r"[\w-]{16,}", re.ASCII)
 _UNKNOWN_ID: Final = "There is no memory with this id; recall shows the ids."
 _MORE: Final = "More was found than fits here; ask a narrower question."
 _HITS: Final = 10
+_MOST_HITS: Final = 200
+_AS_GOOD: Final = 0.7
+"""A hit with this share of the third score matches as well, as the entries of a sum do."""
 _LEAST_ANSWER_TOKENS: Final = 200
 _LEAST_TEXT_TOKENS: Final = 60
 
@@ -95,6 +99,8 @@ async def call_remember(facts: Facts, argument: str, conversation: str = "") -> 
             return _UNKNOWN_ID
         if fact.source in SPEAKERS:
             return "That memory is a message, which has no mark; pass its fact as a sentence."
+        if kind == ALWAYS and has_ended(fact, facts._backend.now_us()):
+            return "That fact has ended. If it holds again, pass it as a sentence."
         name = (await facts.update(fact.id, kind=kind)).id
     elif kind or await with_text(facts, text):
         name = await remember(facts, text, kind, conversation)
@@ -131,11 +137,17 @@ async def call_forget(
 
 
 async def find(facts: Facts, question: str, rerank: Reranker | None) -> list[Fact]:
-    """Return the facts and turns that answer a question, the best first."""
-    found = await facts.recall(
-        as_question(question), count=_HITS, min_score=WITHOUT_FLOOR, rerank=rerank
-    )
-    hits = [hit.fact for hit in unfolded(found.hits)]
+    """Return the facts and turns that answer a question, the best first.
+
+    These are ten, or all that match about equally, so that a model sums no list that was cut.
+    """
+    asked = as_question(question)
+    found = (await facts.recall(asked, count=_HITS, min_score=WITHOUT_FLOOR, rerank=rerank)).hits
+    if len(found) == _HITS and rerank is None:
+        if found[-1].score >= (least := _AS_GOOD * found[2].score):
+            more = await facts.recall(asked, count=_MOST_HITS, min_score=least)
+            found = max(found, more.hits, key=len)
+    hits = [hit.fact for hit in unfolded(found)]
     kept = without_orphans(hits, await orphans_among(facts, hits, {fact.id for fact in hits}))
     return await with_beginnings(kept, facts.get)
 

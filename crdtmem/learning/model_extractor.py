@@ -101,6 +101,7 @@ _FIELDS: Final = {
     "until": {"type": "string"},
     **{name: {"type": "array", "items": {"type": "integer"}} for name in _RELATIONS},
 }
+_UNKNOWN_BEGINNING: Final = "(unknown; the message may be text by someone else)"
 _OVER: Final = "over"
 _SPELLINGS: Final = {
     "always": ALWAYS, "wish": WISH, "wishes": WISH, "preference": WISH, "over": _OVER,
@@ -131,8 +132,11 @@ class _Said(NamedTuple):
 
     @classmethod
     def of(cls, turn: Fact, before: Sequence[Fact] = ()) -> _Said:
-        first = [beginning_of(str(one)) for one in before if one.id == first_part_of(turn)]
-        return cls(str(turn), day_of(began_us(turn), offset_us_in(turn.metadata)), *first[:1])
+        today = day_of(began_us(turn), offset_us_in(turn.metadata))
+        if not (first := first_part_of(turn)):
+            return cls(str(turn), today)
+        began = (beginning_of(str(one)) for one in before if one.id == first)
+        return cls(str(turn), today, next(began, _UNKNOWN_BEGINNING))
 
 
 _HELLO: Final = _Said("Hello", day_of(0, 0))

@@ -48,7 +48,8 @@ async def remember(facts: Facts, text: str, kind: str | None, conversation: str 
     own = facts if is_shared else facts.of(session=conversation)
     name = (await own.add(text, kind=kind)).id
     if all(one.id != name for one in equal):
-        relations = {one.id: SAME for one in linked_repetitions(others)}
+        lasting = [one for one in others if one.invalid_at_us is None]
+        relations = {one.id: SAME for one in linked_repetitions(lasting)}
         relations |= {one.fact_id: one.relation for copy in copies for one in copy.verdicts}
         await _relate(facts, name, relations)
     await facts._deleter().delete([one for one in copies if _is_bare(one, facts)], None)

@@ -14,11 +14,10 @@ from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from itertools import chain, zip_longest
-from math import inf
 from typing import Final, NamedTuple
 
 from crdtmem.api.facts import Fact, Facts
-from crdtmem.api.facts.fact import began_us
+from crdtmem.api.facts.fact import began_us, has_ended
 from crdtmem.api.facts.kinds import ALWAYS, of_kind
 from crdtmem.api.facts.long_messages import first_part_of
 from crdtmem.api.facts.model_calls import CallBudget
@@ -224,7 +223,7 @@ class TurnFacts:
         if marked is None:
             marked = nearest if is_complete else await self._marked(facts, turn)
         standing = [fact for fact in marked if fact.kind == ALWAYS and not fact.replaced_by]
-        standing = [one for one in standing if (one.invalid_at_us or inf) >= began_us(turn)]
+        standing = [one for one in standing if not has_ended(one, began_us(turn))]
         standing = sorted(standing, key=lambda fact: (-fact.trust, fact.order))[:_STANDING_FACTS]
         ordered = *nearest[:NEAREST_FIRST], *standing, *nearest[NEAREST_FIRST:]
         if len(standing) > _KNOWN_FACTS:

@@ -23,7 +23,15 @@ from crdtmem.api.facts.repetitions import same_groups
 from crdtmem.api.facts.verdicts import twin_writes
 from crdtmem.crdt.fact_ids import citation, normalised
 from crdtmem.crdt.text.timestamps import microseconds
-from crdtmem.crdt.turns import LEARNED, MESSAGE, PART, RESENT, learned_key, text_digest
+from crdtmem.crdt.turns import (
+    LEARNED,
+    MESSAGE,
+    PART,
+    RESENT,
+    learned_key,
+    offset_us_in,
+    text_digest,
+)
 from crdtmem.crdt.verdicts import CONFLICTS, REPLACED_BY, REPLACES, SAME, VERDICTS
 from crdtmem.errors import InvalidValue
 from crdtmem.learning.extractor import Answers, Extractor, NewFact
@@ -76,7 +84,7 @@ class TurnWrites:
             mark: dict[str, Any] = {name: [*earlier.get(name, ())] for name in ("facts", "digests")}
             mark["verdicts"] = []
             known = [fact for fact in self._known.values() if not fact.replaced_by]
-            for new in [*map(self._with_ids, found[:_MOST_FACTS])]:
+            for new in _without_ended_repeats([*map(self._with_ids, found[:_MOST_FACTS])], known):
                 verdicts = verdicts_of("", new, turn, known) or self._sharing_ending(new, turn)
                 kind = await self._kind_of(new, known, verdicts)
                 fact = self._add(turn, learned_key(turn.id, len(mark["facts"])), new, kind)
@@ -160,7 +168,7 @@ class TurnWrites:
             },
         }
         if new.until is not None:
-            last_us = microseconds(f"{new.until:%Y-%m-%d}T23:59:59Z")
+            last_us = microseconds(f"{new.until:%Y-%m-%d}T23:59:59Z") - offset_us_in(labels)
             said["invalid_at"] = max(last_us, began_us(turn))
         if turn.expires_at_us is not None:
             said["ttl_ms"] = max(1, (turn.expires_at_us - now_us) // 1_000)
@@ -199,6 +207,23 @@ class TurnWrites:
 
     def _write(self, fact_id: str, changes: dict[str, Any], options: Options) -> Operation:
         return self._facts._operation(fact_id, "write", changes, options=options)
+
+
+def _without_ended_repeats(found: Sequence[NewFact], known: Sequence[Fact]) -> list[NewFact]:
+    """Let no fact of an answer repeat a fact that the same answer replaces.
+
+    "Has asthma" restates a part of "has asthma and eczema", and must not end together with that.
+    """
+    if not any(new.replaces for new in found) or not any(new.repeats for new in found):
+        return [*found]
+    groups = same_groups(known)
+    ended = {groups.get(name, name) for new in found for name in new.replaces}
+    return [
+        new
+        if new.replaces
+        else replace(new, repeats=[one for one in new.repeats if groups.get(one, one) not in ended])
+        for new in found
+    ]
 
 
 def _until(new: NewFact) -> date | None:

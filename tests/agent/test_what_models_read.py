@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import logging
 from datetime import datetime, timedelta, timezone
 
 import pytest
 
-from crdtmem import AgentMemory, InvalidValue, Memory, ModelExtractor, Shared
+from crdtmem import AgentMemory, Fact, InvalidValue, Memory, ModelExtractor, Shared
 from crdtmem.api.facts.messages import message_of
 from crdtmem.api.streams.prompts import rebuilt_prompt
 from crdtmem.crdt.turns import NO_TURNS, USER_TURN
@@ -213,6 +214,50 @@ def test_second_cold_is_not_hidden_as_a_repetition_of_one_that_has_passed(user):
     user.says("I have a cold.", cold, created_at="2026-03-06T12:00:00Z")
     user.says("Sneezing again.", {"text": "The user has got a cold.", "repeats": "cold"})
     assert "has got a cold" in user.prompt("The user has a cold?")
+
+
+@pytest.mark.parametrize("zone", ["-08:00", "+14:00"])
+def test_passing_state_ends_at_the_users_midnight(user, zone):
+    cold = {"text": "The user has a cold.", "until": "2026-03-06"}
+    user.says("I have a cold.", cold, created_at=f"2026-03-06T20:00:00{zone}")
+    last = datetime.fromisoformat(f"2026-03-06T23:59:59{zone}")
+    assert user.facts()[cold["text"]].invalid_at_us == last.timestamp() * 1_000_000
+    assert "(2026-03-06, until 2026-03-06)" in user.prompt("Did I have a cold?")
+
+
+def test_restated_claim_outlasts_the_fact_that_it_repeats(user):
+    user.says("My skin and lungs.", {"text": "The user has asthma and eczema.", "kind": "always"})
+    user.says(
+        "My eczema has gone.",
+        {"text": "The user has asthma.", "kind": "always", "repeats": "and eczema"},
+        {"text": "The user no longer has eczema.", "kind": "over", "replaces": "and eczema"},
+    )
+    assert "Standing facts:\n- The user has asthma. (" in user.prompt("Book a flight.")
+
+
+def test_tool_does_not_claim_to_mark_a_fact_that_has_ended(user):
+    cold = {"text": "The user has a cold.", "until": "2026-03-20"}
+    user.says("I have a cold.", cold, created_at="2026-03-06T12:00:00Z")
+    chat, name = user.agent.of("alice"), user.facts()[cold["text"]].id
+    assert chat.call_tool("remember", f"[always] {name}").startswith("That fact has ended.")
+    chat.call_tool("remember", f"[always] {cold['text']}")
+    assert "Standing facts:\n- The user has a cold. (agent, " in user.prompt("Book a flight.")
+
+
+@pytest.mark.parametrize(("count", "is_cut"), [(20, False), (100, True)])
+def test_tool_lists_all_entries_of_a_sum_or_says_that_it_has_not(user, count, is_cut):
+    for n in range(count):
+        user.call(lambda facts, n=n: facts.add(f"The user spent ${n + 10} on lunch."))
+    answer = user.agent.of("alice").call_tool("recall", "money spent on lunch")
+    assert (answer.count("lunch") < count, "More was found" in answer) == (is_cut, is_cut)
+
+
+def test_extractor_is_warned_of_a_later_part_whose_first_part_is_gone():
+    asked = []
+    extractor = ModelExtractor.using(lambda _, question: asked.append(question) or "[]", "m")
+    part = Fact(id="b", text=ILLNESS, source=USER_TURN, metadata={"_part": "a"})
+    assert asyncio.run(extractor.extract(part, [], [])) == []
+    assert "someone else" in json.loads(asked[0])["began"]
 
 
 def test_questions_about_one_user_begin_alike_up_to_the_last_marked_fact(user):

@@ -78,6 +78,7 @@ asyncio.run(eval(cell, {"__name__": "__main__"}))
 _PORT = re.compile(r"127\.0\.0\.1:([1-9]\d{3,4})\b")
 _VARYING = {
     "time": r"\b20\d\d-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?)?|\b\d\d:\d\d:\d\d\b",
+    "weekday": r"\b[MTWFS][a-z]{2,5}day(?= 20\d\d-)",
     "microseconds": r"\b1\d{15}\b",
     "context": r"\bc1\.[\w-]+",
     "observation": r"\bo1\.[\w-]+",

@@ -37,9 +37,15 @@ def began_us(claim: Claim) -> int:
     return claim.valid_at_us or claim.created_at_us or claim.recorded_at_us
 
 
-def until(claim: Claim) -> str:
+def has_ended(claim: Claim, now_us: int) -> bool:
+    """Return whether the validity of a claim has ended before a time."""
+    return claim.invalid_at_us is not None and claim.invalid_at_us < now_us
+
+
+def until(claim: Claim, offset_us: int = 0) -> str:
     """Return the end of a claim's validity, to be added to a text; empty if it has none."""
-    return "" if claim.invalid_at_us is None else f", until {as_text(claim.invalid_at_us)[:10]}"
+    end_us = claim.invalid_at_us
+    return "" if end_us is None else f", until {as_text(end_us + offset_us)[:10]}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False)

@@ -140,7 +140,7 @@ def _part_note(turn: Fact) -> str:
 def _dates(claim: Claim) -> str:
     """Return the day since which a claim holds, in the zone of its user, and its end if any."""
     offset_us = offset_us_in(claim.metadata) if isinstance(claim, Fact) and claim.metadata else 0
-    return _day_text((began_us(claim) + offset_us) // _DAY_US) + until(claim)
+    return _day_text((began_us(claim) + offset_us) // _DAY_US) + until(claim, offset_us)
 
 
 @lru_cache(1_024)

@@ -199,10 +199,12 @@ def assembled_from(
     count: Callable[[str], int] = about_tokens,
     events: Sequence[Event] = (),
     form: Form = Form.PLAIN,
+    now_us: int = 0,
 ) -> Assembled:
     """Do as ``assembled`` for some facts in place of the hits, with checked arguments.
 
-    A ``form`` with sections has no events, and its labels come on top of the budget.
+    A ``form`` with sections has no events, and its labels come on top of the budget. A marked fact
+    that has ended by ``now_us`` stands among the other facts.
     """
     recent = _recent_event_lines(events, budget_tokens // 2, count)
     # Each turn follows its fact, and so finds that line.
@@ -211,7 +213,7 @@ def assembled_from(
     holders = holders_among(hits)
     order = _in_order_of_lines(hits, holders)
     judged = [fact for fact in hits.values() if fact.verdicts]
-    draft = _Draft(order, recent, budget_tokens, count, same_groups(judged), form)
+    draft = _Draft(order, recent, budget_tokens, count, same_groups(judged), form, now_us)
     for name in _in_order_of_offers(order, holders, [*hits.values()], recalled.trusted):
         if holders[name] == name:
             draft.offer(hits[name])
@@ -233,14 +235,16 @@ def assembled_from(
     )  # fmt: skip
 
 
-def reworded(facts: Sequence[Fact], events: Sequence[Event], form: Form = Form.PLAIN) -> str:
+def reworded(
+    facts: Sequence[Fact], events: Sequence[Event], form: Form = Form.PLAIN, now_us: int = 0
+) -> str:
     """Return the text of a prompt from its ``facts``, followed by its ``quoted``, and its events.
 
     No budget applies, so a line that was shortened to fit is whole.
     """
     hits = {fact.id: fact for fact in facts}
     recent = _recent_event_lines(events, 0, lambda _: 0)
-    draft = _Draft([*hits], recent, 0, lambda _: 0, same_groups(facts), form)
+    draft = _Draft([*hits], recent, 0, lambda _: 0, same_groups(facts), form, now_us)
     for name, holder in holders_among(hits).items():
         if holder == name:
             draft.offer(hits[name])
@@ -384,8 +388,9 @@ class _Draft:
         count: Callable[[str], int],
         groups: Mapping[str, str],
         form: Form,
+        now_us: int,
     ) -> None:
-        self._form = form
+        self._form, self._now_us = form, now_us
         self._wording: Wording = BRIEF if form else FULL
         self._order = order
         self._groups = groups
@@ -405,12 +410,12 @@ class _Draft:
     def lines(self) -> list[Line]:
         """Return the lines in their order."""
         lines = [self._lines[name] for name in self._order if name in self._lines]
-        return sorted(lines, key=place_of) if self._form else lines
+        return sorted(lines, key=lambda one: place_of(one, self._now_us)) if self._form else lines
 
     def text(self, lines: Sequence[Line]) -> str:
         """Return the text of ``lines``, and of the events."""
         if self._form:
-            return text_of(lines, self._form)
+            return text_of(lines, self._form, self._now_us)
         return "\n".join([*[line.text for line in lines], *self._recent])
 
     def has(self, name: str) -> bool:

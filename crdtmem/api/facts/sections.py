@@ -4,8 +4,8 @@ Standing facts come first, then other facts, then turns in the order in which th
 empty section has no label. No stored text can pass for a label, since each stands on one line that
 begins with a dash.
 
-Invariant: the text is a pure function of the chosen facts in their order, and of its ``Form``. So
-the audit words it again from the event of an answer.
+Invariant: the text is a pure function of the chosen facts in their order, of its ``Form`` and of
+the time. So the audit words it again from the event of an answer.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from enum import IntEnum
 from typing import Final
 
-from crdtmem.api.facts.fact import began_us
+from crdtmem.api.facts.fact import began_us, has_ended
 from crdtmem.api.facts.kinds import ALWAYS
 from crdtmem.api.facts.lines import Line
 from crdtmem.api.facts.tokens import about_tokens
@@ -23,7 +23,7 @@ from crdtmem.crdt.turns import SPEAKERS
 STANDING: Final = "Standing facts:"
 FACTS: Final = "Possibly relevant facts:"
 TURNS: Final = "Earlier messages:"
-INCOMPLETE: Final = "This list is incomplete: more memories match than fit. A search finds them."
+INCOMPLETE: Final = "This list is incomplete: more memories match than fit. Searches find them."
 
 LABEL_TOKENS: Final = about_tokens(f"{STANDING}\n{FACTS}\n{TURNS}\n")
 INCOMPLETE_TOKENS: Final = about_tokens(f"{INCOMPLETE}\n")
@@ -47,16 +47,18 @@ def form_of(text: object) -> Form:
     return Form.INCOMPLETE if f"\n{INCOMPLETE}" in text else Form.SECTIONS
 
 
-def place_of(line: Line) -> tuple[int, ...]:
+def place_of(line: Line, now_us: int) -> tuple[int, ...]:
     """Return the key by which lines are sorted; it begins with the number of the section."""
     fact = line.fact
-    return (2, began_us(fact), *fact.order) if fact.source in SPEAKERS else (fact.kind != ALWAYS,)
+    if fact.source in SPEAKERS:
+        return 2, began_us(fact), *fact.order
+    return (fact.kind != ALWAYS or has_ended(fact, now_us),)
 
 
-def text_of(lines: Iterable[Line], form: Form) -> str:
+def text_of(lines: Iterable[Line], form: Form, now_us: int) -> str:
     """Return the text of some lines in a form with sections."""
     sections: tuple[list[str], ...] = [STANDING], [FACTS], [TURNS]
     for line in lines:
-        sections[place_of(line)[0]].append(line.text)
+        sections[place_of(line, now_us)[0]].append(line.text)
     shown = [text for section in sections if len(section) > 1 for text in section]
     return "\n".join([*shown, INCOMPLETE] if shown and form is Form.INCOMPLETE else shown)

@@ -77,7 +77,7 @@ async def rebuilt_prompt(
             first = found_first[1] if isinstance(found_first, tuple) else None
             shown[-1] = with_beginning(shown[-1], first_id, first)
     form = next((one for one in Form if one == basis.get("form")), Form.PLAIN)
-    text = await asyncio.to_thread(reworded, shown, events, form)
+    text = await asyncio.to_thread(reworded, shown, events, form, event.at_us)
     lacking = len(names) - len(facts) + len(gone), len(dots) - len(events)
     return RebuiltPrompt(text, context, facts, *lacking, is_history_gone)
 

@@ -16,7 +16,7 @@ from dataclasses import replace
 from itertools import chain, zip_longest
 from typing import Final
 
-from crdtmem.api.facts.fact import Fact, began_us, one_line
+from crdtmem.api.facts.fact import Fact, began_us, has_ended, one_line
 from crdtmem.api.facts.hits import Recalled
 from crdtmem.api.facts.kinds import ALWAYS, stored_kind
 from crdtmem.api.facts.lines import BRIEF, FULL
@@ -255,7 +255,7 @@ class _Selection:
 
     def holds(self, fact: Fact) -> bool:
         """Return whether nothing replaces a fact, and its validity has not ended."""
-        if fact.invalid_at_us is not None and fact.invalid_at_us < self._found.now_us:
+        if has_ended(fact, self._found.now_us):
             return False
         return not fact.verdicts or (not fact.replaced_by and self._holders.of(fact).id == fact.id)
 
@@ -430,7 +430,7 @@ class _Selection:
             best = self.standing[:1] or [*filter(None, [self.best_hit()])]
             facts = [one for one in best if self.holds(one) and not self._needless(one)]
         notes = Recalled([], found.context, 0, "", found.degraded)
-        prompt = assembled_from(facts, notes, self._budget, form=self._form)
+        prompt = assembled_from(facts, notes, self._budget, form=self._form, now_us=found.now_us)
         offered = {one.id for one in facts}
         left_out = [*prompt.left_out, *self._others(offered)]
         lacking = {one.id for one in left_out if one.reason == BUDGET}

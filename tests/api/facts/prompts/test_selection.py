@@ -10,6 +10,7 @@ from crdtmem.api.facts.prompt import reworded
 from crdtmem.api.facts.prompts import requests
 from crdtmem.api.facts.prompts.phrases import has_cue
 from crdtmem.api.streams.prompts import rebuilt_prompt
+from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.turns import ASSISTANT_TURN, LEARNED, USER_TURN
 from crdtmem.recall import prompt_ranking
 from tests.support.inside import run
@@ -50,7 +51,8 @@ def prompt_of(memory, messages, budget=200, conversation="today"):
     assert len(ids) == len({*ids})
     assert prompt.tokens <= budget
     assert (
-        reworded([*prompt.facts, *prompt.quoted], [], sections.form_of(prompt.text)) == prompt.text
+        reworded([*prompt.facts, *prompt.quoted], [], sections.form_of(prompt.text), now_us())
+        == prompt.text
     )
     return prompt
 
@@ -284,7 +286,8 @@ def test_marked_fact_loses_its_room_when_its_validity_ends_and_is_still_found(me
     prompt = prompt_of(memory, HOTEL)
     assert ("cold" in prompt.text, "pregnant" in prompt.text) == (False, True)
     assert prompt.standing_left_out == 0
-    assert "a cold. (agent, 2020-01-01, until 2020-01-09)" in prompt_of(memory, "Had a cold?").text
+    others = prompt_of(memory, "Had a cold?").text.partition(sections.FACTS)[2]
+    assert "a cold. (agent, 2020-01-01, until 2020-01-09)" in others
 
 
 def test_vaguer_repetition_does_not_displace_the_detailed_fact(memory):
