@@ -91,7 +91,10 @@ class OpenTurns:
             if earlier.asked_in is not None:
                 self.note_request(scopes, turn.number)
         self._by_question.put(_digest((scopes, asked[-1:])), turn)
-        self._by_conversation.put(_digest(scopes), turn)
+        conversation = _digest(scopes)
+        if (last := self._by_conversation.get(conversation)) and self.is_answered(last.number):
+            self._prompts.pop(last.number, None)  # That turn calls no model again.
+        self._by_conversation.put(conversation, turn)
         return turn
 
     def continued(

@@ -335,8 +335,10 @@ def _fitting(known: Sequence[Fact]) -> Sequence[Fact]:
 
 def _stable_first(known: Sequence[Fact]) -> list[Fact]:
     """Return the marked facts, which all questions about a user share, before the other facts."""
-    marked = sorted([one for one in known if one.kind == ALWAYS], key=lambda one: one.order)
-    return [*marked, *[one for one in known if one.kind != ALWAYS]]
+    marked, others = list[Fact](), list[Fact]()
+    for fact in known:
+        (marked if fact.metadata and fact.kind == ALWAYS else others).append(fact)
+    return [*sorted(marked, key=lambda one: one.order), *others]
 
 
 def _room_before(text: str) -> int:

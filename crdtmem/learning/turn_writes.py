@@ -20,6 +20,7 @@ from crdtmem.api.facts.fact import Verdict, began_us
 from crdtmem.api.facts.kinds import ALWAYS, KINDS, stored_kind, without_kind
 from crdtmem.api.facts.prompts.phrases import has_cue
 from crdtmem.api.facts.repetitions import same_groups
+from crdtmem.api.facts.shared_fact import once_per_fact
 from crdtmem.api.facts.verdicts import twin_writes
 from crdtmem.crdt.fact_ids import citation, normalised
 from crdtmem.crdt.text.timestamps import microseconds
@@ -104,7 +105,8 @@ class TurnWrites:
         return [
             ("", SAME, old.id, old.dot)
             for old in self._known.values()
-            if any(one.gone and one.judge != RESENT for one in old.verdicts)
+            if old.verdicts
+            and any(one.gone and one.judge != RESENT for one in old.verdicts)
             and (old.user, normalised(str(old))) == (turn.user, normalised(new.text))
             and began_us(turn) <= began_us(old)
         ][:_LINKS]
@@ -135,7 +137,7 @@ class TurnWrites:
         new fact would have none.
         """
         text, relations = normalised(new.text), {one[2]: one[1] for one in verdicts}
-        equal = [old for old in known if old.id in new.repeats or normalised(str(old)) == text]
+        equal = [old for old in known if old.id in new.repeats or _normalised(old) == text]
         await self._read([*linked_repetitions(equal), *[self._known[name] for name in relations]])
         equal_ids, trust = {old.id for old in equal}, self._facts._trust
         present = [now for old in known if (now := self._present.get(old.id, old))]
@@ -207,6 +209,11 @@ class TurnWrites:
 
     def _write(self, fact_id: str, changes: dict[str, Any], options: Options) -> Operation:
         return self._facts._operation(fact_id, "write", changes, options=options)
+
+
+@once_per_fact
+def _normalised(fact: Fact) -> str:
+    return normalised(str(fact))
 
 
 def _without_ended_repeats(found: Sequence[NewFact], known: Sequence[Fact]) -> list[NewFact]:

@@ -11,7 +11,7 @@ Invariant: a cached result equals the one that would be computed now.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Collection, Hashable, Mapping
+from collections.abc import Callable, Collection, Hashable, Mapping
 from typing import Final
 
 from crdtmem.crdt.batch import SpaceName
@@ -37,12 +37,15 @@ class _Source:
 
     def __init__(self, *, is_measured: bool) -> None:
         self._is_measured = is_measured
+        self.make_views: Callable[[], FactViews] | None = None
         self.views: FactViews | None = None
         self.claims: dict[str, tuple[int, ...]] = {}
         self.encoded_bytes = 0
 
     def value(self, key: str) -> Value | None:
-        assert self.views is not None
+        if self.views is None:
+            assert self.make_views is not None
+            self.views = self.make_views()
         if (found := self.views.stored(key)) is None:
             return self.views.unseen(key)
         value, self.claims[key] = found
@@ -63,9 +66,9 @@ class ReadFacts:
         self._source = _Source(is_measured=is_kept)
         self.rulings = Rulings(self._source.value, claim_digest)
 
-    def read_from(self, views: FactViews | None) -> None:
-        """Set the views of the present moment, or release them and their tables."""
-        self._source.views = views
+    def read_from(self, make_views: Callable[[], FactViews] | None) -> None:
+        """Say how to view the present moment if a fact is not kept, or release the tables."""
+        self._source.make_views, self._source.views = make_views, None
 
     def with_claim(self, key: str, dot: int) -> Value | None:
         """Return a fact as it is stored, or ``None`` if it lacks a claim."""

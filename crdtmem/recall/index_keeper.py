@@ -58,7 +58,7 @@ from crdtmem.recall.vectors import Rows, unpacked
 
 _log = logging.getLogger("crdtmem.models")
 
-_KEPT_QUESTIONS: Final = 4
+_KEPT_QUESTIONS: Final = 6
 _BATCH: Final = 256
 _RETRIED_TEXTS: Final = 1_000
 _SAVE_THRESHOLD: Final = 10_000
@@ -442,26 +442,31 @@ class IndexKeeper:
         live = catalogue.live & filter_of(scopes, only, without)(catalogue)
         if no_turns:
             live &= (catalogue.marks & TURN == 0) & catalogue.unexpired(now_us)
-        (matches,) = self.matches((question,), live, now_us)
+        (matches,) = self.matches((question,), live, now_us, are_kept=False)
         return self.index.ranked(
             matches, live, count, least, weights, guesses=guesses, facts=facts, shown=shown
         )
 
     def matches(
-        self, questions: Sequence[str], within: NDArray[np.bool_], now_us: int
+        self,
+        questions: Sequence[str],
+        within: NDArray[np.bool_],
+        now_us: int,
+        *,
+        are_kept: bool = True,
     ) -> list[Matches]:
         """Embed some questions, and return how the texts ``within`` some slots match each."""
         self.is_worth_saving = True
         matches, has_failed = [], False
         for question in questions:
-            vector, traits, failed = self._question_vector(question, is_kept=len(questions) > 1)
+            vector, traits, failed = self._question_vector(question, is_kept=are_kept)
             matches.append(Matches(self.index, question, vector, traits, within, now_us))
             has_failed |= failed
         self.degraded = degradation(has_failed, self.is_away)
         return matches
 
     def _question_vector(self, question: str, *, is_kept: bool) -> _Embedded:
-        """Do as ``question_vector``; a prompt keeps those of a quick model for the next prompt."""
+        """Do as ``question_vector``; those of a quick model may be kept for the next call."""
         names = self.index.catalogue.names
         if not is_kept:
             return question_vector(self.embedder, question, names, self._health)

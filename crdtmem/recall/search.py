@@ -486,7 +486,7 @@ class SearchService:
         read = kept if kept and kept.holds_at(time_us, policy) else ReadFacts(policy, is_kept=keeps)
         validity.note_expiry(read.until_us)
         reader = validity.reader(time_us, policy)
-        read.read_from(FactViews(replica.facts.users.finder(space, scopes), scopes, reader))
+        read.read_from(lambda: FactViews(replica.facts.users.finder(space, scopes), scopes, reader))
         result = use(read)
         read.read_from(None)
         read.since_us, read.until_us = time_us, validity.until_us

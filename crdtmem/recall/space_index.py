@@ -73,6 +73,8 @@ _ABOVE_SHARES: Final = 1 << 24
 _COMPARED_HITS: Final = 50
 """The number of best hits that are compared, to find those that replace another."""
 
+_LEAST_HINTED: Final = 300_000
+"""A hit with a lower score does not answer, so it is not worth the guess what it replaces."""
 
 _LARGE_PLACES: Final = 20_000
 _BYTES: Final = 8_000
@@ -552,11 +554,11 @@ class SpaceIndex:
         if 0 < shown < len(listed) and len({*keys[:shown]}) == shown:
             further = [at for at in kept[shown:] if marks[at] & JUDGED or listed[at] in answers]
             kept = [*kept[:shown], *further]
-        earlier = dict[int, int]()
+        values, earlier = rows.T[: kept[-1] + 1].tolist() if kept else [], dict[int, int]()
         if guesses:
+            answering = [at for at in kept if sum(values[at]) - values[at][WEAK] >= _LEAST_HINTED]
             first = slots[:_COMPARED_HITS], marks[:_COMPARED_HITS]
-            earlier = replaced(self.catalogue, self.texts, self.vectors, *first, kept)
-        values = rows.T[: kept[-1] + 1].tolist() if kept else []
+            earlier = replaced(self.catalogue, self.texts, self.vectors, *first, answering)
         return [
             Hit(
                 keys[at],

@@ -45,8 +45,9 @@ _WORD: Final = re.compile(r"\d+(?:[.,]\d+)*|[^\W\d]{4,}")
 
 def changes_of(turn: Fact) -> dict[str, Claim]:
     """Return the claims that hold in place of a recalled turn, by the ids of their facts."""
-    verdicts = turn.verdicts if turn.source in SPEAKERS else ()
-    return {one.fact_id: one.claim for one in verdicts if one.judge == BY_EVIDENCE}
+    if not (turn.verdicts and turn.source in SPEAKERS):
+        return {}
+    return {one.fact_id: one.claim for one in turn.verdicts if one.judge == BY_EVIDENCE}
 
 
 def derived_verdict(fact_id: str, claim: Claim, *, gone: bool = False) -> Verdict:

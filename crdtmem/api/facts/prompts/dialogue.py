@@ -33,6 +33,8 @@ _TURNS_PER_MESSAGE: Final = 3
 """A generous number of the turns that one message leaves, with its answer."""
 _MOST_STORED: Final = 400
 _FEW_WORDS: Final = 3
+_OWN_TOPIC_WORDS: Final = 9
+"""A message with more words of a topic needs no earlier request, unless it answers a question."""
 _QUESTION_LETTERS: Final = 2_000
 _PART_LETTERS: Final = 200
 """A turn of this length that stands within a message is a part of that message."""
@@ -147,12 +149,15 @@ def has_topic(message: str) -> bool:
 
 
 def _questions(last: str, before: Sequence[Message]) -> list[Question]:
-    request = _request([one.text for one in before if one.role == USER and one.text != last])
-    words, continues = topic_words(last), has_cue(last, "continues")
+    words = topic_words(last)
     reply = before[-1].text if before and before[-1].role == ASSISTANT else ""
     is_asked = reply.endswith(_QUESTION_MARKS)
     answers = is_asked and not last.endswith(_QUESTION_MARKS)
-    if has_cue(last, "resumes"):
+    if words > _OWN_TOPIC_WORDS and not answers:
+        return [Question(last, 1.0)]
+    request = _request([one.text for one in before if one.role == USER and one.text != last])
+    resumes, continues = has_cues(last, "resumes", "continues")
+    if resumes:
         own, earlier = 1.0, MINOR
     elif not (words or last.endswith(_QUESTION_MARKS)):
         own, earlier = 0.0 if continues else MAJOR, 1.0
