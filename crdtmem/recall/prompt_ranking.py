@@ -64,7 +64,7 @@ from crdtmem.api.facts.turn_step import PromptRequest
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN
 from crdtmem.recall import cues
-from crdtmem.recall.documents import NONE, ONE, Slots, latest, ranked
+from crdtmem.recall.documents import NONE, ONE, Slots, highest, latest, ranked
 from crdtmem.recall.index_keeper import IndexKeeper, filter_of
 from crdtmem.recall.labels import JUDGED, KIND, MARKED_ALWAYS, MARKED_WISH, STRUCTURED, TURN
 from crdtmem.recall.scoring import MANNER, WEAK, Weights, faded, matching, of_dates
@@ -78,6 +78,7 @@ _ALL_SCORED: Final = 2_500
 """Up to so many texts, scoring all is quicker than choosing the seeds."""
 _ALL_COMPARED: Final = 5_000
 """The same limit for facts, which need no neighbours."""
+_FEW_NEAREST: Final = 20
 _CUES_KNOWN: Final = 128
 _STANDING_STATEMENTS: Final = 12
 _WORDS_OF_NOTES: Final = 3
@@ -130,7 +131,13 @@ def ranked_for_extractor(keeper: IndexKeeper, query: RecallQuery, now_us: int) -
     (facts,) = is_fact.nonzero()
     marked = latest(facts[catalogue.marks[facts] & KIND == MARKED_ALWAYS], catalogue, FOUND_AT_MOST)
     (match,) = keeper.matches((query.question,), is_fact, now_us)
-    rows = _compared(index, facts, [match], query.count)
+    # The index finds a few nearest vectors by their signs, without comparing all.
+    most = _ALL_SCORED if query.count <= _FEW_NEAREST else _ALL_COMPARED
+    rows = facts
+    if len(facts) > most and match.vector is not None:
+        (holding, shares), count = match.by_words, 2 * query.count
+        by_meaning = index.vectors.nearest(match.vector, count, is_fact, in_order=False)
+        rows = np.union1d(by_meaning, holding[highest(holding, shares, catalogue.dots, count)])
     ((_, lexical, semantic),) = _own_scores(index, [match], rows)
     scores = lexical + semantic
     if not match.has_vector:

@@ -38,7 +38,7 @@ RECAP_RECORDS: Final = 4 * RECENT_TURNS
 VITAL, PROFILE, PREFERENCE, NUMBER = 1, 2, 4, 8
 """The flags of ``cues_in``."""
 
-TOKENS_PER_HIT, TOKENS_PER_FACT, TOKENS_PER_STATEMENT = 30, 14, 40
+TOKENS_PER_HIT, TOKENS_PER_FACT, TOKENS_PER_STATEMENT = 36, 14, 50
 """The budget for which a search gets one candidate: among all texts, facts, and statements."""
 TOKENS_PER_STANDING: Final = 20
 """The same for ``STANDING_WORDS``."""
