@@ -143,6 +143,8 @@ class Edits:
     async def _withdraw(self, turns: Sequence[Fact]) -> None:
         facts = self._facts
         named = [one for one in turns if one.id not in self._passed_ids]
+        # A learner may have marked a turn since it was read, and the mark lists its facts.
+        named = [await facts.get(one.id) or one for one in named]
         linked = await linked_to(facts, named, facts._trust)
         linked = [one for one in linked if one.id not in self._passed_ids]
         self.deleted += (gone := await facts._deleter().withdraw(named, linked))

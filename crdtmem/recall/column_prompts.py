@@ -23,7 +23,8 @@ from crdtmem.replica.facts.views import FactViews
 from crdtmem.replica.read_results import SpaceReader
 
 if TYPE_CHECKING:
-    from crdtmem.recall.prompt_ranking import NearFacts, Ranked
+    from crdtmem.recall.likeness import NearFacts
+    from crdtmem.recall.prompt_ranking import Ranked
 
 T = TypeVar("T")
 Select = Callable[[Candidates], Assembled]
@@ -75,7 +76,7 @@ class ColumnPrompts:
             return None
 
         def plan(index: FollowedIndex) -> Callable[[], NearFacts]:
-            from crdtmem.recall.prompt_ranking import ranked_for_extractor
+            from crdtmem.recall.likeness import ranked_for_extractor
 
             return partial(ranked_for_extractor, index.keeper, query, searches.now_us())
 

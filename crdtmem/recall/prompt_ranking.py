@@ -11,7 +11,6 @@ is equal whether the columns were kept up to date, loaded or rebuilt.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
 from itertools import repeat
 from typing import Final, NamedTuple
 
@@ -58,17 +57,17 @@ from crdtmem.api.facts.prompts.relevance import (
     searched,
 )
 from crdtmem.api.facts.prompts.selection import exceed_half, standing_cues
-from crdtmem.api.facts.search_query import RecallQuery
 from crdtmem.api.facts.trusted_answers import trusted_answers
 from crdtmem.api.facts.turn_step import PromptRequest
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN
 from crdtmem.recall import cues
-from crdtmem.recall.documents import NONE, ONE, Slots, highest, latest, ranked
+from crdtmem.recall.documents import NONE, ONE, Slots, latest, ranked
 from crdtmem.recall.index_keeper import IndexKeeper, filter_of
 from crdtmem.recall.labels import JUDGED, KIND, MARKED_ALWAYS, MARKED_WISH, STRUCTURED, TURN
+from crdtmem.recall.likeness import OwnScores, compared, own_scores, with_alike
 from crdtmem.recall.scoring import MANNER, WEAK, Weights, faded, matching, of_dates
-from crdtmem.recall.space_index import Matches, Pool, SpaceIndex
+from crdtmem.recall.space_index import Matches, Pool
 from crdtmem.replica.facts.index import FOUND_AT_MOST
 
 Mask = NDArray[np.bool_]
@@ -76,17 +75,15 @@ Scores = NDArray[np.int64]
 
 _ALL_SCORED: Final = 2_500
 """Up to so many texts, scoring all is quicker than choosing the seeds."""
-_ALL_COMPARED: Final = 5_000
-"""The same limit for facts, which need no neighbours."""
-_FEW_NEAREST: Final = 20
 _CUES_KNOWN: Final = 128
 _STANDING_STATEMENTS: Final = 12
 _WORDS_OF_NOTES: Final = 3
 _SPARE_CANDIDATES: Final = 10
 _BRINGING_HITS, _MOST_LEARNED = 6, 3
+"""The turns among so many best hits bring their facts, if they have at most so many."""
 _FIRST_ENTRIES: Final = 4
-_LIKE_ENTRY: Final = 450_000
-"""The cosine from which a text has the form of an entry, with the default model."""
+_SHORTEST_PART: Final = PART_CHARACTERS // 2 - 100
+"""A message is cut in the second half of a part, which then loses the spaces at its ends."""
 _CROWDED_ROUNDS: Final = 3
 _TEXTS_AT_ONCE: Final = 900
 
@@ -110,77 +107,6 @@ def ranked_for(
 ) -> Ranked:
     """Return the candidates for a request among the documents of its scopes."""
     return _Ranker(keeper, wanted, Weights(half_life_days=half_life_days), now_us).ranked()
-
-
-class NearFacts(NamedTuple):
-    """The ids of the facts for an extractor."""
-
-    nearest: dict[str, bool]
-    """The nearest facts, the best first, and whether each may have verdicts."""
-    is_full: bool
-    is_by_meaning: bool
-    marked: list[str]
-    """The newest facts of the kind ``always``."""
-
-
-def ranked_for_extractor(keeper: IndexKeeper, query: RecallQuery, now_us: int) -> NearFacts:
-    """Return the facts of some scopes that are most like a text, without turns."""
-    index, catalogue = keeper.index, keeper.index.catalogue
-    is_fact = catalogue.live & filter_of(query.scopes, None)(catalogue)
-    is_fact &= (catalogue.marks & TURN == 0) & catalogue.unexpired(now_us)
-    (facts,) = is_fact.nonzero()
-    marked = latest(facts[catalogue.marks[facts] & KIND == MARKED_ALWAYS], catalogue, FOUND_AT_MOST)
-    (match,) = keeper.matches((query.question,), is_fact, now_us)
-    # The index finds a few nearest vectors by their signs, without comparing all.
-    most = _ALL_SCORED if query.count <= _FEW_NEAREST else _ALL_COMPARED
-    rows = facts
-    if len(facts) > most and match.vector is not None:
-        (holding, shares), count = match.by_words, 2 * query.count
-        by_meaning = index.vectors.nearest(match.vector, count, is_fact, in_order=False)
-        rows = np.union1d(by_meaning, holding[highest(holding, shares, catalogue.dots, count)])
-    ((_, lexical, semantic),) = _own_scores(index, [match], rows)
-    scores = lexical + semantic
-    if not match.has_vector:
-        rows, scores = rows[lexical > 0], lexical[lexical > 0]
-    best = rows[ranked(rows, scores, catalogue.dots, query.count)]
-    keys, is_judged = catalogue.keys_in(best.tolist()), catalogue.marks[best] & JUDGED != 0
-    nearest = dict(zip(keys, is_judged.tolist(), strict=True))
-    is_by_meaning = match.has_vector and not keeper.degraded
-    return NearFacts(
-        nearest, len(best) >= query.count, is_by_meaning, catalogue.keys_in(marked.tolist())
-    )
-
-
-def _compared(index: SpaceIndex, rows: Slots, matches: Sequence[Matches], count: int) -> Slots:
-    """Return the slots to compare with some questions: all ``rows``, or else their seeds."""
-    if len(rows) <= _ALL_COMPARED:
-        return rows
-    is_row = np.zeros(len(index.catalogue.live), np.bool_)
-    is_row[rows] = True
-    masks = is_row, is_row & (index.catalogue.marks & KIND == MARKED_WISH)
-    seeds = [one.seeds(mask, count, Weights()) for one in matches for mask in masks]
-    return np.unique(np.concatenate(seeds))
-
-
-class _OwnScores(NamedTuple):
-    """The scores of some slots for one question, by their own words and by their meaning."""
-
-    rows: Slots
-    lexical: Scores
-    semantic: Scores
-
-
-def _own_scores(index: SpaceIndex, matches: Sequence[Matches], rows: Slots) -> list[_OwnScores]:
-    vectors = [one.vector for one in matches if one.vector is not None]
-    cosines = iter(index.vectors.cosines_of_all(rows, np.array(vectors)) if vectors else ())
-    scores = []
-    for match in matches:
-        by_slot = np.zeros(len(index.catalogue.live), np.int64)
-        by_slot[match.by_words[0]] = match.by_words[1]
-        lexical = by_slot[rows]
-        semantic = match.standardised(next(cosines)) if match.has_vector else 0 * lexical
-        scores.append(_OwnScores(rows, lexical, semantic))
-    return scores
 
 
 class _Ranker:
@@ -230,24 +156,27 @@ class _Ranker:
 
     def _first_parts(self, slots: Slots) -> dict[str, str]:
         """Find the later parts of messages that were stored without ``PART``, as by 0.6.0."""
-        catalogue, found = self._catalogue, dict[str, str]()
+        catalogue = self._catalogue
+        earlier = catalogue.before[slots].astype(np.int64)
+        is_later = catalogue.recorded_us[earlier] == catalogue.recorded_us[slots]
+        firsts: dict[int, int] = {}
+        for slot in slots[is_later & self._is_turn(slots)].tolist():
+            passed = [slot]
+            while passed[-1] not in firsts and self._continues(passed[-1]):
+                passed.append(int(catalogue.before[passed[-1]]))
+            firsts |= dict.fromkeys(passed[:-1], firsts.get(passed[-1], passed[-1]))
+        return dict(zip(catalogue.keys_in(firsts), catalogue.keys_in(firsts.values()), strict=True))
 
-        def continues(later: Slots) -> Mask:
-            earlier = catalogue.before[later].astype(np.int64)
-            is_same: Mask = catalogue.recorded_us[earlier] == catalogue.recorded_us[later]
-            is_same &= catalogue.speaker[earlier] == catalogue.speaker[later]
-            return is_same & self._is_turn(earlier) & self._is_turn(later)
-
-        for slot in slots[continues(slots), None]:
-            first = slot
-            # A message is cut in the second half of a part.
-            while continues(first)[0]:
-                if len(self._texts_of(catalogue.before[first])[0]) < PART_CHARACTERS // 2 - 100:
-                    break
-                first = catalogue.before[first]
-            if first is not slot:
-                found[self._keys(slot)[0]] = self._keys(first)[0]
-        return found
+    def _continues(self, turn: int) -> bool:
+        """Return whether a turn was written together with a long turn of its speaker before it."""
+        catalogue = self._catalogue
+        earlier = int(catalogue.before[turn])
+        return bool(
+            catalogue.marks[earlier] & TURN
+            and catalogue.recorded_us[earlier] == catalogue.recorded_us[turn]
+            and catalogue.speaker[earlier] == catalogue.speaker[turn]
+            and len(self._index.texts.text(earlier)) >= _SHORTEST_PART
+        )
 
     def _keys(self, slots: Slots) -> list[str]:
         return self._catalogue.keys_in(slots.tolist())
@@ -306,9 +235,9 @@ class _Ranker:
         asked = [STANDING_WORDS, *[one.text for one in questions]]
         matches = self._keeper.matches(asked, self._is_own, self._now_us)
         count = self._count(found, 1, TOKENS_PER_FACT)
-        facts = _compared(index, self._facts, matches, count)
-        said = _compared(index, self._statements(), matches, count)
-        of_facts, of_said = _own_scores(index, matches, facts), _own_scores(index, matches, said)
+        facts = compared(index, self._facts, matches, count)
+        said = compared(index, self._statements(), matches, count)
+        of_facts, of_said = own_scores(index, matches, facts), own_scores(index, matches, said)
         found.unmarked = self._unmarked(found, of_facts[0], of_said[0])
         results = []
         for at, (text, weight) in enumerate(questions, 1):
@@ -328,30 +257,17 @@ class _Ranker:
             results.append(Found(weight, aim, hits, nearest, statements))
         found.searched = searched(results, self._wanted.reranked)
 
-    def _like_entries(self, match: Matches, *groups: _OwnScores) -> list[_OwnScores]:
+    def _like_entries(self, match: Matches, *groups: OwnScores) -> list[OwnScores]:
         """Raise the texts that resemble the best entries of a sum, which have a number.
 
         "Paid 12 for the ferry" is far from "What have I spent on transport?", but near to "Paid 30
-        for a taxi". Such a text counts as at least half as near to the question as to that entry.
+        for a taxi".
         """
-        vectors, own = (
-            self._index.vectors,
-            next((one for one in groups if len(one.rows)), groups[0]),
-        )
+        own = next((one for one in groups if len(one.rows)), groups[0])
         best = ranked(own.rows, self._likeness(own), self._catalogue.dots, 3 * _FIRST_ENTRIES)
         is_entry = matching(own.lexical[best], own.semantic[best], match.sought, match.floor)
         entries = own.rows[best][is_entry & (self._cues(own.rows[best]) & NUMBER != 0)]
-        rows = [
-            row for row in map(vectors.row, entries[:_FIRST_ENTRIES].tolist()) if row is not None
-        ]
-        if not (rows and match.has_vector):
-            return [*groups]
-        raised = []
-        for one in groups:
-            alike = match.standardised(vectors.cosines_of_all(one.rows, np.array(rows)).max(axis=0))
-            least = np.where(alike >= _LIKE_ENTRY * match.scale, alike // 2, one.semantic)
-            raised.append(one._replace(semantic=np.maximum(one.semantic, least)))
-        return raised
+        return [with_alike(self._index, match, one, entries[:_FIRST_ENTRIES]) for one in groups]
 
     def _statements(self) -> Slots:
         """Return the user's turns without a fact. A learned fact has the time of its turn."""
@@ -363,7 +279,7 @@ class _Ranker:
         is_alone: Mask = learned_us.take(learned_us.searchsorted(said_us), mode="clip") != said_us
         return said[is_alone]
 
-    def _unmarked(self, found: Candidates, facts: _OwnScores, said: _OwnScores) -> list[str]:
+    def _unmarked(self, found: Candidates, facts: OwnScores, said: OwnScores) -> list[str]:
         """Return the facts, and the statements of one sentence, whose words suggest a mark."""
         count = self._count(found, 1, TOKENS_PER_STANDING)
         near = self._best(facts.rows, self._likeness(facts), count)
@@ -404,7 +320,7 @@ class _Ranker:
                 hits[at + 1 : at + 1] = [ScoredHit(one, hits[at].score, False) for one in ids]
         return hits
 
-    def _nearest(self, match: Matches, own: _OwnScores, count: int, aim: Aim) -> list[ScoredText]:
+    def _nearest(self, match: Matches, own: OwnScores, count: int, aim: Aim) -> list[ScoredText]:
         """Return the texts that are most like a question, counting the lead of wishes."""
         catalogue, rows, scores = self._catalogue, own.rows, self._likeness(own)
         if (nearness := match.nearness(self._weights)) is not None:
@@ -439,7 +355,7 @@ class _Ranker:
     def _is_turn(self, slots: Slots) -> Mask:
         return (self._catalogue.marks[slots] & TURN).astype(np.bool_)
 
-    def _likeness(self, own: _OwnScores) -> Scores:
+    def _likeness(self, own: OwnScores) -> Scores:
         """Return the scores of some texts by their own words and meaning."""
         rows, scores = own.rows, own.lexical + own.semantic * BY_MEANING["semantic"] // 1000
         if half_life_days := self._weights.half_life_days:

@@ -1003,9 +1003,9 @@ class SyncFacts(SyncFactsRead):
         The budget is filled in this order:
 
         1. Facts marked ``always``: all if they fit into half of the budget. Otherwise they get two
-           fifths, or up to three quarters for the most trusted. At equal trust, health, the user's
-           name and answer style come first, then the three newest, then the others from both ends
-           of their history. A fact whose ``invalid_at`` has passed counts as unmarked.
+           fifths, or up to three quarters for the most trusted. At equal trust, the three newest,
+           health, the user's name and answer style come first, then the others from both ends of
+           their history. A fact whose ``invalid_at`` has passed counts as unmarked.
         2. All other facts, if the user's facts together fit into half of the budget.
         3. The best hits of higher trust.
         4. Unmarked facts and unlearned turns with words such as "allergic", until a quarter of the

@@ -13,7 +13,7 @@ import pytest
 from crdtmem import Memory, Policy
 from crdtmem.api.facts.prompts.requests import CandidateRequests
 from crdtmem.crdt.turns import ASSISTANT_TURN, USER_TURN
-from crdtmem.recall import prompt_ranking, space_index
+from crdtmem.recall import likeness, prompt_ranking, space_index
 from crdtmem.recall.vector_index import VectorIndex
 from crdtmem.replica.facts.views import FactViews
 from tests.recall.embedding_models import Model, count_all_as_large
@@ -91,6 +91,7 @@ def test_followed_loaded_and_rebuilt_columns_give_equal_prompts(
         count_all_as_large(monkeypatch)
     if case == "seeds":
         monkeypatch.setattr(prompt_ranking, "_ALL_SCORED", 0)
+        monkeypatch.setattr(likeness, "_ALL_COMPARED", 0)
 
     async def main():
         async with Memory.open(url, tune_gc=False) as memory:
@@ -221,7 +222,7 @@ def test_message_stored_while_the_index_catches_up_does_not_degrade_its_prompt()
 
 
 @pytest.mark.slow
-def test_prompt_has_one_matrix_product_and_reads_few_facts_beyond_its_lines():
+def test_prompt_has_three_matrix_products_and_reads_few_facts_beyond_its_lines():
     async def main():
         async with Memory.open("memory:", tune_gc=False) as memory:
             for turns in (range(50), range(50, 500)):
@@ -232,7 +233,7 @@ def test_prompt_has_one_matrix_product_and_reads_few_facts_beyond_its_lines():
                     calls_of(VectorIndex, "_taken") as products,
                 ):
                     prompt = await facts.prompt(QUESTION, conversation="new", budget_tokens=300)
-                assert products.call_count == 1
+                assert products.call_count == 3  # For facts, statements, and all hits.
                 assert values.call_count < 3 * len([*prompt.facts, *prompt.quoted])
 
     run(main)

@@ -93,15 +93,22 @@ async def orphans_among(
 
     The turns in ``checked`` are skipped, and the others are added to it.
     """
+    shown, local = [*shown], facts._backend._local_prompts if "user" in facts.scopes else None
     claims = [one for fact in shown for one in (fact, *[said.claim for said in fact.verdicts])]
     turns = {name for claim in claims for name in cited_ids(claim)} - checked
     checked.update(turns)
-    if turns and "user" in facts.scopes and (local := facts._backend._local_prompts) is not None:
+    if turns and local is not None:
         turns -= local.existing(facts._space, facts.scopes, sorted(turns))
     if not turns:
         return {}
     found = await asyncio.gather(*[orphans_of(facts, name) for name in sorted(turns)])
-    return {one.fact.id: one for orphans in found for one in orphans}
+    orphans = {one.fact.id: one for orphans in found for one in orphans}
+    if local is not None:
+        # An orphan that a sweeper has deleted since it was read is no longer found as one.
+        citing = {one.id: one for one in shown if not turns.isdisjoint(cited_ids(one))}
+        swept = citing.keys() - orphans.keys() - local.existing(facts._space, facts.scopes, citing)
+        orphans |= {name: Orphan(citing[name], False) for name in sorted(swept)}
+    return orphans
 
 
 def without_orphans(facts: Iterable[Fact], orphans: Mapping[str, Orphan]) -> list[Fact]:

@@ -57,7 +57,7 @@ _BEST_HITS, _BEST_FACTS = 3, 6
 """So many hits, and so many facts or wishes, go before the turns."""
 _OF_BEST_HITS, _OF_ENTRIES, _OF_FEW_TURNS, _OF_ANSWERS = 0.6, 0.5, 0.25, 0.85
 _NEWEST_MARKS: Final = 3
-"""So many of the latest marks go before older marks, unless those have a vital cue."""
+"""So many of the latest marks count like those with a vital cue, which a new medicine may lack."""
 _SHORTEST_TURN_TOKENS: Final = 12
 _SHORTEST_CUT_TOKENS: Final = 30
 _CUT_MARK_TOKENS: Final = 4
@@ -166,7 +166,7 @@ def _by_urgency(facts: Iterable[Fact]) -> list[Fact]:
     def urgency(place: int) -> tuple[int, bool, int, int]:
         fact, newer = by_age[place], len(by_age) - 1 - place
         cues = _cues(fact)
-        rank = 0 if cues & VITAL else 1 if cues & PROFILE or newer < _NEWEST_MARKS else 2
+        rank = 0 if cues & VITAL or newer < _NEWEST_MARKS else 1 if cues & PROFILE else 2
         return -fact.trust, _says_ended(fact), rank, min(2 * newer, 2 * place + 1)
 
     return [by_age[at] for at in sorted(range(len(by_age)), key=urgency)]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crdtmem import InvalidValue, Memory, SyncMemory
-from crdtmem.api.facts import sections
+from crdtmem.api.facts import orphans, sections
 from crdtmem.api.facts.prompt import reworded
 from crdtmem.api.facts.prompts import requests
 from crdtmem.api.facts.prompts.phrases import has_cue
@@ -262,7 +262,7 @@ def test_turn_stands_in_for_a_fact_without_an_extractor(memory):
 
 
 def test_new_medicine_goes_before_old_ailments_when_marks_do_not_fit(memory):
-    marks = [f"The user sprained joint number {n} on the stairs." for n in range(30)]
+    marks = [f"The user has a disease of joint number {n}." for n in range(30)]
     for day, text in enumerate([ALLERGY, *marks, "The user was put on warfarin."]):
         alice(memory).add(
             text, kind="always", valid_at=f"2025-{1 + day // 28:02}-{1 + day % 28:02}"
@@ -306,3 +306,20 @@ def test_matching_turn_brings_its_fact_in_other_words(memory):
     for n in range(40):
         alice(memory).add(f"The user bought vegetables and bread at shop {n}.")
     assert "Amex" in prompt_of(memory, "Order the groceries.").text
+
+
+def test_fact_that_is_swept_while_its_prompt_is_built_stays_out(monkeypatch):
+    async def body():
+        async with Memory.open("memory:", tune_gc=False) as memory:
+            facts = alice(memory)
+            swept, _ = [await facts.add(one, evidence=["fact:gone"]) for one in (ALLERGY, FLYER)]
+
+            async def sweep(*_):
+                await facts.delete(swept.id, linked=False)
+                monkeypatch.undo()
+                return []
+
+            monkeypatch.setattr(orphans, "orphans_of", sweep)
+            assert [*map(str, (await facts.prompt(REQUEST)).facts)] == [FLYER]
+
+    run(body)
