@@ -312,7 +312,10 @@ def test_fact_that_is_swept_while_its_prompt_is_built_stays_out(monkeypatch):
     async def body():
         async with Memory.open("memory:", tune_gc=False) as memory:
             facts = alice(memory)
-            swept, _ = [await facts.add(one, evidence=["fact:gone"]) for one in (ALLERGY, FLYER)]
+            turn = await facts.add("My details.", source=USER_TURN)
+            cited = [f"fact:{turn.id}"]
+            swept, _ = [await facts.add(one, evidence=cited) for one in (ALLERGY, FLYER)]
+            await facts.delete(turn.id, linked=False)
 
             async def sweep(*_):
                 await facts.delete(swept.id, linked=False)
