@@ -266,7 +266,7 @@ def test_questions_about_one_user_begin_alike_up_to_the_last_marked_fact(user):
     user.says("My hobbies.", {"text": "The user knits with wool."}, {"text": "The user has a cat."})
     for text in ("I bought wool.", "My cat is ill."):
         user.says(text)
-        assert next(iter(user.asked[-1])) == "known"
+        assert list(user.asked[-1])[:2] == ["today", "known"]
         assert [*user.asked[-1]["known"].values()][:3] == marked
 
 

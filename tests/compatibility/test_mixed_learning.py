@@ -58,7 +58,7 @@ def test_released_member_serves_reads_and_erases_what_an_agent_learns(tmp_path):
                 chat.after(f"Noted in {talk}.", memories)
                 assert agent.wait_for_learning()
             asyncio.run(agree(old, new))
-        assert "The user lives in Rome. (extractor, " in memories.text
+        assert "The user lives in Rome. (20" in memories.text
         assert {one.state for one in there.space("memories", "learning").tasks.list()} <= {"done"}
 
         version, held, prompt = json.loads(
