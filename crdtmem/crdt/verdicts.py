@@ -142,7 +142,8 @@ _UNKNOWN: Final = object()
 def remembered(rule: _Rule) -> _Rule:
     """Keep the result of ``rule(rulings, …)`` until a fact that it has read is forgotten.
 
-    The rule must be pure, and its callers must not change the result.
+    The rule must be pure, and its callers must not change the result. A tuple of texts is the
+    cheapest result to keep, because garbage collections soon stop visiting it.
     """
     # Unlike a function, a text keeps the names of results away from the garbage collector.
     label = f"{rule.__module__}.{rule.__qualname__}"
@@ -154,7 +155,8 @@ def remembered(rule: _Rule) -> _Rule:
             rulings._dependants[name][outer] = None
             rulings.links += 1
         if (result := rulings._results.get(name, _UNKNOWN)) is _UNKNOWN:
-            rulings._running = name
+            rulings._running = len(rulings._names)
+            rulings._names.append(name)
             try:
                 result = rulings._results[name] = rule(rulings, *arguments)
             finally:
@@ -178,6 +180,7 @@ class Rulings:
         "_digest",
         "_facts",
         "_find",
+        "_names",
         "_results",
         "_running",
         "computed",
@@ -190,8 +193,10 @@ class Rulings:
         self._facts: dict[str, Value | None] = {}
         self._results: dict[Hashable, Any] = {}
         # The results that have read each fact or result, and the result that is being computed.
-        self._dependants = defaultdict[Hashable, dict[Hashable, None]](dict)
-        self._running: Hashable = None
+        # They are indexes into ``_names``, since no garbage collection visits a dict of numbers.
+        self._dependants = defaultdict[Hashable, dict[int, None]](dict)
+        self._running: int | None = None
+        self._names: list[Hashable] = []
         self.computed = 0
         """The number of facts that were read and of results that were computed."""
         self.links = 0
@@ -214,7 +219,7 @@ class Rulings:
             ended: list[Hashable] = [key]
             for name in ended:
                 self._results.pop(name, None)
-                ended += self._dependants.pop(name, ())
+                ended += map(self._names.__getitem__, self._dependants.pop(name, ()))
 
     @remembered
     def _digest_of(self, key: str) -> str:
@@ -250,7 +255,7 @@ class Rulings:
         }
 
     @remembered
-    def _own_endings(self, key: str) -> list[Value]:
+    def _own_endings(self, key: str) -> Sequence[Value]:
         """Return the replacements that a fact stores, and whose newer facts are gone."""
         own, endings = self.fact(key) or {}, []
         stored = own.get(JUDGED, ())
@@ -262,7 +267,7 @@ class Rulings:
             last = max(on_pair, key=_rank, default=None)
             if last and _is_replacement(last) and last["trust"] >= own["trust"]:
                 endings += [_as_ending(last)] if self._has_lost_other(last) else []
-        return endings
+        return tuple(endings)
 
     def _has_lost_other(self, verdict: Value) -> bool:
         """Return whether a verdict lacks its twin by a deletion or expiry, and not by an edit."""
@@ -278,10 +283,10 @@ class Rulings:
         return [one for one in self.others(key, SAME) if (self.fact(one) or {})["trust"] >= trust]
 
     @remembered
-    def endings(self, key: str) -> list[Value]:
+    def endings(self, key: str) -> Sequence[Value]:
         """Return the endings of a fact, or else those of the first of its ``equals`` with any."""
         found = map(self._own_endings, (key, *self.equals(key)))
-        return next(filter(None, found), [])
+        return next(filter(None, found), ())
 
     def is_replaced(self, key: str) -> bool:
         """Return whether a fact is replaced, also by a fact that is gone."""
@@ -299,10 +304,10 @@ class Rulings:
     @remembered
     def others(self, key: str, relation: str) -> Sequence[str]:
         """Return the ids of the facts to which a fact has a relation other than ``compatible``."""
-        return [one["fact_id"] for one in self._rulings(key, relation)]
+        return tuple([one["fact_id"] for one in self._rulings(key, relation)])
 
     @remembered
-    def chain(self, key: str, relation: str) -> list[str]:
+    def chain(self, key: str, relation: str) -> Sequence[str]:
         """Return the facts that a relation leads to from a fact, step by step, nearest first."""
         visited, seen = [key], {key}
         for one in visited:
@@ -312,12 +317,12 @@ class Rulings:
                 if other not in seen:
                     seen.add(other)
                     visited.append(other)
-        return visited[1:]
+        return tuple(visited[1:])
 
     @remembered
-    def holding(self, key: str) -> list[str]:
+    def holding(self, key: str) -> Sequence[str]:
         """Return the facts at the ends of the chains of replacements that begin at a fact."""
-        return [one for one in self.chain(key, REPLACED_BY) if not self.is_replaced(one)]
+        return tuple([one for one in self.chain(key, REPLACED_BY) if not self.is_replaced(one)])
 
     def contradicting(self, key: str) -> list[str]:
         """Return the ids of the facts that conflict with a fact, and are not replaced."""
@@ -352,7 +357,8 @@ class Rulings:
             one
             for one in self._rulings(key, SAME, REPLACES, REPLACED_BY, CONFLICTS)
             if one["relation"] != CONFLICTS or one["fact_id"] in rivals
-        ] + self.endings(key)
+        ]
+        verdicts += self.endings(key)
         if verdicts:
             shown[VERDICTS] = verdicts
         if rivals and self.heads_conflict(key):
