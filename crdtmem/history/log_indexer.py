@@ -115,6 +115,7 @@ class LogIndexer:
         # The number of passes over the log that have begun, and that of the last complete one.
         self._passes = self._complete_pass = 0
         self._unread = 0
+        self._published_ordinal = 0
         # The latest group commits, so that their records need not be read from the store.
         self._recent: deque[_Commit] = deque()
         self._recent_bytes = 0
@@ -163,6 +164,7 @@ class LogIndexer:
     def _committed(self, flight: Flight) -> None:
         """Note a published group commit, and start the index when it is far behind."""
         self._unread += flight.weight
+        self._published_ordinal = flight.last_ordinal or self._published_ordinal
         if flight.installation is not None:
             self.installed.set()
         if flight.last_ordinal and flight.installation is None:
@@ -238,6 +240,21 @@ class LogIndexer:
     async def catch_up(self) -> None:
         """Index everything that the log holds now. Raises ``StoreError``."""
         await self.attempt(self._catch_up)
+
+    async def with_current_index(self, work: Callable[[LogIndex], T]) -> T:
+        """Do ``catch_up`` and ``with_index``; in one job, if only recent commits are unread."""
+        published = self._published_ordinal
+        async with self._reading:
+            index, owner = self._index, self._runtime.engine.identity.replica
+            if published and index is not None and self._owner == owner and not self._may_lack:
+                commits = self._next_recent(index.position)
+                if commits and not self._recent:
+                    self._unread = 0
+                result = await self.with_index(_after_commits, commits, work)
+                if index.position >= published and not index.hot:
+                    return result
+        await self.catch_up()
+        return await self.with_index(work)
 
     async def attempt(self, work: Callable[[], Awaitable[T]]) -> T:
         """Run ``work``, which uses the index, and repeat it if the index was deleted or went back.
@@ -541,6 +558,11 @@ def _add_commits(index: LogIndex, commits: Iterable[_Commit]) -> None:
     for commit in commits:
         first = commit.last_ordinal - len(commit.batches) + 1
         index.add_decoded(first, commit.batches, commit.arrived_at_us)
+
+
+def _after_commits(index: LogIndex, commits: Iterable[_Commit], work: Callable[[LogIndex], T]) -> T:
+    _add_commits(index, commits)
+    return work(index)
 
 
 def _holds_any(spans: Mapping[int, tuple[int, int]], store: Store) -> bool:

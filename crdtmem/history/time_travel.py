@@ -354,13 +354,8 @@ class HistoryReader:
 
     async def lacks_records(self, space: SpaceName, key: str) -> bool:
         """Return whether no record of the log concerns a key. Raises ``StoreError``."""
-
-        async def read() -> bool:
-            await self._log.catch_up()
-            named = await self._log.with_index(_find_records, [(main_space_of(space), key)])
-            return not named.ordinals
-
-        return await self._uncut(read)
+        find = partial(_find_records, places=[(main_space_of(space), key)])
+        return not (await self._uncut(partial(self._log.with_current_index, find))).ordinals
 
     async def _uncut(self, read: Callable[[], Awaitable[T]]) -> T:
         """Read pages, and again if the history is cut meanwhile: ``missing`` would not say so."""

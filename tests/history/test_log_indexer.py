@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from functools import partial
 from random import Random
 
 import pytest
@@ -123,3 +124,36 @@ def test_rebuild_ends_a_slice_of_large_records_at_the_byte_limit(tmp_path, monke
     slices = _slices_of_rebuild(tmp_path, monkeypatch, values)
     assert len(slices) >= 3
     assert all(sum(len(record.data) for record in one[:-1]) < SLICE_BYTES for one in slices)
+
+
+@pytest.mark.parametrize("reopens", [False, True])
+@pytest.mark.parametrize("keeps_commits", [False, True])
+def test_key_has_records_as_soon_as_its_write_returns(
+    tmp_path, monkeypatch, reopens, keeps_commits
+):
+    url = f"sqlite:///{tmp_path}/agents.db"
+    if not keeps_commits:
+        monkeypatch.setattr("crdtmem.history.log_indexer._RECENT_BYTES", 5_000)
+
+    async def write_and_look(memory, numbers):
+        lacks = partial(memory.histories.lacks_records, ("team",))
+        for number in numbers:
+            keys = [f"{number} {at}" for at in range(1 + number % 5)]
+            assert all([await lacks(key) for key in keys])
+            for key in keys:
+                await memory.space("team").put(key, "Rome")
+            assert not any([await lacks(key) for key in (*keys, "0 0")])
+
+    async def scene():
+        async with await opened(url) as memory:
+            await write_and_look(memory, range(10))
+            await memory.space("team").put("last", "Oslo")
+            if not reopens:
+                assert not await memory.histories.lacks_records(("team",), "last")
+                assert memory.histories._log.backlog == 0
+                return
+        async with await opened(url) as memory:
+            assert not await memory.histories.lacks_records(("team",), "last")
+            await write_and_look(memory, range(10, 15))
+
+    asyncio.run(scene())

@@ -135,6 +135,8 @@ _SEQUENCE_BITS: Final = 40
 _MOMENTS: Final = (1 << SEQUENCE_BITS - _SEQUENCE_BITS) - 1
 
 _SLICE: Final = 500
+_FIRST_SLICE: Final = 16
+"""A short page with a filter tests so many facts before it lets other work run."""
 _TEST_COST: Final = 16
 """Testing a fact by a filter takes about as long as putting so many in order."""
 _SHOWN_AT_ONCE: Final = 200
@@ -494,9 +496,9 @@ class FactIndex:
         """Find more than a page in the space itself, and in the space of the query's user."""
         last, former = listing
         found: list[tuple[Position, str]] = []
-        size = min(query.limit + 1, _SLICE)
+        size = min(max(query.limit + 1, _FIRST_SLICE), _SLICE)
         united = yield from self._positions_in_several_rows(space, query)
-        while len(found) <= query.limit:
+        while True:
             ready = [] if united is not None else (yield from self._ready(space, query))
             former.catch_up()
             lists = [rows.before(row, last) for rows, row in ready]
@@ -510,11 +512,12 @@ class FactIndex:
                     if view is not None and last == views.listed_at(view, former.claims.get(key)):
                         if wanted(view.look):
                             found.append((last, key))
+                            if len(found) > query.limit:
+                                return found
             if len(part) < size:
-                break
+                return found
             yield
             size = min(4 * size, _SLICE)
-        return found
 
     def _positions_in_several_rows(
         self, space: SpaceName, query: FactQuery
