@@ -126,8 +126,10 @@ class Aim(Enum):
 
     SUM = auto()
     """A question that needs every entry: "What have I spent in all?"."""
+    PAST = auto()
+    """A question about what has happened, to which no wish applies: "When did we meet?"."""
     ANSWER = auto()
-    """Any other question to the memory: "When did we meet?"."""
+    """Any other question: "Where do I live?", or "What would look good in the garden?"."""
     REQUEST = auto()
     """A request for advice or work, to which wishes apply."""
     REMARK = auto()
@@ -140,6 +142,8 @@ def aim_of(message: str) -> Aim:
         return Aim.REQUEST
     if is_sum:
         return Aim.SUM
+    if is_past and not is_request:
+        return Aim.PAST
     return Aim.ANSWER if is_past or any(map(message.__contains__, _QUESTION_MARKS)) else Aim.REMARK
 
 

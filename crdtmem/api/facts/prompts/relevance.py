@@ -20,7 +20,13 @@ from typing import Final, NamedTuple
 
 from crdtmem.api.facts.prompts.dialogue import Aim
 
-WISH_LEADS: Final = {Aim.REQUEST: 0.25, Aim.ANSWER: 0.25, Aim.REMARK: 0.125, Aim.SUM: 0.0}
+WISH_LEADS: Final = {
+    Aim.REQUEST: 0.25,
+    Aim.ANSWER: 0.25,
+    Aim.REMARK: 0.125,
+    Aim.PAST: 0,
+    Aim.SUM: 0,
+}
 """What a wish gains. With the default model, a quarter is an eighth in the cosine."""
 OF_GUESS: Final = 0.6
 """The share of that lead for a fact that only reads like a wish."""
@@ -111,7 +117,8 @@ def _lists_for(found: Found) -> Searched:
     least_said = max([top, *[one.score for one in statements]]) * _MATCHING_OF_BEST
     best, turns = hits[0].score, [one for one in hits if one.is_turn]
     strong = max(best * _STRONG_OF_BEST, _STRONG)
-    possible = max(best * _POSSIBLE_OF_BEST, _POSSIBLE) if aim is Aim.ANSWER else inf
+    is_question = aim in (Aim.PAST, Aim.ANSWER)
+    possible = max(best * _POSSIBLE_OF_BEST, _POSSIBLE) if is_question else inf
     numbered = statements if aim is Aim.SUM else ()
     return Searched(
         hits=_ids(hits),

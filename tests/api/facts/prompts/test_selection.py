@@ -227,6 +227,19 @@ def test_sum_gets_all_entries_before_small_talk_whatever_the_extractor_missed(me
     assert sections.INCOMPLETE not in text
 
 
+def test_wish_leads_unless_the_question_is_about_the_past(memory):
+    for day in range(40):
+        alice(memory).add(f"The user walked through the town on day {day}.")
+    alice(memory).add(wish := "The user dislikes crowded galleries.", kind="wish")
+
+    def lines_before_wish(message):
+        return prompt_of(memory, message, 1_000).text.partition(wish)[0].count("\n-")
+
+    assert lines_before_wish("Which trip is worth it?") < 10
+    assert lines_before_wish("Which trip did I take?") > 20
+    assert lines_before_wish("Did I say that I dislike galleries?") == 1
+
+
 def test_prompt_says_that_entries_of_a_sum_did_not_fit(memory):
     prices = meals(memory, 30)
     text = prompt_of(memory, "How much have I spent on meals?", 300).text
