@@ -19,7 +19,7 @@ from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.crdt.turns import MESSAGE
 from crdtmem.learning.dated_writes import unless_erased
-from crdtmem.learning.edits import Edits, identified, may_return
+from crdtmem.learning.edits import Edits, identified, is_held, may_return
 from crdtmem.learning.forget_requests import ForgetRequests, is_request
 from crdtmem.learning.message_steps import MessageSteps
 from crdtmem.learning.own_turns import FreeSlot
@@ -49,9 +49,11 @@ class MessageStore:
         question: Message | None = None,
     ) -> None:
         """Store messages. An answer gets the ``basis``, and the ``mark`` of its ``question``."""
+        facts, is_erased = self._speaker.own_facts(session), False
         for message in said:
             is_users = message.role == USER
-            if not is_users and mark and self._turns.is_deleted(self._scopes, mark):
+            is_deleted = is_erased or (mark and self._turns.is_deleted(self._scopes, mark))
+            if is_deleted and not is_users:
                 continue  # The answer to a deleted message would bring its matter back.
             store = partial(
                 self.store_message, session, message, mark_of([message]) if is_users else mark,
@@ -59,13 +61,14 @@ class MessageStore:
             )  # fmt: skip
             steps = MessageSteps(self._speaker.space, Step(self._scopes))
             await store(steps)
+            is_erased = is_users and steps.is_erased
             if steps.outcome is not None and not steps.outcome.is_new:
                 if is_users:
                     again = self._turns.take_edit(self._scopes, message)
-                    is_gone = not (again or await self._is_held(session, message))
+                    is_gone = not (again or await is_held(facts, message))
                     self._turns.note_deleted(self._scopes, mark_of([message]), is_gone)
                 else:
-                    again = await may_return(self._speaker.own_facts(session), message, question)
+                    again = await may_return(facts, message, question)
                 await store(None, again=again)
 
     async def store_message(
@@ -94,7 +97,10 @@ class MessageStore:
 
         async def store_for(slot: FreeSlot | None) -> list[StoredTurn]:
             attempt = partial(author.write, call=partial(store, slot=slot))
-            return await unless_erased(session, message.at_us, attempt) or []
+            stored = await unless_erased(session, message.at_us, attempt)
+            if stored is None and steps and message.role == USER and message.at_us is not None:
+                steps.note_erased()
+            return stored or []
 
         if message.role == USER and len(parts) == 1:
             stored = await agent.work.store(session, speaker.space, speaker.user, store_for)
@@ -124,7 +130,7 @@ class MessageStore:
             nonlocal turn
             if turn is None or index == own.stop:
                 turn = await self.begin_turn(session, ())
-            if await self._is_held(session, said[index]):
+            if await is_held(speaker.own_facts(session), said[index]):
                 self._turns.note_deleted(self._scopes, mark_of([said[index]]), False)
             else:
                 writer = speaker.fenced(session, turn.began)
@@ -178,8 +184,3 @@ class MessageStore:
             return edits
 
         return await self._speaker.parts.author.write(session, write)
-
-    async def _is_held(self, session: Session, message: Message) -> bool:
-        """Return whether a message is stored, which a read shows sooner than the history."""
-        first, facts = next(parts_of(message, 0), None), self._speaker.own_facts(session)
-        return bool(message.id and first and await facts.get(key=first[0]))

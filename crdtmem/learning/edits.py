@@ -57,10 +57,27 @@ async def replaces_turns(facts: Facts, questions: Sequence[Message]) -> bool:
 
 async def may_return(facts: Facts, answer: Message, question: Message | None) -> bool:
     """Return whether an answer was only withdrawn, and its question, if known, is still stored."""
-    if question is not None and (asked := _ids(facts, [question])):
-        if await facts.get(min(asked)) is None:
-            return False
+    if question is not None and _ids(facts, [question]) and not await is_held(facts, question):
+        return False
     return await was_deleted_as(WITHDRAWN, facts, min(_ids(facts, [answer])))
+
+
+async def is_held(facts: Facts, message: Message) -> bool:
+    """Return whether a message has an id, and all of its turns are stored."""
+    ids = _ids(facts, [message])
+    for turn in ids:
+        if await facts.get(turn) is None:
+            return False
+    return bool(ids)
+
+
+async def _was_forgotten(facts: Facts, question: Message) -> bool:
+    """Return whether a turn of a message has been deleted otherwise than by an edit."""
+    for key, _ in parts_of(question, 0):
+        if await facts.get(key=key) is None:
+            is_deleted = await is_in_history(facts, key)
+            return is_deleted and not await was_deleted_as(WITHDRAWN, facts, turn_id(facts, key))
+    return False
 
 
 class Edits:
@@ -83,6 +100,8 @@ class Edits:
     async def resend(self, questions: Sequence[Message]) -> None:
         """Make room for the messages that a model is about to answer."""
         for question, turns in await _marked_turns(self._facts, questions):
+            if await _was_forgotten(self._facts, question):
+                continue  # Neither it nor its answer is stored again, so neither replaces a turn.
             own, last = _ids(self._facts, [question]), _last_exchange(turns)
             await self._revive([one for one in turns if one.id in own])
             if not all(one.id in own for one in last.asked):

@@ -28,6 +28,11 @@ class MessageSteps:
         self._step = step
         self.began: Context | None = None
         self.outcome: StepOutcome | None = None
+        self.is_erased = False
+
+    def note_erased(self) -> None:
+        """Note that the message is older than an erasure, which then applies to its whole turn."""
+        self.is_erased, self.began = True, Context()
 
     async def take(
         self, session: Session, transaction: Transaction | None = None, **conditions: Any

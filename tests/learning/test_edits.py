@@ -141,3 +141,53 @@ def test_earlier_message_that_is_sent_again_alone_keeps_its_answer(talk):
         talk.say([message(f"Question {number}?", number)], answer=f"Answer {number}.")
     assert not talk.chat().before([message("Question 1?")]).withdrawn
     assert "Answer 1." in talk.ids()
+
+
+def test_forgotten_message_neither_returns_nor_replaces_a_newer_one_with_its_id(talk):
+    talk.say([message(FIRST)], answer="Beware of nuts.")
+    talk.chat().forget(talk.ids()[FIRST])
+    talk.say([message("My car is blue.")])
+    held = talk.ids()
+    assert not talk.say([message(FIRST)], answer="Beware of nuts.").withdrawn
+    assert talk.ids() == held
+    assert {*held} == {"My car is blue.", fact_text("car", "blue"), "Noted."}
+
+
+def test_edit_back_to_an_earlier_text_stores_it_again(talk):
+    for text in (FIRST, "My car is blue.", FIRST):
+        talk.say([message(text)])
+    assert {*talk.ids()} == {FIRST, NUTS, OSLO, "Noted."}
+
+
+def test_redelivery_keeps_the_answer_of_a_message_that_was_deleted_alone(talk):
+    talk.say([message(FIRST)], answer="The clinic is in Elm Street.")
+    talk.facts.delete(talk.ids()[FIRST], linked=False)
+    talk.say([message(FIRST)], answer="Another answer.")
+    assert {*talk.ids()} == {NUTS, OSLO, "The clinic is in Elm Street."}
+
+
+def test_answer_stays_out_once_a_later_part_of_its_message_is_forgotten(talk):
+    asked = [message("Hello there. " * (PART_CHARACTERS // 10) + "My allergy is nuts.")]
+    talk.say(asked, answer="Beware of nuts.")
+    talk.chat().forget(talk.ids()[NUTS])
+    held = talk.ids()
+    talk.say(asked, answer="Beware of nuts.")
+    assert talk.ids() == held
+    assert held
+    assert not any("nuts" in text for text in held)
+
+
+@pytest.mark.parametrize("name", ["1", ""])
+@pytest.mark.parametrize("is_pending", [False, True])
+def test_answer_to_a_message_from_before_an_erasure_stays_out(talk, name, is_pending):
+    old = [{**message(FIRST, name), "created_at": "2020-01-01T10:00:00Z"}]
+    talk.say(old)
+    talk.memory.erase("alice", reason="request")
+    if is_pending:
+        with talk.chat().turn(old) as turn:
+            turn.finish("Beware of nuts.")
+    else:
+        talk.say(old, answer="Beware of nuts.")
+    assert not talk.ids()
+    talk.say([message("Hello again.", "2")])
+    assert {*talk.ids()} == {"Hello again.", "Noted."}
