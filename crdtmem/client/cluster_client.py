@@ -23,6 +23,7 @@ from crdtmem.api.backend import ChangeFeed
 from crdtmem.api.places import AnySpace, listed, space_name
 from crdtmem.api.session import MemoryBase
 from crdtmem.api.span_summary import READS, summary_of
+from crdtmem.api.wire.framing import RERANKED_TURNS
 from crdtmem.api.wire.values import (
     decode_committed,
     decode_context,
@@ -151,7 +152,7 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
     async def _send_step(
         self, space: SpaceName, step: Step, write: tuple[Transaction, WriteOptions] | None = None
     ) -> StepOutcome | None:
-        from crdtmem.api.wire.steps import RERANKED_TURNS, fits_request
+        from crdtmem.api.wire.steps import fits_request
         from crdtmem.client.steps import StepCall
 
         connection = self.nodes.current

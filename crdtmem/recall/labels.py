@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from crdtmem.api.facts.kinds import ALWAYS, WISH
-from crdtmem.crdt.datatypes.fact import is_pinned, kind_in
+from crdtmem.crdt.datatypes.fact import ALWAYS, WISH, is_pinned, kind_in
 from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.replica.facts.views import is_judged
 

@@ -10,14 +10,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from crdtmem.crdt.datatypes.fact import ALWAYS as ALWAYS
 from crdtmem.crdt.datatypes.fact import KIND
+from crdtmem.crdt.datatypes.fact import WISH as WISH
 from crdtmem.errors import InvalidValue
-
-ALWAYS: Final = "always"
-"""A fact for every prompt: the user's identity, health and safety, or how to answer."""
-
-WISH: Final = "wish"
-"""A preference or instruction for some topic."""
 
 KINDS: Final = (ALWAYS, WISH, "")
 """All kinds, the strongest first."""

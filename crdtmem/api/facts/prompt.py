@@ -32,6 +32,7 @@ from typing import Any, Final, cast
 
 from crdtmem.api.facts.fact import Fact, one_line
 from crdtmem.api.facts.hits import Recalled, turn_groups
+from crdtmem.api.facts.hits import Recollection as Recollection  # Pickles of 0.4.0 name it here.
 from crdtmem.api.facts.lines import (
     BRIEF,
     FULL,

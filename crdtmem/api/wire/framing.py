@@ -32,6 +32,9 @@ from crdtmem.errors import FrameTooLarge, InvalidValue, MalformedFrame
 MAGIC: Final = "crdtmem-control"
 CONTROL_VERSION: Final = 1
 
+RERANKED_TURNS: Final = 2
+"""The level of ``turn`` in the greeting of a node that takes a reranker's ids; 0.6.0 says true."""
+
 RESULT: Final = 0
 ERROR: Final = 1
 EVENT: Final = 2

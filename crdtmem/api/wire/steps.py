@@ -22,6 +22,7 @@ from crdtmem.api.facts.fact import Claim, Fact, Verdict
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
 from crdtmem.api.facts.prompt import Assembled, left_out_of
 from crdtmem.api.facts.turn_step import PromptRequest, Step, StepOutcome
+from crdtmem.api.wire.framing import RERANKED_TURNS
 from crdtmem.api.wire.values import checked, decode_context, encode_context, require
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.version_vector import Context
@@ -31,9 +32,6 @@ MOST_CHARACTERS: Final = 500_000
 
 MOST_ITEMS: Final = 2_000
 """The limit of each list of a step."""
-
-RERANKED_TURNS: Final = 2
-"""The level of ``turn`` in the greeting of a node that takes ``reranked``; 0.6.0 says true."""
 
 _MOST_TOKENS: Final = 100_000
 _SCOPES: Final = frozenset({"user", "agent", "session", "run"})

@@ -68,6 +68,12 @@ DECISION: Final = "decision"
 KIND: Final = "_kind"
 """The metadata name that holds a fact's mark: see ``api.facts.kinds``."""
 
+ALWAYS: Final = "always"
+"""The kind of a fact for every prompt: the user's identity, health and safety, or how to answer."""
+
+WISH: Final = "wish"
+"""The kind of a preference or instruction for some topic."""
+
 SAME_FACT: Final = "same_fact"
 """The name of the default policy in decisions."""
 

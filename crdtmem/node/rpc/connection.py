@@ -35,6 +35,7 @@ from crdtmem.api.wire.framing import (
     MAGIC,
     MESSAGES_PER_FRAME,
     ONE_MESSAGE,
+    RERANKED_TURNS,
     RESULT,
     decode_messages,
     encode_answer,
@@ -43,7 +44,6 @@ from crdtmem.api.wire.framing import (
     messages_of_payloads,
     payload_of_messages,
 )
-from crdtmem.api.wire.steps import RERANKED_TURNS
 from crdtmem.api.wire.values import encode_refusal, require
 from crdtmem.crdt.features import FEATURES
 from crdtmem.crdt.fold_index import LinkedFold
