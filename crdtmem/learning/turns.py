@@ -126,13 +126,7 @@ async def store_turns(
             if len(parts) > 1:
                 said["metadata"] = {**said.get("metadata", {}), PART: turn_id(turns, parts[0][0])}
             for key, turn in parts:
-                if turn.offset_minutes:
-                    said["metadata"] = {**said.get("metadata", {}), OFFSET: turn.offset_minutes}
-                said |= dated(turn.at_us, session._backend.now_us())
-                said |= {
-                    "text": turn.text,
-                    "source": USER_TURN if turn.role == USER else ASSISTANT_TURN,
-                }
+                said = _fields_of(turn, said, session._backend.now_us())
                 if commit_if_new is not None:
                     name = await turns._add_absent(key, **said)
                 elif turn.id and basis is None and not stored:
@@ -158,6 +152,15 @@ async def store_turns(
                 )
         return stored
     return []
+
+
+def _fields_of(turn: Message, said: Mapping[str, Any], now_us: int) -> dict[str, Any]:
+    """Return the fields of a turn's fact: its own, and the others of ``said``."""
+    source = USER_TURN if turn.role == USER else ASSISTANT_TURN
+    fields = {**said, **dated(turn.at_us, now_us), "text": turn.text, "source": source}
+    if turn.offset_minutes:
+        fields["metadata"] = {**said.get("metadata", {}), OFFSET: turn.offset_minutes}
+    return fields
 
 
 async def _add_task(queue: Tasks[Any], value: Any, slot: FreeSlot | None) -> Task:

@@ -25,8 +25,8 @@ def fresh_url() -> str:
 def file_contents(folder: Path, pattern: str = "**/*") -> dict[Path, bytes]:
     """Return the bytes of the files in a folder, while a memory may remove or rename some."""
     while True:
-        paths = [path for path in folder.glob(pattern) if not path.is_dir()]
         try:
+            paths = [path for path in folder.glob(pattern) if not path.is_dir()]
             return {path: path.read_bytes() for path in paths}
         except FileNotFoundError as error:
             # The bytes may be in another file now, so all are listed again. A broken link stays.
