@@ -26,8 +26,6 @@ from crdtmem.replica.facts.views import FactViews
 _MOST_SCOPES: Final = 32
 """The most scopes of one table, since each write of a fact to that table visits them all."""
 
-_LISTS_OF_TEXTS: Final = frozenset({"about", "authors", "evidence", "tags"})
-
 _BYTES_PER_ENCODED: Final = 4
 _EMPTY_BYTES: Final = 1_000
 _RESULT_BYTES: Final = 500
@@ -53,9 +51,6 @@ class _Source:
         value, self.claims[key] = found
         if self._is_measured:
             self.encoded_bytes += len(pack(value))
-            # Unlike a list, a tuple of texts costs later garbage collections nothing.
-            for name in _LISTS_OF_TEXTS & value.keys():
-                value[name] = tuple(value[name])
         return value
 
 

@@ -266,6 +266,7 @@ def test_text_columns_score_as_sqlite_does(texts: list[str], gone: set[int], que
 
 @given(st.lists(_odd_texts, min_size=1, max_size=8), st.sets(st.integers(0, 8)), _odd_texts)
 @example(["x y", "y x", "Hikes"], {1}, "x\u19b0y hiking")
+@example(["\U000323af", "x"], set(), "\U000323af")
 @settings(max_examples=examples(60))
 def test_waiting_postings_count_like_sorted_ones(texts, gone, question) -> None:
     long_text = " ".join([f"word{number}" for number in range(400)])

@@ -66,7 +66,8 @@ def _pieces(run: re.Match[str]) -> str:
     letters = _LETTER.findall(run[0])
     pairs = [*map(str.__add__, letters, letters[1:])]
     if run["ideographs"]:
-        pairs = [*[one for both in zip(letters, pairs, strict=False) for one in both], letters[-1]]
+        # An ideograph that is newer than Python's tables is no letter, so there may be none.
+        pairs = [one for both in zip(letters, pairs, strict=False) for one in both] + letters[-1:]
     elif run["hangul"] or not pairs:
         # A Korean noun of one syllable shares no pair with its other cases: 집에, 집은.
         pairs = [*letters[:1], *pairs]
