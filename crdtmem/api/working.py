@@ -218,8 +218,7 @@ class Worker(ABC):
         with stop_flag(stop) as flag:
             slots = [asyncio.create_task(self._run_slot(flag)) for _ in range(self._slots)]
             try:
-                while not (flag.is_set() or all(slot.done() for slot in slots)):
-                    await _wait_for_slots(slots, _STOP_CHECK_S)
+                await _wait_for_stop(flag, slots)
                 for slot in slots:
                     if slot in self._idle:
                         slot.cancel()
@@ -271,6 +270,39 @@ def _cancel_once(slots: list[asyncio.Task[None]]) -> None:
             skipped.append(slot)
     if skipped:
         asyncio.get_running_loop().call_later(_CANCEL_CHECK_S, _cancel_once, skipped)
+
+
+async def _wait_for_stop(flag: StopFlag, slots: list[asyncio.Task[None]]) -> None:
+    """Wait until the flag is set or all slots have ended; raise the first error of any."""
+    loop = asyncio.get_running_loop()
+    woken: asyncio.Future[None] = loop.create_future()
+
+    def wake(_slot: object = None) -> None:
+        if not woken.done():
+            woken.set_result(None)
+
+    def check() -> None:
+        # A bare timer, since waking the task would be most of the cost of an idle worker.
+        nonlocal timer
+        timer = loop.call_later(_STOP_CHECK_S, check)
+        try:
+            if flag.is_set():
+                wake()
+        except Exception:  # noqa: BLE001 - the task reads the flag again, and raises the error
+            wake()
+
+    timer = loop.call_later(_STOP_CHECK_S, check)
+    for slot in slots:
+        slot.add_done_callback(wake)
+    try:
+        while not (flag.is_set() or all(slot.done() for slot in slots)):
+            await woken
+            woken = loop.create_future()
+            for slot in slots:
+                if slot.done() and not slot.cancelled():
+                    slot.result()
+    finally:
+        timer.cancel()
 
 
 async def _wait_for_slots(slots: list[asyncio.Task[None]], timeout_s: float) -> None:

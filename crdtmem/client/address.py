@@ -2,7 +2,7 @@
 
 ``unix:///path`` or a bare path is a control socket. ``https://HOST:PORT``, ``http://HOST:PORT``,
 ``HOST:PORT`` and ``ws://HOST:PORT`` reach a node's HTTP port, whose WebSocket carries the same
-payloads.
+payloads. ``simulated://`` URLs come from ``crdtmem.testing``.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from crdtmem.client.serving_process import FoundSocket
+from crdtmem.client.simulation import SCHEME, Simulation, simulation_of
 from crdtmem.common.lean_dataclass import hashable_dataclass
 from crdtmem.errors import ConfigError
 from crdtmem.system.socket_paths import check_socket_path
@@ -45,6 +46,8 @@ class Address:
     """Whether the path is a ``FoundSocket``."""
     dial: Callable[[], socket.socket] | None = None
     """Returns a connected socket, for a host without a control socket; ``path`` is only shown."""
+    simulation: Simulation | None = None
+    """Connects to a simulated region, which has neither a path nor a WebSocket."""
 
     def __str__(self) -> str:
         return self.path or self.url
@@ -78,6 +81,13 @@ def parse_address(node_url: str) -> Address:
         return Address(node_url, path=path, is_found=isinstance(node_url, FoundSocket))
     if scheme in ("http", "https", "ws", "wss"):
         return Address(node_url, socket_url=_socket_url(node_url))
+    if scheme == SCHEME:
+        if (simulation := simulation_of([node_url])) is None:
+            raise ConfigError(
+                f"{node_url!r:.200} names simulated regions that are not open in this process",
+                hint="take the URL from regions.url() of the running test",
+            )
+        return Address(node_url, simulation=simulation)
     raise ConfigError(f"{node_url!r:.200} names no node", hint=_HINT)
 
 

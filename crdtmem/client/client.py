@@ -135,6 +135,8 @@ class Client(ClusterClient):
         super().__init__(nodes, retry=retry)
         self._routed: RoutedCalls | None = None
         self._standbys = Standbys[Client](self)
+        if (simulation := addresses[0].simulation) is not None:
+            simulation.watch(self)
 
     async def close(self) -> None:
         """Close the connections and all feeds; calls under way raise ``Closed``.

@@ -12,8 +12,6 @@ repeated commit counts once; its outcome then says ``repeated`` and has no resul
 from __future__ import annotations
 
 import asyncio
-import os
-import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextvars import ContextVar
 from dataclasses import replace
@@ -37,6 +35,7 @@ from crdtmem.api.wire.verbs import KEYS_PER_GET, VERBS
 from crdtmem.client.connection import NodeConnection
 from crdtmem.client.failover import Calls, Nodes
 from crdtmem.client.known_commits import known_commit
+from crdtmem.common.chance import chance
 from crdtmem.common.telemetry import memory_span, parent_of, trace_read, tracer, traces_reads
 from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import SpaceName
@@ -132,7 +131,7 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
         return now_us()
 
     def draw_number(self) -> int:
-        return secrets.randbits(64)
+        return chance().getrandbits(64)
 
     def _commit(
         self, transaction: Transaction, options: WriteOptions
@@ -191,7 +190,8 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
         """
         transaction.finalize(self.nodes.limits)
         if transaction.operation_id is None and self.retry:
-            transaction.operation_id = timed_operation_id(now_us(), os.urandom(RANDOM_BYTES))
+            drawn = chance().randbytes(RANDOM_BYTES)
+            transaction.operation_id = timed_operation_id(now_us(), drawn)
         written, sent = encode_write_options(options), encode_transaction(transaction)
 
         def ask(connection: NodeConnection, deadline_s: float, left_ms: int) -> Awaitable[Any]:

@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
@@ -30,6 +29,7 @@ from crdtmem.client.losses import Losses
 from crdtmem.client.tls import ClientTls
 from crdtmem.client.transport import open_connection
 from crdtmem.common.backoff import Backoff
+from crdtmem.common.chance import chance
 from crdtmem.common.ownership import Owner
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import shard_of_replica
@@ -95,7 +95,7 @@ class CallBackoff(Backoff):
         asked_ms = error.details.get("retry_after_ms")
         if isinstance(asked_ms, int | float) and asked_ms >= 0:
             # Never early, and jittered so that not all clients return at once.
-            pause_s = asked_ms * random.uniform(1.0, 1.5) / 1_000  # noqa: S311 - jitter
+            pause_s = asked_ms * chance().uniform(1.0, 1.5) / 1_000
         if loop.time() + pause_s > self._deadline_s:
             raise error
         await asyncio.sleep(pause_s)
@@ -344,7 +344,7 @@ class Nodes:
         pauses = CallBackoff(deadline_s)
         if self.has_several_nodes and self._connection is not None and self._connection.lost:
             # Jitter: all clients of the lost node reconnect to the next one now.
-            await asyncio.sleep(random.uniform(0, _FIRST_PAUSE_S))  # noqa: S311
+            await asyncio.sleep(chance().uniform(0, _FIRST_PAUSE_S))
         while True:
             try:
                 return await self._round()

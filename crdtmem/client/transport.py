@@ -1,4 +1,4 @@
-"""Opens a connection to a node, over a Unix socket or a WebSocket.
+"""Opens a connection to a node, over a Unix socket, a WebSocket or a simulated pipe.
 
 ``open_connection`` returns a greeted connection within its time-out, or raises ``CrdtmemError`` and
 leaves nothing open.
@@ -38,7 +38,7 @@ async def open_connection(
     While calls are open, a silence of ``patience_ms`` ends the connection. With ``silence_ms``
     only silence counts (see ``client.connection``), and each step here has the whole time-out.
     """
-    if not address.path:
+    if address.socket_url:
         # Before the time-out begins: on a busy machine, importing aiohttp takes a second.
         from crdtmem.client.websocket import connect_websocket
 
@@ -50,16 +50,19 @@ async def open_connection(
     bytes(4 << 20)
     connection = NodeConnection(str(address), patience_ms=patience_ms, silence_ms=silence_ms)
     try:
-        if address.path and IS_WINDOWS:
+        if address.simulation is not None:
+            async with asyncio.timeout_at(deadline_s):
+                await address.simulation.dial(address.url, connection)
+        elif address.path and IS_WINDOWS:
             async with asyncio.timeout_at(deadline_s):
                 connected = await _connect_port_file(address)
-            await loop.create_connection(lambda: _UnixCarrier(connection), sock=connected)
+            await loop.create_connection(lambda: UnixCarrier(connection), sock=connected)
         elif address.path:
             async with asyncio.timeout_at(deadline_s):
                 connected = address.dial() if address.dial else await _connect_unix(address)
             connection.process_id = peer_process_id(connected)
             # This does not wait for the node, so a pause of this process must not make it fail.
-            await loop.create_unix_connection(lambda: _UnixCarrier(connection), sock=connected)
+            await loop.create_unix_connection(lambda: UnixCarrier(connection), sock=connected)
         else:
             async with asyncio.timeout_at(deadline_s):
                 await connect_websocket(address, connection, key, tls)
@@ -107,7 +110,7 @@ async def _connect_unix(address: Address) -> socket.socket:
     return connected
 
 
-class _UnixCarrier(asyncio.Protocol):
+class UnixCarrier(asyncio.Protocol):
     """Carries payloads over a Unix socket: see ``client.connection.Carrier``."""
 
     def __init__(self, connection: NodeConnection) -> None:

@@ -6,7 +6,8 @@ State machines that the simulator runs return their pauses as effects, and do no
 from __future__ import annotations
 
 import asyncio
-import random
+
+from crdtmem.common.chance import chance
 
 
 class Backoff:
@@ -36,7 +37,7 @@ class Backoff:
         pause_s, self.pause_s = self.pause_s, min(self._factor * self.pause_s, self._longest_s)
         if self._jitter is None:
             return pause_s
-        return pause_s * random.uniform(*self._jitter)  # noqa: S311 - no secret
+        return pause_s * chance().uniform(*self._jitter)
 
     async def wait(self) -> None:
         """Sleep for the next pause."""

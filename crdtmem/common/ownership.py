@@ -25,6 +25,11 @@ class _Shared(Protocol):
 _SHARED: Final[WeakKeyDictionary[Any, Callable[[Any], None]]] = WeakKeyDictionary()
 _forks = 0
 
+_OTHER_LOOP_HINT: Final = (
+    "open and use it within one asyncio.run(…), or use crdtmem.Shared, which serves any thread and "
+    "loop"
+)
+
 
 def in_children(shared: _Shared) -> None:
     """Call ``shared.after_fork`` in each child that is forked while the object exists."""
@@ -94,7 +99,6 @@ class Owner:
         if asyncio.get_running_loop() is not self.loop:
             raise LocalError(
                 f"this {self.name} was opened on another event loop",
-                hint="open and use it within one asyncio.run(…), or use crdtmem.Shared, which "
-                "serves any thread and loop",
+                hint=getattr(self.loop, "hint_for_other_loops", _OTHER_LOOP_HINT),
             )
         return self.loop

@@ -90,10 +90,13 @@ class _Pool:
         with suppress(FileNotFoundError):  # Without a working folder, no relative path opens.
             folder = Path.cwd()
         name = (url, folder, lease.opener_class, *options.items())
+        memories = self._memories if lease._simulation is None else lease._simulation.leases
         with self._gate:
-            memory = self._memories.get(name)
+            memory: _Leased | None = memories.get(name)
             if memory is None or memory._closed:
-                memory = self._memories[name] = _Leased(url, lease.opener_class, **options)
+                memory = memories[name] = _Leased(url, lease.opener_class, **options)
+                # The simulated process that made the lease may not be the one that calls.
+                memory._simulation = memory._opener.simulation = lease._simulation
             memory.leases.add(lease)
             if _names_store(url):
                 self._latest_store = memory

@@ -8,13 +8,14 @@ from os import PathLike
 from typing import Any, Self, cast
 
 from crdtmem.client.client import connect
+from crdtmem.client.simulation import Simulation, simulation_of
 from crdtmem.common.event_loops import refuse_on_own_loop
 from crdtmem.common.ownership import call_in_children
 from crdtmem.crdt.version_vector import Context
 from crdtmem.hosting.attach import attach
 from crdtmem.memory import Memory
 from crdtmem.synchronous.handles import SyncMemoryProtocol
-from crdtmem.synchronous.shell import LoopHandle
+from crdtmem.synchronous.shell import new_loop_handle
 
 
 class SyncMemory(SyncMemoryProtocol):
@@ -41,15 +42,17 @@ class SyncMemory(SyncMemoryProtocol):
     @classmethod
     def connect(cls, *node_urls: str | PathLike[str], **options: Any) -> Self:
         """Connect to a node, with the arguments and errors of ``connect``."""
-        return cls._start(lambda: connect(*node_urls, **options))
+        return cls._start(lambda: connect(*node_urls, **options), simulation_of(node_urls))
 
     @classmethod
     def attach(cls, *urls: str | PathLike[str], **options: Any) -> Self:
         """Open a store that other processes share, with the arguments and errors of ``attach``."""
-        return cls._start(lambda: attach(*urls, **options))
+        return cls._start(lambda: attach(*urls, **options), simulation_of(urls))
 
     @classmethod
-    def _start(cls, begin: Callable[[], Awaitable[Any]]) -> Self:
+    def _start(
+        cls, begin: Callable[[], Awaitable[Any]], simulation: Simulation | None = None
+    ) -> Self:
         refuse_on_own_loop()
         opened = list[Any]()
 
@@ -61,7 +64,7 @@ class SyncMemory(SyncMemoryProtocol):
             for memory in opened:
                 await memory.close()
 
-        loop = LoopHandle(closing)
+        loop = new_loop_handle(closing, simulation)
         try:
             return cls(loop, loop.run(opening))
         except BaseException:
@@ -95,8 +98,10 @@ class SyncClient(SyncMemory):
     _is_inherited = False
 
     @classmethod
-    def _start(cls, begin: Callable[[], Awaitable[Any]]) -> Self:
-        client = super()._start(begin)
+    def _start(
+        cls, begin: Callable[[], Awaitable[Any]], simulation: Simulation | None = None
+    ) -> Self:
+        client = super()._start(begin, simulation)
         client._begin = begin
         call_in_children(client, cls._note_fork)
         return client

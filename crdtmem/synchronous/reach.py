@@ -124,8 +124,9 @@ class AdapterMemory:
         if durability is not None:
             self._options["durability"] = durability
         self._own = _own_memory(memory, key)
-        is_opened_by_url = isinstance(memory, Shared) and bool(memory._urls)
-        self.has_own_thread = bool(self._own) or is_opened_by_url or isinstance(loop, LoopHandle)
+        shared = self._own or memory
+        has_urls = isinstance(shared, Shared) and bool(shared._urls) and shared._simulation is None
+        self.has_own_thread = has_urls or isinstance(loop, LoopHandle)
         self._reach: Any = self._own or (
             memory if isinstance(memory, Shared) else _LoopBoundMemory(memory, loop)
         )

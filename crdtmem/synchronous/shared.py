@@ -14,12 +14,13 @@ from os import PathLike
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
 from crdtmem.client.client import Client
+from crdtmem.client.simulation import simulation_of
 from crdtmem.common.event_loops import refuse_on_own_loop
 from crdtmem.common.ownership import in_children
 from crdtmem.errors import Closed, StoreLocked
 from crdtmem.hosting.attach import attach, awaited_lock
 from crdtmem.memory import Memory
-from crdtmem.synchronous.shell import LoopHandle
+from crdtmem.synchronous.shell import LoopHandle, new_loop_handle
 
 T = TypeVar("T")
 
@@ -37,11 +38,13 @@ class Opener:
         self._urls, self._options = urls, options
         self.is_volatile = len(urls) == 1 and str(urls[0]).startswith("memory:")
         self._opening: asyncio.Task[Client] | None = None
+        self.simulation = simulation_of(urls)
 
     async def memory(self) -> Client:
         """Return the memory, which the first call opens."""
         if self._opening is None:
-            self._opening = asyncio.ensure_future(self._open())
+            start = asyncio.create_task if self.simulation is None else self.simulation.spawn
+            self._opening = start(self._open())
         opening = self._opening
         try:
             # All first calls wait for one opening, and none of them can cancel it.
@@ -90,6 +93,7 @@ class Shared:
     def __init__(self, *urls: str | PathLike[str], **options: Any) -> None:
         self._urls = urls
         self._options = options
+        self._simulation = simulation_of(urls)
         self._gate = threading.Lock()
         self._loop: LoopHandle | None = None
         self._closed = False
@@ -134,7 +138,7 @@ class Shared:
             if self._closed:
                 raise Closed("this memory is closed", hint="make another Shared")
             if self._loop is None:
-                self._loop = LoopHandle(self._opener.close)
+                self._loop = new_loop_handle(self._opener.close, self._simulation)
             return self._loop
 
     async def _carry_out(self, call: Callable[[Client], Awaitable[T]]) -> T:

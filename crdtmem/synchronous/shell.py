@@ -31,6 +31,7 @@ from crdtmem.api.space import Space
 from crdtmem.api.streams.stream import Stream
 from crdtmem.api.tasks.tasks import Tasks, meant_error
 from crdtmem.api.working import stop_flag
+from crdtmem.client.simulation import Simulation
 from crdtmem.common.event_loops import (
     OwnLoop,
     cancel_and_wait,
@@ -262,6 +263,13 @@ class LoopHandle:
     def close(self, last: Callable[[], Awaitable[None]] | None = None) -> None:
         """End the loop and its thread, after a ``last`` call on it. Idempotent."""
         self.thread.close(last)
+
+
+def new_loop_handle(
+    last: Callable[[], Awaitable[None]], simulation: Simulation | None
+) -> LoopHandle:
+    """Return a loop for a new memory: that of its simulated regions, or else a thread's."""
+    return LoopHandle(last) if simulation is None else cast("LoopHandle", simulation.loop_handle())
 
 
 async def carry_out(call: Callable[[], Any]) -> Any:

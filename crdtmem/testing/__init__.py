@@ -5,12 +5,14 @@ from __future__ import annotations
 from crdtmem.testing.failures import NotConverged, Stuck
 from crdtmem.testing.regions import Regions
 from crdtmem.testing.reports import report, save_picture
-from crdtmem.testing.schedule import Fault, Schedule, Turn
+from crdtmem.testing.schedule import Schedule
+from crdtmem.testing.steps import Fault, Request, Turn
 
 __all__ = [
     "Fault",
     "NotConverged",
     "Regions",
+    "Request",
     "Schedule",
     "Stuck",
     "Turn",

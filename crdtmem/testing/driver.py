@@ -11,20 +11,27 @@ limit in virtual time.
 from __future__ import annotations
 
 import asyncio
+import math
 import sys
 import threading
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Generator, Iterator
+from contextvars import Context, copy_context
 from pathlib import Path
 from traceback import walk_stack
 from types import FrameType
-from typing import Any, Final
+from typing import Any, Final, TypeVar, cast
 
 from crdtmem.common.event_loops import on_system_thread, refuse_on_own_loop, running_loop
 from crdtmem.errors import Closed
 from crdtmem.synchronous.shell import carry_out
 from crdtmem.testing.failures import Stuck
-from crdtmem.testing.loop import VirtualLoop
+from crdtmem.testing.loop import NumberedTask, VirtualLoop
+from crdtmem.testing.origins import origin_of_caller
+
+__tracebackhide__ = True  # pytest shows only the frames of the application.
+
+T = TypeVar("T")
 
 TIMEOUT_MS: Final = 600_000
 _SILENT_S: Final = 60
@@ -39,6 +46,13 @@ _LIBRARIES: Final = (
 )  # fmt: skip
 
 
+class _Finished:
+    """The result of a wait that has blocked its caller; awaiting it does nothing."""
+
+    def __await__(self) -> Generator[Any, None, None]:
+        yield from ()
+
+
 class _Call:
     """One call on the loop, with its time limit. ``ended`` is called on the loop, once."""
 
@@ -50,7 +64,7 @@ class _Call:
         self._seen_advances = self._loop.begun_advances
         self._stuck: Stuck | None = None
         self._timer = self._loop.call_later(min(timeout_ms, _CHECK_MS) / 1_000, self._check)
-        self.task = self._loop.create_task(carry_out(call))
+        self.task = cast("NumberedTask", self._loop.create_task(carry_out(call)))
         self.task.add_done_callback(self._end)
 
     def lift_limit(self) -> None:
@@ -101,11 +115,13 @@ class Driver:
         """Make a call on the loop, await its result, and return the outcome. Raises ``Stuck``."""
         refuse_on_own_loop("await regions[name] within regions.run(…) of a plain test function")
         loop, thread = self.loop, threading.get_ident()
-        self._check_open()
+        self.check_open()
         is_job, has_ended, begun = thread in loop.job_threads, threading.Event(), list[_Call]()
+        context, origin = copy_context(), origin_of_caller()
 
         def begin() -> None:
-            begun.append(_Call(self, call, timeout_ms, end))
+            begun.append(context.run(_Call, self, call, timeout_ms, end))
+            begun[0].task.origin = origin
             if is_job:
                 loop.parked_jobs += 1
                 # Like a task, a job may outlast many calls of the test, which have the limits.
@@ -125,14 +141,27 @@ class Driver:
                 if self._driving_thread == thread:
                     loop.stop()
 
-        loop.call_soon_threadsafe(begin)
+        loop.call_soon_threadsafe(begin, context=Context())
         if is_job:
             # A job never runs the loop, or time would pass between the calls of the test.
             while not has_ended.wait(_CHECK_MS / 1_000):
-                self._check_open()
+                self.check_open()
         else:
             self._drive_until(has_ended)
         return begun[0].result()
+
+    def wait(self, wait: Callable[[], Awaitable[None]], takes_ms: float = 0) -> Awaitable[None]:
+        """Return a wait for a coroutine on the loop to await; elsewhere, block until it ends."""
+        if self.loop.is_current:
+            return wait()
+        self.run(wait, TIMEOUT_MS + math.ceil(takes_ms))
+        return _Finished()
+
+    def at_once(self, call: Callable[[], T]) -> T:
+        """Make a call that takes no time on the loop, outside the caller's process."""
+        if self.loop.is_current:
+            return Context().run(call)
+        return cast("T", Context().run(self.run, call))
 
     async def ask(self, call: Callable[[], Any]) -> Any:
         """Like ``run``, for a coroutine on any event loop."""
@@ -140,7 +169,8 @@ class Driver:
             return await carry_out(call)
         return await asyncio.to_thread(self.run, call)
 
-    def _check_open(self) -> None:
+    def check_open(self) -> None:
+        """Raise ``Closed`` after the regions were closed."""
         if self.loop.is_closed():
             raise Closed("these regions are closed", hint="use them within their with block")
 
@@ -161,7 +191,8 @@ class Driver:
     def _run_loop(self) -> None:
         """Run the loop until it stops; on another thread if this one has a loop, as in Jupyter."""
         if running_loop() is None:
-            self.loop.run_forever()
+            # The heap's events belong to no process, whichever thread runs them.
+            Context().run(self.loop.run_forever)
             return
         stopped = on_system_thread("crdtmem-regions", self.loop.run_forever)
         try:

@@ -8,6 +8,9 @@ block. Loop and job take turns: the loop stands still until the job ends, or wai
 it has made through ``Driver``. So a seed still gives one run. A job that waits for anything else,
 such as a lock or a further thread, becomes *loose*: the loop goes on beside it, no faster than real
 time, and the order of their steps is up to the operating system.
+
+Each task and callback belongs to the ``Process`` in its context. The loop holds back the callbacks
+of a frozen process, and cancels the new tasks of a dead one.
 """
 
 from __future__ import annotations
@@ -15,16 +18,21 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, Future, ProcessPoolExecutor, wait
 from contextlib import contextmanager
+from contextvars import Context, copy_context
 from functools import partial
 from itertools import count
 from typing import Any, Final, TypeVar
 
 from crdtmem.common.daemon_threads import DaemonThreads, fulfil
 from crdtmem.common.event_loops import OWN_LOOPS
+from crdtmem.errors import Closed
 from crdtmem.simulated.event_heap import EventHeap
+from crdtmem.testing.origins import Origin, origin_of_caller
+from crdtmem.testing.process import CURRENT
 
 T = TypeVar("T")
 
@@ -34,6 +42,8 @@ _FREE_TURNS: Final = 5_000
 _BLOCKED_S: Final = 1.0
 _IDLE_PROCESSOR_S: Final = 0.005
 """A job is blocked if the process has computed for less than this within ``_BLOCKED_S``."""
+
+_MOST_FAILED: Final = 1_000
 
 _LONGEST_TURN_S: Final = 30.0
 """The real time after which a job becomes loose although the process computes."""
@@ -49,26 +59,70 @@ class InlineExecutor(Executor):
         return outcome
 
 
-class _NumberedTask(asyncio.Task[Any]):
+class NumberedTask(asyncio.Task[Any]):
     """A task that is not hashed by its address, so that a set of tasks has a repeatable order."""
 
     def __init__(self, loop: Any, coroutine: Any, **options: Any) -> None:
         self._number: int = next(loop.task_numbers)
+        context = options.get("context")
+        self.process = CURRENT.get() if context is None else context.get(CURRENT)
+        self.origin: Origin | None = origin_of_caller()
+        """The application's call that has led to this task."""
         super().__init__(coroutine, loop=loop, **options)
+        self.add_done_callback(loop.note_end, context=loop.own_context)
+        if self.process is not None:
+            self.process.adopt(self)
 
     def __hash__(self) -> int:
         return self._number
 
 
+def has_failed_test(task: NumberedTask) -> bool:
+    """Return whether nothing has retrieved a task's error, or an assertion of a program failed.
+
+    ``Tasks.work`` and similar loops catch all errors of a handler, also those of ``assert``.
+    """
+    error = task._exception
+    is_verdict = isinstance(error, AssertionError) or not isinstance(error, Exception)
+    return task._log_traceback or (is_verdict and task.process is not None)
+
+
+class _ReadyCallbacks(deque[Any]):
+    """The loop's queue of callbacks, which hands those of a frozen process over to that process."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        super().__init__()
+        self._skipped = asyncio.Handle(print, (), loop)
+        self._skipped.cancel()
+
+    def popleft(self) -> Any:
+        handle = super().popleft()
+        if (process := handle._context.get(CURRENT)) is not None and process.freezes:
+            process.held.append(handle)
+            return self._skipped
+        return handle
+
+
 class VirtualLoop(asyncio.BaseEventLoop):
     """An event loop without sockets, whose clock is that of ``heap``."""
+
+    hint_for_other_loops = (
+        "on a loop of your own, use connect(regions.url(name)); regions[name] works within "
+        "regions.run(…), and in an async test with the marker crdtmem_virtual_time"
+    )
 
     def __init__(self, heap: EventHeap) -> None:
         super().__init__()
         OWN_LOOPS.add(self)
         self.heap = heap
+        self.chance = heap.random("clients")
+        self.own_context = Context()
+        """The context of callbacks that belong to no process."""
+        self.failed_tasks: list[NumberedTask] = []
+        self.callback_errors: list[BaseException] = []
+        self._ready = _ReadyCallbacks(self)
         self.task_numbers = count()
-        self.set_task_factory(_NumberedTask)
+        self.set_task_factory(NumberedTask)
         self.job_threads: set[int] = set()
         # The number of jobs that wait for a call through ``Driver``.
         self.parked_jobs = 0
@@ -96,6 +150,38 @@ class VirtualLoop(asyncio.BaseEventLoop):
     def is_current(self) -> bool:
         """Whether the caller runs on this loop."""
         return asyncio._get_running_loop() is self
+
+    def note_end(self, task: NumberedTask) -> None:
+        """Keep a task whose error may fail the test; other errors were handled when they arose."""
+        process = task.process
+        if process is not None:
+            del process.tasks[task]
+        # ``exception()`` would mark the error as retrieved.
+        if (error := task._exception) is None or (process is not None and process.is_dead):
+            return
+        if len(self.failed_tasks) >= _MOST_FAILED:
+            self.failed_tasks = [*filter(has_failed_test, self.failed_tasks)][: _MOST_FAILED // 2]
+        if not isinstance(error, Closed) or process is not None:
+            self.failed_tasks.append(task)
+
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        """Keep the error of a callback for the test, and log it as asyncio does."""
+        if "handle" in context and "exception" in context and not self.callback_errors:
+            process = context["handle"]._context.get(CURRENT)
+            if process is None or not process.is_dead:
+                self.callback_errors.append(context["exception"])
+        super().call_exception_handler(context)
+
+    def take_error(self) -> BaseException | None:
+        """Return the first error of a task or callback that fails the test, and forget all."""
+        tasks, self.failed_tasks = self.failed_tasks, []
+        errors, self.callback_errors = self.callback_errors, []
+        found = [task.exception() for task in tasks if has_failed_test(task)]
+        return next(iter([*found, *errors]), None)
+
+    def resume(self, handles: list[asyncio.Handle]) -> None:
+        """Run the callbacks that were held back while their process was frozen."""
+        self._ready.extend(handles)
 
     @contextmanager
     def advancing(self) -> Iterator[None]:
@@ -145,14 +231,18 @@ class VirtualLoop(asyncio.BaseEventLoop):
             return asyncio.wrap_future(ended, loop=self)
         outcome: Future[T] = Future()
         outcome.set_running_or_notify_cancel()
+        process = CURRENT.get()
+        if process is not None and process.is_dead:
+            raise asyncio.CancelledError
 
         def job() -> None:
             result: Future[T] = Future()
             self.job_threads.add(threading.get_ident())
-            fulfil(result, partial(func, *args))
+            (context := copy_context()).run(CURRENT.set, process)
+            fulfil(result, partial(context.run, func, *args))
             self.job_threads.discard(threading.get_ident())
             if not self.is_closed():
-                self.call_soon_threadsafe(end, result)
+                self.call_soon_threadsafe(end, result, context=Context())
 
         def end(result: Future[T]) -> None:
             self._jobs -= 1

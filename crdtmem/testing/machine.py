@@ -7,8 +7,9 @@ so there is no gossip mesh, and no region is evicted unless the test does so.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
+from random import Random
 from typing import Final
 
 from crdtmem.crdt.batch import Batch
@@ -16,6 +17,7 @@ from crdtmem.crdt.features import FEATURES
 from crdtmem.membership.members import announcement_operation
 from crdtmem.membership.node_info import NodeInfo
 from crdtmem.memory import Memory
+from crdtmem.node.rpc.connection import ControlService
 from crdtmem.recall.embedders.choice import ModelChoice
 from crdtmem.recall.store_model import use_model
 from crdtmem.replica.effects import Disconnect, Send
@@ -27,6 +29,8 @@ from crdtmem.simulated.devices import Clock, Device
 from crdtmem.simulated.network import Network, Stream
 from crdtmem.store.memory import open_memory_store
 from crdtmem.testing.journal import CommitEntry
+from crdtmem.testing.node_service import node_service
+from crdtmem.testing.process import Process
 from crdtmem.testing.runtime import VirtualRuntime
 
 _LATENCY_US: Final = 40_000
@@ -44,10 +48,13 @@ class Machine:
         network: Network,
         model: ModelChoice | None,
         record: Callable[[CommitEntry], None],
+        watch: Callable[[Memory], None],
     ) -> None:
         self.name, self._network, self._model, self._record = name, network, model, record
+        self._watch = watch
         self._heap = heap = network.kernel
         self._peers = list(network.endpoints)
+        self._joins, self._serves_clients = bool(self._peers), False
         self._random = heap.random(f"machine/{name}")
         self._device = Device(heap.random(f"disk/{name}"), len(self._peers) + 1, _SYNC_US)
         self.clock = Clock(heap)
@@ -62,13 +69,20 @@ class Machine:
         """Whether the memory is open."""
         return not self._runtime.closed
 
+    def vector(self) -> Mapping[int, int]:
+        """Return the writes that the memory holds now, or held when it crashed."""
+        return self._runtime.engine.state.vector.copy()
+
     def start(self) -> None:
         """Recover a new memory from the disk, and dial."""
+        self.process = Process(self.name, self.clock, is_node=True)
+        """Owns the node's side of the clients' connections."""
+        self._service: ControlService | None = None
         self._store = open_memory_store(self._device.disk)
         engine = open_engine(
             self._store,
             region=self.name,
-            node=NodeInfo(name=self.name, joins=bool(self._peers)),
+            node=NodeInfo(name=self.name, joins=self._joins),
             draw_id=partial(draw_replica_id, self._random.getrandbits),
         )
         self._runtime: VirtualRuntime = VirtualRuntime(
@@ -78,11 +92,22 @@ class Machine:
         self._runtime.handlers.update({Send: self._send, Disconnect: self._disconnect})
         self.memory = Memory(self._runtime)
         self.memory.services.before_restart.append(self._close_streams)
-        use_model(self.memory.recall_indexer, self._model)
+        self._label = use_model(self.memory.recall_indexer, self._model).label
+        self._watch(self.memory)
         self._note("start")
         HistoryFetch(self._runtime, self.memory._start()).start()
         for peer in self._peers:
             self._dial(peer)
+        if self._serves_clients:
+            self.serve_clients()
+
+    def serve_clients(self) -> ControlService:
+        """Return the service for clients, which also runs after each restart from now on."""
+        self._serves_clients = True
+        if self._service is None:
+            random = Random(self._random.getrandbits(64))  # noqa: S311 - simulated keys
+            self._service = node_service(self.memory, self._label, random)
+        return self._service
 
     async def join(self) -> None:
         """Wait for the admission to the cluster, and make a first write, in the system space.
@@ -101,6 +126,10 @@ class Machine:
     def crash(self) -> None:
         """End the process at once; the disk keeps only what was synced. Idempotent."""
         self._streams.clear()
+        for hang_up in [*self.process.hang_ups]:
+            hang_up()
+        if self._service is not None and self._service.gate is not None:
+            self._service.gate.close()
         self._network.reset(self.name)
         self._store.crash()
         if self.accepts:
@@ -108,8 +137,20 @@ class Machine:
             self._clean_ups.add(task := self._runtime.crash())
             task.add_done_callback(self._clean_ups.discard)
 
+    def lose_disk(self) -> None:
+        """Crash, and start on an empty disk. The bytes that were under way never arrive."""
+        others = [name for name in self._network.endpoints if name != self.name]
+        self.crash()
+        for name in others:
+            self._network.break_streams(name, self.name)
+        inode = self._device.disk.inode + len(self._network.endpoints)
+        self._device, self._joins = Device(self._device.random, inode, _SYNC_US), bool(others)
+        self.start()
+
     async def close(self) -> None:
         """Close the memory, and wait for the end of those that crashed."""
+        for hang_up in [*self.process.hang_ups]:
+            hang_up()
         await self.memory.close()
         await asyncio.gather(*self._clean_ups, return_exceptions=True)
 
@@ -118,8 +159,7 @@ class Machine:
 
     def _committed(self, batch: Batch) -> None:
         self._note("publish")
-        vector = self._runtime.engine.state.vector.copy()
-        self._record(CommitEntry(self._heap.elapsed_us, self.name, batch, vector))
+        self._record(CommitEntry(self._heap.elapsed_us, self.name, batch, self.vector()))
 
     # ------------------------------------------------------------------ streams
 

@@ -6,6 +6,7 @@ distribution that has one, which adds seconds to the first import of crdtmem in 
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Generator, Iterator
 from typing import Final
 
@@ -14,13 +15,21 @@ import pytest
 from crdtmem.testing.regions import Regions
 from crdtmem.testing.reports import report, save_picture
 
+__tracebackhide__ = True  # pytest shows only the frames of the application.
+
 _RUNNING: Final = pytest.StashKey[tuple[Regions, pytest.TempPathFactory]]()
+_VIRTUAL: Final = "crdtmem_virtual_time"
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Declare the marker."""
+    """Declare the markers."""
     config.addinivalue_line(
         "markers", "crdtmem_regions(*names, seed=0, model=None): arguments of the fixture regions"
+    )
+    config.addinivalue_line(
+        "markers",
+        f"{_VIRTUAL}: run an async test on the loop of its regions, also if pytest-asyncio or "
+        "anyio would run it",
     )
 
 
@@ -42,6 +51,31 @@ def regions(
         request.node.stash[_RUNNING] = running, tmp_path_factory
         yield running
         del request.node.stash[_RUNNING]
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
+    """Run an async test in virtual time, and fail a test with the error of any of its tasks."""
+    if _RUNNING not in item.stash:
+        return (yield)
+    running, _ = item.stash[_RUNNING]
+    with pytest.MonkeyPatch.context() as patch:
+        if isinstance(item, pytest.Function) and _runs_in_virtual_time(item):
+            arguments = {name: item.funcargs[name] for name in item._fixtureinfo.argnames}
+            patch.setattr(item, "runtest", lambda: running.run(item.obj(**arguments)))
+        yield
+    if (error := running._loop.take_error()) is not None:
+        raise error
+    return None
+
+
+def _runs_in_virtual_time(test: pytest.Function) -> bool:
+    """Return whether a test is async, and asks for virtual time or has no other plugin's loop."""
+    is_marked = any(map(test.get_closest_marker, ("asyncio", "trio")))
+    has_loop = is_marked or "anyio_backend" in test.funcargs
+    return inspect.iscoroutinefunction(test.obj) and (
+        test.get_closest_marker(_VIRTUAL) is not None or not has_loop
+    )
 
 
 @pytest.hookimpl(wrapper=True)

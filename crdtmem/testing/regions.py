@@ -5,27 +5,31 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import deque
-from collections.abc import Awaitable, Callable, Generator, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import permutations
 from os import PathLike
-from typing import Any, Final, Self, TypeVar, cast
+from typing import Any, Final, Protocol, Self, TypeVar, cast
 
 from crdtmem.crdt.findings import is_team_space
-from crdtmem.errors import InvalidValue, UnknownName
+from crdtmem.crdt.space_names import parse_space
+from crdtmem.errors import InvalidValue, LocalError, UnknownName
 from crdtmem.memory import Memory
 from crdtmem.recall.embedders.choice import ModelChoice
 from crdtmem.runtime.maintenance import space_digests
 from crdtmem.simulated.event_heap import EventHeap
 from crdtmem.simulated.network import Network
 from crdtmem.simulated.trace import Trace
-from crdtmem.synchronous.memory import SyncMemory
+from crdtmem.synchronous.memory import SyncMemory, connect_sync
 from crdtmem.synchronous.shared import Shared
+from crdtmem.testing.calls import CallLog
 from crdtmem.testing.driver import TIMEOUT_MS, Driver
 from crdtmem.testing.failures import NotConverged
+from crdtmem.testing.gateway import Gateway
 from crdtmem.testing.journal import JOURNAL_ENTRIES, CommitEntry, FaultEntry
 from crdtmem.testing.loop import VirtualLoop
 from crdtmem.testing.machine import Machine
+from crdtmem.testing.process import CURRENT
 from crdtmem.testing.reports import report
 from crdtmem.testing.shared import SharedRegion
 
@@ -41,11 +45,11 @@ _POLL_S: Final = 0.05
 _LISTED_DIFFERENCES: Final = 6
 
 
-class _Finished:
-    """The result of a wait that has blocked its caller; awaiting it does nothing."""
+class _Programs(Protocol):
+    """The programs that ``Schedule.run`` has started."""
 
-    def __await__(self) -> Generator[Any, None, None]:
-        yield from ()
+    def kill(self, name: str) -> None: ...
+    def freeze(self, name: str, ms: float) -> None: ...
 
 
 class Regions:
@@ -66,6 +70,7 @@ class Regions:
     Faults are plain calls, in blocking and in asynchronous code. ``advance`` and ``converge`` take
     time: await them in a coroutine; elsewhere they block. A method raises ``UnknownName`` for a
     region that does not exist. An error that leaves the ``with`` block gets a ``report`` as a note.
+    The block also raises the error of any task that nothing has awaited.
     """
 
     def __init__(
@@ -86,6 +91,9 @@ class Regions:
         self._heap = EventHeap(seed)
         self._network = Network(self._heap, self.trace)
         self._machines: dict[str, Machine] = {}
+        self._calls = CallLog(self._heap, lambda name: self._machine(name).vector())
+        self._clients: Gateway | None = None
+        self._hosted: _Programs | None = None
         self._delays_us: dict[tuple[str, str], int] = {}
         self._loop = VirtualLoop(self._heap)
         self._driver = Driver(self._loop, self._situation)
@@ -97,7 +105,9 @@ class Regions:
 
     async def _found(self, model: ModelChoice | None) -> None:
         for name in self.names:
-            self._machines[name] = Machine(name, self._network, model, self.journal.append)
+            self._machines[name] = Machine(
+                name, self._network, model, self.journal.append, self._calls.watch
+            )
             await self._machines[name].join()
         await self.converge()
         self.journal.clear()
@@ -108,15 +118,32 @@ class Regions:
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         try:
             if error is not None:
+                if (earlier := self._loop.take_error()) is not None:
+                    error.add_note(f"A task had failed before, with {earlier!r}")
                 error.add_note(report(self))
         finally:
             self.close()
 
     def close(self) -> None:
-        """Cancel the tasks that still run, and close all memories. Idempotent."""
-        if self._machines and not self._loop.is_closed():
-            self._driver.run(self._close)
-        self._loop.close()
+        """Cancel the tasks that still run, and close all memories. Idempotent.
+
+        Raises the first error of a task that nothing has awaited, except for ``Closed``.
+        """
+        if self._loop.is_closed():
+            return
+        try:
+            if self._clients is not None:
+                self._clients.stop_pacing()
+            if (error := self._loop.take_error()) is not None:
+                error.add_note(report(self))
+            if self._machines:
+                self._driver.run(self._close)
+            self._loop.close()
+        finally:
+            if self._clients is not None:
+                self._clients.close()
+        if error is not None:
+            raise error
 
     async def _close(self) -> None:
         await self._driver.cancel_tasks()
@@ -127,8 +154,46 @@ class Regions:
 
     # ------------------------------------------------------------------ memories
 
+    def url(self, name: str) -> str:
+        """Return the URL of a region's node, for ``connect``, ``attach``, ``Shared`` and adapters.
+
+        From the first call on, ``time`` and ``datetime`` are simulated until the regions close.
+        """
+        return self._gateway().url(self._machine(name).name)
+
+    def _gateway(self) -> Gateway:
+        if self._clients is None:
+            self._driver.check_open()
+            self._clients = Gateway(self._driver, self._network, self._machines, self._calls)
+        return self._clients
+
+    def create_key(
+        self,
+        author: str,
+        *,
+        role: str = "write",
+        spaces: Iterable[str | Sequence[str]] = (),
+        **options: Any,
+    ) -> str:
+        """Create an API key, wait until all running regions hold it, and return its text.
+
+        It has the fields of ``crdtmem keys create``; further ``options`` are ``kind``, ``trust``,
+        ``expires_us``, ``rate`` and ``rate_bytes``. Call it outside ``run``, before the first cut.
+        """
+        labels = [parse_space(one) if isinstance(one, str) else one for one in spaces]
+        wanted = {"name": author, "author": author, "role": role, "spaces": labels, **options}
+        with connect_sync(self.url(next(filter(self.is_up, self), self.names[0]))) as owner:
+            key: str = owner._call("call", "create_api_key", (wanted,))["key"]
+        self.converge()
+        return key
+
     def __getitem__(self, name: str) -> Memory:
         """Return a region's memory, for code within ``run``. A restart replaces it."""
+        if CURRENT.get() is not None:
+            raise LocalError(
+                "a program is a process of its own, and has no access to the memory in a node",
+                hint=f"use the client that it was given, or connect(regions.url({name!r}))",
+            )
         return self._machine(name).memory
 
     def __iter__(self) -> Iterator[str]:
@@ -143,7 +208,7 @@ class Regions:
 
         It serves blocking and asynchronous code, and stays valid after a restart.
         """
-        machine = self._machine(name)
+        machine = self._machine(self[name].region)
         return SharedRegion(self._driver, lambda: machine.memory)
 
     def is_up(self, name: str) -> bool:
@@ -214,6 +279,45 @@ class Regions:
 
         self._inject(restart, "restart", name)
 
+    def lose(self, name: str) -> None:
+        """Replace a region's machine: it starts again with an empty disk, and joins the others.
+
+        Writes that no other region holds are gone, also those that were under way.
+        """
+        machine = self._machine(name)
+
+        def lose() -> None:
+            machine.lose_disk()
+            self._calls.note_loss([one.vector() for one in self._machines.values()])
+            if self._hosted is not None:
+                self._hosted.kill(name)
+
+        self._inject(lose, "lose", name)
+
+    def kill(self, name: str) -> None:
+        """Kill the program that ``Schedule.run`` has started in a region, and start it again."""
+        self._inject(partial(self._programs().kill, name), "kill", name)
+
+    def freeze(self, name: str, ms: float) -> None:
+        """Stop the program that ``Schedule.run`` has started in a region for ``ms``."""
+        _check_time("ms", ms)
+        self._inject(partial(self._programs().freeze, name, ms), "freeze", name, ms=ms)
+
+    def _programs(self) -> _Programs:
+        if self._hosted is None:
+            raise LocalError(
+                "no program runs in these regions",
+                hint="start programs with schedule.run(…); crash() stops a region's node",
+            )
+        return self._hosted
+
+    def _recover(self) -> None:
+        """Heal all links, and restart the regions that are down."""
+        self.heal()
+        for name in self:
+            if not self.is_up(name):
+                self.restart(name)
+
     def skew(self, name: str, ms: float) -> None:
         """Set a region's clock ``ms`` ahead of the true time, or behind it if negative."""
         _check_time("ms", ms, least=-math.inf)
@@ -228,10 +332,7 @@ class Regions:
             self.journal.append(FaultEntry(self._heap.elapsed_us, kind, names, **details))
             fault()
 
-        if self._loop.is_current:
-            inject()
-        else:
-            self._driver.run(inject)
+        self._driver.at_once(inject)
 
     def _machine(self, name: str) -> Machine:
         if name not in self._machines:
@@ -263,7 +364,7 @@ class Regions:
         """
         _check_time("ms", ms)
         _check_time("days", days)
-        return self._wait(partial(self._advance, ms + days * _DAY_MS, exact))
+        return self._driver.wait(partial(self._advance, ms + days * _DAY_MS, exact))
 
     async def _advance(self, ms: float, exact: bool) -> None:
         heap = self._heap
@@ -282,7 +383,7 @@ class Regions:
         ``NotConverged`` after ``timeout_ms`` of virtual time.
         """
         _check_time("timeout_ms", timeout_ms)
-        return self._wait(partial(self._converge, timeout_ms), timeout_ms)
+        return self._driver.wait(partial(self._converge, timeout_ms), timeout_ms)
 
     async def _converge(self, timeout_ms: int) -> None:
         # Polls are counted, since another task may let the clock jump.
@@ -301,18 +402,24 @@ class Regions:
         """Return whether a team's prompts would still call a region silent whose link is healed."""
         link = self._network.link
         return any(
-            b in self[a].engine.silent_regions(self[a].runtime.now_us())
-            and any(is_team_space(one.space) for one in self[a].engine.state.tables.values())
+            b
+            in self._machines[a].memory.engine.silent_regions(
+                self._machines[a].memory.runtime.now_us()
+            )
+            and any(
+                is_team_space(one.space)
+                for one in self._machines[a].memory.engine.state.tables.values()
+            )
             for a, b in permutations(filter(self.is_up, self.names), 2)
             if not (link(a, b).cut or link(b, a).cut)
         )
 
     def _differences(self) -> Iterator[str]:
-        engines = {name: self[name].engine for name in self.names if self.is_up(name)}
+        engines = {name: one.memory.engine for name, one in self._machines.items() if one.accepts}
         if not engines:
             yield "no region runs"
         for name, engine in engines.items():
-            self[name].runtime.check_alive()
+            self._machines[name].memory.runtime.check_alive()
             if (
                 engine.replica.flight is not None
                 or engine.replica.has_work
@@ -329,12 +436,6 @@ class Regions:
                 and space_digests(ours) != space_digests(theirs)
             ):
                 yield f"{a} and {b} have the same writes but different states"
-
-    def _wait(self, wait: Callable[[], Awaitable[None]], takes_ms: int = 0) -> Awaitable[None]:
-        if self._loop.is_current:
-            return wait()
-        self._driver.run(wait, TIMEOUT_MS + takes_ms)
-        return _Finished()
 
 
 def _check_time(name: str, value: float, least: float = 0) -> None:

@@ -1,13 +1,13 @@
 """Explains a run of ``Regions``: in a few lines, and as the simulator's timeline.
 
-The journal has writes but no reads. So a report shows which writes raced, and does not claim that
-a race has caused the failure.
+A report shows the faults and the application's calls. Where a call missed the write of another
+region, it names that write, but it does not claim that this has caused the failure.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from os import PathLike
 from pathlib import Path
 from typing import Final, Protocol
@@ -15,12 +15,14 @@ from typing import Final, Protocol
 from crdtmem.simulated.event_heap import EPOCH_US
 from crdtmem.simulated.timeline import draw_timeline
 from crdtmem.simulated.trace import Record, Trace
+from crdtmem.testing.calls import SETTLE, Call, CallLog
 from crdtmem.testing.journal import CommitEntry, FaultEntry
-from crdtmem.testing.writes import Overlap, races_of, writes_of
+from crdtmem.testing.missed_writes import Miss, misses_of
 
 _FAULTS: Final = 10
-_WRITES: Final = 5
-_MARKED_WRITES: Final = 1_000
+_CALLS: Final = 20
+_MISSES: Final = 5
+_MARKED_CALLS: Final = 1_000
 
 
 class Run(Protocol):
@@ -30,6 +32,7 @@ class Run(Protocol):
     seed: int
     journal: deque[FaultEntry | CommitEntry]
     trace: Trace
+    _calls: CallLog
 
     @property
     def elapsed_ms(self) -> float:
@@ -37,9 +40,9 @@ class Run(Protocol):
 
 
 def report(regions: Run) -> str:
-    """Return the seed, the last ten faults, and up to five writes that missed an earlier write.
+    """Return the seed, the last ten faults, and up to 20 calls of the application.
 
-    Races for one value come first. Without any race, the last five writes are shown.
+    The calls that missed a write, lost one or got no answer come first, and then the latest.
     """
     events, remarks = _summary(regions)
     lines = [f"{at_us / 1e6:9.3f} s  {text}" for at_us, text in events]
@@ -49,7 +52,7 @@ def report(regions: Run) -> str:
 def save_picture(regions: Run, path: str | PathLike[str]) -> None:
     """Write an HTML page with the run's timeline, also after the regions were closed.
 
-    Each region has a lane with its cuts, crashes and messages. The last 1,000 writes are marked.
+    Each region has a lane with its cuts, crashes and messages. The last 1,000 calls are marked.
     """
     events, remarks = _summary(regions)
     records = [*regions.trace.records(), *_marks(regions)]
@@ -67,32 +70,73 @@ def _title(regions: Run) -> str:
 def _summary(regions: Run) -> tuple[list[tuple[int, str]], list[str]]:
     """Return the events to show, each with its time, and remarks on those that are left out."""
     journal = regions.journal
-    faults = [one for one in journal if isinstance(one, FaultEntry) and one.kind != "advance"]
-    writes = list(writes_of(journal))
-    races = races_of(writes)
-    shown = races[:_WRITES]
-    if races and races[0].overlap is Overlap.VALUE:
-        shown = [race for race in shown if race.overlap is not Overlap.NONE]
-    events = [
-        (write.commit.at_us, f"{write} and could not see that {missed}")
-        for _, write, missed in shown
-    ] or [(write.commit.at_us, str(write)) for write in writes[-_WRITES:]]
+    faults = [*_faults_of(journal)]
+    calls = [call for call in regions._calls.calls if _is_of_interest(call)]
+    misses = misses_of(calls)
+    shown = _chosen(calls, misses)
+    events = [(call.at_us, _sentence(call, misses.get(call))) for call in shown]
     events += [(fault.at_us, _call_of(fault)) for fault in faults[-_FAULTS:]]
+    # At the same moment a fault comes first: time passes after a call, but not after a fault.
+    events.sort(key=lambda event: (event[0], " " in event[1].partition("(")[0]))
     remarks = []
-    if not races:
-        remarks.append("No races: at each commit, the region held all earlier writes.")
-    if len(races) > len(shown):
-        remarks.append(f"Further races: {len(races) - len(shown)}.")
+    if len(calls) > len(shown):
+        remarks.append(f"Further calls: {len(calls) - len(shown)}.")
     if len(faults) > _FAULTS:
         remarks.append(f"Earlier faults: {len(faults) - _FAULTS}.")
     if len(journal) == journal.maxlen:
         remarks.append(f"The journal holds only the last {len(journal):,} commits and faults.")
-    return sorted(events, key=lambda event: event[0]), remarks
+    return events, remarks
+
+
+def _faults_of(journal: Iterable[FaultEntry | CommitEntry]) -> Iterator[FaultEntry]:
+    """Yield the faults, without the passing of time and without a ``heal`` of working links."""
+    is_broken = False
+    for entry in journal:
+        if isinstance(entry, FaultEntry) and entry.kind != "advance":
+            if entry.kind != "heal" or is_broken:
+                yield entry
+            is_broken = entry.kind in ("cut", "delay") or (is_broken and entry.kind != "heal")
+
+
+def _is_of_interest(call: Call) -> bool:
+    """Return whether a call says anything: a worker claims, and checks its lease, for ever."""
+    if call.method == SETTLE:
+        return call.text.startswith("settled")
+    if call.method == "Tasks.claim":
+        return call.outcome.startswith(" and got")
+    return not (call.actor == "worker" and call.method in ("Tasks.get", "Tasks.work"))
+
+
+def _chosen(calls: list[Call], misses: dict[Call, Miss]) -> list[Call]:
+    """Return the calls to show, in their order."""
+    closest = sorted(misses, key=lambda call: not misses[call].is_of_same_key)[:_MISSES]
+    ranked = [one for call in closest for one in (call, misses[call].write)]
+    ranked += [call for call in calls if call.is_lost or call.open_requests][-_MISSES:]
+    # A test's checks read much at its end, so the calls of the programs come before them.
+    ranked += [call for call in reversed(calls) if call.actor] + calls[::-1]
+    chosen = {*[*dict.fromkeys(ranked)][:_CALLS]}
+    return [call for call in calls if call in chosen]
+
+
+def _clause(call: Call) -> str:
+    return f"{call.region} {call.actor} {call.text}" if call.actor else f"{call.region} {call.text}"
+
+
+def _sentence(call: Call, miss: Miss | None) -> str:
+    text = _clause(call) + call.outcome
+    if call.open_requests and not call.has_failed:
+        text += ", and got no answer"
+    if call.is_lost:
+        text += ", which was acknowledged, and lost with the disk"
+    text += f"  ({call.line})"
+    if miss is not None:
+        text += f"\n{'':13}  without seeing that {_clause(miss.write)}"
+    return text
 
 
 def _call_of(fault: FaultEntry) -> str:
     arguments = [repr(name) for name in fault.regions]
-    if fault.kind in {"delay", "skew"}:
+    if fault.kind in {"delay", "skew", "freeze"}:
         arguments.append(f"ms={fault.ms}")
     if fault.one_way:
         arguments.append("one_way=True")
@@ -101,8 +145,8 @@ def _call_of(fault: FaultEntry) -> str:
 
 def _marks(regions: Run) -> Iterator[Record]:
     """Yield the records of a picture that the trace lacks."""
-    for write in list(writes_of(regions.journal))[-_MARKED_WRITES:]:
-        yield Record(EPOCH_US + write.commit.at_us, "delta", write.commit.region, f"({write})", 0)
+    for call in [call for call in regions._calls.calls if _is_of_interest(call)][-_MARKED_CALLS:]:
+        yield Record(EPOCH_US + call.at_us, "delta", call.region, f"({_clause(call)})", 0)
     for entry in regions.journal:
         if isinstance(entry, FaultEntry) and entry.kind == "skew":
             yield Record(EPOCH_US + entry.at_us, "clock", entry.regions[0], f"{entry.ms:+} ms", 0)

@@ -6,52 +6,42 @@ A schedule stays valid when any step is removed, so that Hypothesis can shrink i
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from os import PathLike
 from typing import Any, Final
 
+from crdtmem.client.client import Client, connect
 from crdtmem.common.event_loops import refuse_on_own_loop
-from crdtmem.errors import UnknownName
+from crdtmem.errors import InvalidValue
+from crdtmem.testing.hosted_run import HostedRun
+from crdtmem.testing.program import Application
 from crdtmem.testing.regions import Regions
 from crdtmem.testing.reports import save_picture
+from crdtmem.testing.steps import FAULTS as FAULTS
+from crdtmem.testing.steps import PAUSE_MS as PAUSE_MS
+from crdtmem.testing.steps import PROGRAM_FAULTS, Request
+from crdtmem.testing.steps import Fault as Fault
+from crdtmem.testing.steps import Turn as Turn
 
-FAULTS: Final = ("cut", "heal", "delay", "crash", "restart", "skew", "advance")
-"""The methods of ``Regions`` that a schedule can call."""
+__tracebackhide__ = True  # pytest shows only the frames of the application.
 
-PAUSE_MS: Final = 250
-"""Enough for a write to reach all regions over working links."""
+DRAIN_MS: Final = 40_000
+"""The time that workers get at the end of a run: more than the lease of ``Tasks.work``."""
 
-
-class Fault:
-    """A call of a method of ``Regions``: ``Fault("cut", "eu")`` is ``regions.cut("eu")``."""
-
-    def __init__(self, kind: str, *regions: str, **options: float) -> None:
-        if kind not in FAULTS:
-            raise UnknownName(f"there is no fault {kind!r:.40}", hint=f"use {', '.join(FAULTS)}")
-        self.kind, self.regions, self.options = kind, regions, options
-
-    def __repr__(self) -> str:
-        options = [f"{name}={value!r}" for name, value in self.options.items()]
-        return f"Fault({', '.join([repr(self.kind), *map(repr, self.regions), *options])})"
-
-
-@dataclass(frozen=True)
-class Turn:
-    """A moment at which the application acts in a region. ``action`` is a value of the test."""
-
-    region: str
-    action: Any = None
+_DRAIN_WITHOUT_WORKER_MS: Final = 1_000
 
 
 @dataclass(frozen=True)
 class Schedule:
-    """The regions, steps and seed of one run."""
+    """The regions, steps and seed of one run. ``run`` begins with the fault ``opening``."""
 
     names: Sequence[str]
     steps: Sequence[Fault | Turn]
     seed: int = 0
+    _: KW_ONLY
+    opening: Fault | None = None
 
     @contextmanager
     def regions(
@@ -64,6 +54,8 @@ class Schedule:
         with Regions(*self.names, seed=self.seed, **options) as regions:
             try:
                 yield regions
+                if (failure := regions._loop.take_error()) is not None:
+                    raise failure
             except BaseException as error:
                 if picture is not None:
                     try:
@@ -72,23 +64,76 @@ class Schedule:
                         error.add_note(f"The timeline was not saved: {refusal}")
                 raise
 
+    def run(
+        self,
+        regions: Regions,
+        handle: Callable[[Any, Request], Any],
+        *,
+        serve: Callable[[Any], Any] | None = None,
+        start: Callable[[str], Any] | None = None,
+        home: str | None = None,
+        resend: bool = False,
+        drain_ms: float | None = None,
+    ) -> list[Request]:
+        """Run the application as one program in each region, and return its requests.
+
+        - ``handle(memory, request)`` serves a turn. Requests overlap, and faults strike in them.
+        - ``serve(memory)`` is each program's worker.
+        - ``start(region)`` returns the ``memory`` of these two, or a context manager for it. It is
+          called again after each kill. By default it connects to the region's node.
+        - ``home`` is the region of all requests.
+        - ``resend`` sends each request without an answer once more, after the faults have ended.
+        - ``drain_ms`` pass at the end: by default 40 s with ``serve``, and 1 s without.
+
+        Each function may be ``async``. A plain one runs in a thread, with a blocking client.
+
+        ``Unreachable`` and ``NotCaughtUp`` leave a request unanswered, and start ``serve`` or
+        ``start`` again. The call raises any other error of these functions or of their tasks. At
+        its end the links are healed, the programs have stopped, and the regions have converged.
+        """
+        refuse_on_own_loop("call schedule.run outside regions.run, and await nothing of it")
+        for name, function in ("handle", handle), ("serve", serve), ("start", start):
+            if not callable(function) and (function is not None or name == "handle"):
+                raise InvalidValue(
+                    f"{name} cannot be {function!r:.60}", hint="pass the function, without a call"
+                )
+
+        async def connected(region: str) -> Client:
+            return await connect(regions.url(region))
+
+        if drain_ms is None:
+            drain_ms = _DRAIN_WITHOUT_WORKER_MS if serve is None else DRAIN_MS
+        for name in [home] if home else {one.region for one in self.steps if isinstance(one, Turn)}:
+            regions.is_up(name)
+        steps = [*filter(None, [self.opening]), *self.steps]
+        gaps_ms = sum(one.gap_ms for one in steps if isinstance(one, Turn))
+        regions._gateway()
+        hosted = HostedRun(regions, Application(start or connected, handle, serve), home)
+        regions._driver.wait(
+            lambda: hosted.run(steps, resend=resend, drain_ms=drain_ms), gaps_ms + drain_ms
+        )
+        return hosted.requests
+
     def play(self, regions: Regions, *, pause_ms: float = PAUSE_MS) -> Iterator[Turn]:
         """Inject the faults and yield the turns; a region that is down misses its turns.
 
         The regions converge first, so all hold the test's initial data. ``pause_ms`` pass after
         each turn. After the last step, links heal, crashed regions restart, and all converge;
         clocks stay skewed. Iterate in blocking code, and call ``regions.run`` within a turn.
+
+        The test itself is the application here, so no fault strikes within a turn: see ``run``. A
+        turn that loses a disk does so at its end.
         """
         refuse_on_own_loop("play a schedule outside regions.run, and call run within each turn")
         regions.converge()
         for step in self.steps:
             if isinstance(step, Fault):
-                getattr(regions, step.kind)(*step.regions, **step.options)
+                if step.kind not in PROGRAM_FAULTS:
+                    getattr(regions, step.kind)(*step.regions, **step.options)
             elif regions.is_up(step.region):
                 yield step
+                if step.fault is not None and step.fault.kind == "lose":
+                    regions.lose(*step.fault.regions_for(step.region))
                 regions.advance(pause_ms)
-        regions.heal()
-        for name in regions:
-            if not regions.is_up(name):
-                regions.restart(name)
+        regions._recover()
         regions.converge()

@@ -9,20 +9,35 @@ from typing import Any, Final
 from hypothesis import strategies as st
 
 from crdtmem.errors import InvalidValue
-from crdtmem.testing.schedule import FAULTS, Fault, Schedule, Turn
+from crdtmem.testing.schedule import Schedule
+from crdtmem.testing.steps import ALL_FAULTS, FAULTS, PAUSE_MS, PROGRAM_FAULTS, Fault, Turn
 
 _DELAYS_MS: Final = (500, 3_000)
 _SKEWS_MS: Final = (1_000, -1_000, 60_000, -60_000)
 _ADVANCES_MS: Final = (1_000, 5_000, 40_000)
 _LAST_SEED: Final = 255
 
+_GAPS_MS: Final = (PAUSE_MS, 20, 0)
+_OPENING_SKEWS_MS: Final = (2_000, -2_000)
+_LOSS: Final = Fault("lose")
+_STRIKES: Final = {
+    Fault("kill"): 6, Fault("restart"): 2, Fault("cut"): 2, Fault("crash"): 2,
+    Fault("freeze", ms=2_000): 1, Fault("freeze", ms=40_000): 2, _LOSS: 4,
+}  # fmt: skip
+"""The faults that strike within turns, with their weights."""
+
+_STRIKES_PER_CALM_TURN: Final = 3
+_FRAMES: Final = [*range(4)] * 20 + [*range(4, 8)] * 12 + [*range(8, 16)] * 3 + [*range(16, 48)]
+"""A plain read or write takes two frames, and a step of a LangGraph agent some twenty."""
+
 
 def schedules(
     *names: str,
     actions: st.SearchStrategy[Any] | None = None,
-    faults: Collection[str] = FAULTS,
+    faults: Collection[str] = (*FAULTS, *PROGRAM_FAULTS),
     max_turns: int = 10,
     max_faults: int = 5,
+    lose_disk: bool = False,
 ) -> st.SearchStrategy[Schedule]:
     """Draw schedules for the named regions, with the kinds of faults that ``faults`` names.
 
@@ -30,12 +45,21 @@ def schedules(
     plain cuts and the seed 0. A single region has no links, so it gets neither cuts nor delays.
 
     With several regions and the fault ``cut``, most schedules begin with one region cut off.
+
+    ``Schedule.run`` also uses the gap after each turn, up to ``max_faults`` further faults that
+    strike within turns, and a clock that is two seconds off from the start. With ``lose_disk``, one
+    of those faults may replace the disk of a region.
     """
     if not names:
         raise InvalidValue("a schedule needs regions", hint='write schedules("eu", "us", "ap")')
-    if not set(faults) <= set(FAULTS):
-        raise InvalidValue(f"faults cannot be {faults!r:.80}", hint=f"list some of {FAULTS}")
-    turn = st.builds(Turn, st.sampled_from(names), st.none() if actions is None else actions)
+    if not set(faults) <= set(ALL_FAULTS):
+        raise InvalidValue(f"faults cannot be {faults!r:.80}", hint=f"list some of {ALL_FAULTS}")
+    strike = _strikes({*faults, *["lose"] * lose_disk} - (set() if names[1:] else {"cut"}))
+    action = st.none() if actions is None else actions
+    turn = st.tuples(st.sampled_from(names), action, st.sampled_from(_GAPS_MS), strike)
+    skews: list[Fault | None] = [None]
+    if "skew" in faults and max_faults:
+        skews += [Fault("skew", name, ms=ms) for ms in _OPENING_SKEWS_MS for name in names]
     families = [family for family in _families(names) if family[0].kind in faults]
     fault = st.one_of([st.sampled_from(family) for family in families])
     # Faults are drawn apart from turns, so that either list shrinks without a change of the other.
@@ -48,14 +72,34 @@ def schedules(
 
     @st.composite
     def schedule(draw: st.DrawFn) -> Schedule:
-        steps: list[Fault | Turn] = [*draw(st.lists(turn, min_size=1, max_size=max_turns))]
+        turns = draw(st.lists(turn, min_size=1, max_size=max_turns))
+        steps: list[Fault | Turn] = [*_turns(turns, max_faults)]
         opening = draw(st.sampled_from(openings))
         room = max_faults - len(opening) if families else 0
         for place, drawn in draw(st.lists(placed, max_size=room)):
             steps.insert(place % (len(steps) + 1), drawn)
-        return Schedule(names, [*opening, *steps], draw(st.integers(0, _LAST_SEED)))
+        skew, seed = draw(st.sampled_from(skews)), draw(st.integers(0, _LAST_SEED))
+        return Schedule(names, [*opening, *steps], seed, opening=skew)
 
     return schedule()
+
+
+def _strikes(kinds: Collection[str]) -> st.SearchStrategy[tuple[Fault | None, int]]:
+    """Draw the fault of a turn, if it has any, and the number of frames before it."""
+    weighted = [one for one, weight in _STRIKES.items() for _ in range(weight) if one.kind in kinds]
+    calm: list[Fault | None] = [None] * max(1, len(weighted) // _STRIKES_PER_CALM_TURN)
+    return st.tuples(st.sampled_from(calm + weighted), st.sampled_from(sorted(_FRAMES)))
+
+
+def _turns(drawn: Sequence[Any], max_faults: int) -> Iterator[Turn]:
+    """Yield the drawn turns, with at most one lost disk: two could hold a majority's copies."""
+    struck: list[Fault] = []
+    for region, action, gap_ms, (fault, frame) in drawn:
+        if fault is None or len(struck) >= max_faults or (fault is _LOSS and _LOSS in struck):
+            yield Turn(region, action, gap_ms=gap_ms)
+        else:
+            struck.append(fault)
+            yield Turn(region, action, gap_ms=gap_ms, fault=fault, at_frame=frame)
 
 
 def _families(names: Sequence[str]) -> Iterator[list[Fault]]:

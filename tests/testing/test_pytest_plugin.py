@@ -47,3 +47,62 @@ def test_only_failure_with_the_fixture_gets_report_and_picture(tmp_path: Path) -
     assert re.search(r"Regions\('paris', 'tokyo', seed=5\)\n.* cut\('paris'\)", printed)
     (picture,) = re.findall(r"Timeline: (.*)", printed)
     assert "<svg" in Path(picture).read_text(encoding="utf-8")
+
+
+ASYNC_TESTS = """
+import asyncio
+import pytest
+from crdtmem import connect
+
+@pytest.fixture
+def anyio_backend():
+    return "asyncio"
+
+async def write_and_read(regions):
+    async with connect(regions.url("eu")) as eu, connect(regions.url("us")) as us:
+        regions.cut("eu")
+        await eu.space("trip").put("city", "Rome")
+        await regions.advance(60_000)
+        assert await us.space("trip").get("city") is None
+        regions.heal()
+        await regions.converge()
+        assert await us.space("trip").get("city") == "Rome"
+
+@pytest.mark.{mark}
+async def test_on_the_loop_of_the_other_plugin(regions):
+    await write_and_read(regions)
+    assert regions.sync("us").space("trip").get("city") == "Rome"
+
+@pytest.mark.{mark}
+@pytest.mark.crdtmem_virtual_time
+async def test_in_virtual_time(regions):
+    await write_and_read(regions)
+    await asyncio.sleep(300)
+    assert await regions["us"].space("trip").get("city") == "Rome"
+
+{unmarked}
+async def test_without_a_mark(regions):
+    async def check():
+        raise KeyError("of a task")
+
+    asyncio.create_task(check())
+    await regions["eu"].space("trip").put("city", "Rome")
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("mark", "mode"), [("asyncio", "strict"), ("anyio", "strict"), ("asyncio", "auto")]
+)
+def test_async_tests_run_beside_other_plugins(tmp_path: Path, mark: str, mode: str) -> None:
+    unmarked = "@pytest.mark.crdtmem_virtual_time" if mode == "auto" else ""
+    (tmp_path / "test_app.py").write_text(ASYNC_TESTS.format(mark=mark, unmarked=unmarked))
+    (tmp_path / "conftest.py").write_text("pytest_plugins = ['crdtmem.testing.pytest_plugin']")
+    options = ["--strict-markers", "--disable-plugin-autoload", "--basetemp=temporary"]
+    options += ["-ppytest_asyncio.plugin", "-panyio.pytest_plugin", f"--asyncio-mode={mode}"]
+    printed = subprocess.run(
+        [sys.executable, "-m", "pytest", *options],
+        cwd=tmp_path, capture_output=True, text=True, check=False,
+    ).stdout  # fmt: skip
+    assert "1 failed, 2 passed in" in printed, printed
+    assert "test_without_a_mark - KeyError: 'of a task'" in printed

@@ -14,7 +14,7 @@ found. Earlier versions ignore that field, and write records without it.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -131,6 +131,7 @@ class KeyRecords:
 
     def __init__(self, memory: Memory) -> None:
         self._memory = memory
+        self.draw_token: Callable[[], str] = draw_token
         # By key id, the slot and what was found in it: decoding takes most of the time of a search.
         self._found: dict[str, tuple[Any, KeyRecord | None]] = {}
 
@@ -198,7 +199,7 @@ class KeyRecords:
         """
         if token and (self._memory.engine.replica.shard is None or not id_of(token)):
             raise InvalidValue("only a shard takes the API key of another", hint="leave it out")
-        token = token or draw_token()
+        token = token or self.draw_token()
         if (known := self.find(id_of(token))) is not None:
             # A repeated request; it must not revive or change a key.
             if known.digest != digest_of(token):

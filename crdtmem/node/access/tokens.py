@@ -16,6 +16,7 @@ import logging
 import os
 import re
 import secrets
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -34,9 +35,9 @@ _FILE_BYTES: Final = 4_096
 _log = logging.getLogger("crdtmem.access")
 
 
-def draw_token() -> str:
+def draw_token(random_bytes: Callable[[int], bytes] = secrets.token_bytes) -> str:
     """Return a new key."""
-    return f"{KEY_PREFIX}{secrets.token_hex(_ID_BYTES)}_{secrets.token_hex(_SECRET_BYTES)}"
+    return f"{KEY_PREFIX}{random_bytes(_ID_BYTES).hex()}_{random_bytes(_SECRET_BYTES).hex()}"
 
 
 def id_of(token: str) -> str:
