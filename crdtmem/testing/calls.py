@@ -122,7 +122,7 @@ class CallLog:
     def _request(self, backend: Any, text: Callable[[], str]) -> Iterator[Call | None]:
         """Yield the call to which a read or write belongs; ``None`` for crdtmem's own work."""
         process, task = CURRENT.get(), asyncio.current_task()
-        is_inner = _NESTED.get() is task or (process is not None and process.is_node)
+        is_inner = _NESTED.get() is task or bool(process and (process.is_node or process.is_dead))
         if is_inner or (origin := origin_of_caller()) is None:
             yield None
             return

@@ -14,6 +14,7 @@ import pytest
 
 from crdtmem.testing.regions import Regions
 from crdtmem.testing.reports import report, save_picture
+from crdtmem.testing.schedule import ON_EXAMPLE
 
 __tracebackhide__ = True  # pytest shows only the frames of the application.
 
@@ -51,6 +52,15 @@ def regions(
         request.node.stash[_RUNNING] = running, tmp_path_factory
         yield running
         del request.node.stash[_RUNNING]
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _log_of_last_schedule(pytestconfig: pytest.Config) -> Iterator[None]:
+    """Show only the log of a test's last schedule: Hypothesis runs hundreds before the shortest."""
+    handler = getattr(pytestconfig.pluginmanager.get_plugin("logging-plugin"), "report_handler", 0)
+    ON_EXAMPLE.append(getattr(handler, "reset", lambda: None))
+    yield
+    ON_EXAMPLE.pop()
 
 
 @pytest.hookimpl(wrapper=True)

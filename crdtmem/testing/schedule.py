@@ -32,6 +32,9 @@ DRAIN_MS: Final = 40_000
 
 _DRAIN_WITHOUT_WORKER_MS: Final = 1_000
 
+ON_EXAMPLE: Final[list[Callable[[], None]]] = []
+"""Called before a schedule opens its regions."""
+
 
 @dataclass(frozen=True)
 class Schedule:
@@ -43,6 +46,16 @@ class Schedule:
     _: KW_ONLY
     opening: Fault | None = None
 
+    def _repr_pretty_(self, printer: Any, _cycle: bool) -> None:
+        """Let Hypothesis print the code of this schedule, with a line for each step."""
+        with printer.group(4, f"Schedule({self.names!r}, [", ""):
+            for step in self.steps:
+                printer.break_()
+                printer.text(f"{step!r},")
+        printer.break_()
+        opening = "" if self.opening is None else f", opening={self.opening!r}"
+        printer.text(f"], seed={self.seed}{opening})")
+
     @contextmanager
     def regions(
         self, *, picture: str | PathLike[str] | None = None, **options: Any
@@ -51,6 +64,8 @@ class Schedule:
 
         An error of the block saves the timeline at ``picture``.
         """
+        for tell in ON_EXAMPLE:
+            tell()
         with Regions(*self.names, seed=self.seed, **options) as regions:
             try:
                 yield regions

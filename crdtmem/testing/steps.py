@@ -72,10 +72,6 @@ class Turn:
             shown.append(f"fault={self.fault!r}, at_frame={self.at_frame}")
         return f"Turn({', '.join(shown)})"
 
-    def _repr_pretty_(self, printer: Any, _cycle: bool) -> None:
-        """Keep Hypothesis from printing the fields that have their defaults."""
-        printer.text(repr(self))
-
 
 @dataclass(slots=True)
 class Request:
