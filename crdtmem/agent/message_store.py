@@ -17,19 +17,24 @@ from crdtmem.api.facts.messages import ASSISTANT, USER, Message
 from crdtmem.api.facts.turn_step import Step
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import concerning
-from crdtmem.crdt.turns import MESSAGE
+from crdtmem.crdt.turns import ASKED, MESSAGE
 from crdtmem.learning.dated_writes import unless_erased
 from crdtmem.learning.edits import Edits, identified, is_held, may_return
 from crdtmem.learning.forget_requests import ForgetRequests, is_request
 from crdtmem.learning.message_steps import MessageSteps
 from crdtmem.learning.own_turns import FreeSlot
-from crdtmem.learning.turns import StoredTurn, parts_of, store_turns
+from crdtmem.learning.turns import StoredTurn, parts_of, store_turns, turn_id
 
 
 class MessageStore:
-    """Stores messages as turns. All messages have passed ``Participant.storable``."""
+    """Stores messages as turns. All messages have passed ``Participant.storable``.
 
-    def __init__(self, speaker: Participant) -> None:
+    With ``asked``, the id of a turn's message or an empty text, answers name their question.
+    """
+
+    def __init__(self, speaker: Participant, asked: str | None = None) -> None:
+        self.asked = asked
+        """The id of the last turn of the user that was passed."""
         self._speaker = speaker
         self._scopes = speaker.scopes
         self._turns = speaker.parts.turns
@@ -87,8 +92,13 @@ class MessageStore:
         message = speaker.in_zone(message, session._backend.now_us())
         if not (parts := [*parts_of(message, session._backend.draw_number())]):
             return
-        if mark and speaker.conversation:
-            options["metadata"] = {MESSAGE: mark}
+        metadata = {MESSAGE: mark} if mark and speaker.conversation else {}
+        if message.role == USER and self.asked is not None:
+            self.asked = turn_id(speaker.own_facts(session), parts[-1][0])
+        elif self.asked:
+            metadata[ASKED] = self.asked
+        if metadata:
+            options["metadata"] = metadata
         options |= {"learn": agent.options.learns, "note_turn": agent.work.note_turn}
         write = partial(store_turns, space=speaker.space, scopes=self._scopes)
         store = partial(steps.store if steps else write, parts=parts, **options)

@@ -78,6 +78,7 @@ class OpenTurns:
         self._deleted = BoundedDict[bytes, bool](_MOST_TURNS)
         self._rejected = BoundedDict[bytes, bool](_MOST_TURNS)
         self._answered = BoundedDict[int, bool](_MOST_TURNS)
+        self._asked = BoundedDict[bytes, str](_MOST_TURNS)
         self._numbers = itertools.count()
 
     def begin(self, scopes: Mapping[str, str], said: Sequence[Message], at: Context) -> OpenTurn:
@@ -131,6 +132,15 @@ class OpenTurns:
     def is_rejected(self, scopes: Mapping[str, str], message: Message) -> bool:
         """Return whether a guard has blocked a message."""
         return _digest((scopes, message.id, message.text)) in self._rejected
+
+    def note_asked(self, scopes: Mapping[str, str], turn: OpenTurn, turn_id: str) -> None:
+        """Note the id under which the message of a turn is stored."""
+        if turn_id:
+            self._asked.put(_digest((scopes, turn.number, turn.mark)), turn_id)
+
+    def asked(self, scopes: Mapping[str, str], turn: OpenTurn | None) -> str:
+        """Return what ``note_asked`` has noted, or an empty text."""
+        return self._asked.get(_digest((scopes, turn.number, turn.mark)), "") if turn else ""
 
     def note_answer(self, number: int) -> None:
         """Note that a turn has its answer."""

@@ -84,7 +84,7 @@ class Recall:
         self, session: Session, resent: Sequence[Message], new: Sequence[Message]
     ) -> Memories:
         """Do the work in one step, unless a message replaces or repeats a turn."""
-        speaker, said, messages = self._speaker, self._said, MessageStore(self._speaker)
+        speaker, said, messages = self._speaker, self._said, MessageStore(self._speaker, "")
         # A step knows neither the context of the team's shard nor that of an enclosing turn.
         is_apart = speaker.parts.team or enclosing_turn()[1] is not None or len(new) > 1
         if self.turn is None and is_apart:
@@ -110,6 +110,7 @@ class Recall:
         if not outcome.is_new:
             withdrawn += await messages.make_room(session, said, resent)
             await messages.store(speaker.fenced(session, self.turn.began), new[-1:])
+        self._turns.note_asked(speaker.scopes, self.turn, messages.asked or "")
         built = outcome.prompt
         if built is None and not outcome.is_kept:
             built = await prompt_unless_kept(session.space(*speaker.space).facts, wanted)

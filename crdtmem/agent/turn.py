@@ -203,7 +203,8 @@ class Turn:
         if course.state in ("rejected", "abandoned"):
             raise InvalidValue(f"this turn was {course.state}", hint="begin another turn")
         said = speaker.storable([*course.pending, answer])
-        messages, turns = MessageStore(speaker), speaker.parts.turns
+        turns = speaker.parts.turns
+        messages = MessageStore(speaker, turns.asked(speaker.scopes, course.opened))
 
         async def store(session: Session) -> None:
             if course.opened is None and course.said:
@@ -215,6 +216,8 @@ class Turn:
             if turns.forgetting(speaker.scopes, number).matters:
                 kept = await messages.without_requests(writer, said, number, range(len(said)))
             await messages.store(writer, kept, self.memories.prompt, mark)
+            if course.opened:
+                turns.note_asked(speaker.scopes, course.opened, messages.asked or "")
             if said[-1].text.strip():
                 turns.note_answer(number)
 

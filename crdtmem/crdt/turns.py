@@ -28,6 +28,9 @@ ANSWER: Final = "answer"
 MESSAGE: Final = "_message"
 """The metadata of a turn with the digest of the id of the user's message that it is or answers."""
 
+ASKED: Final = "_asked"
+"""The metadata of an assistant's turn with the id of the user's turn that it answers."""
+
 PART: Final = "_part"
 """The metadata of each part of a long message, with the id of the first part."""
 

@@ -166,7 +166,8 @@ class Edits:
         named = [await facts.get(one.id) or one for one in named]
         linked = await linked_to(facts, named, facts._trust)
         linked = [one for one in linked if one.id not in self._passed_ids]
-        self.deleted += (gone := await facts._deleter().withdraw(named, linked))
+        spared = [one.id for one in turns if one.id in self._passed_ids and one.source != USER_TURN]
+        self.deleted += (gone := await facts._deleter().withdraw(named, linked, spared))
         level = logging.WARNING if any(one.kind for one in gone) else logging.INFO
         _log.log(level, "a message that was sent again has deleted %s", [one.id for one in gone])
 

@@ -124,7 +124,7 @@ async def forget(facts: Facts, named: Fact, *, text_only: bool = False) -> Forgo
     going = [one for one in (*turns, *equal[::-1]) if one.id != named.id]
     # The record of a linked turn spares its facts.
     last, going = ([], [*going, named]) if text_only else ([named], going)
-    gone = await facts._deleter().delete(last, going)
+    gone = await facts._deleter().delete(last, going, spared_replies=())
     trusted = await held(facts, [named.id, *[one.id for one in going]])
     mentions = {one.id: one for one in stored}
     mentions |= {one.id: one for fact in told for one in await _mentions(facts, fact, turns)}

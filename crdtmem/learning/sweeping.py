@@ -1,4 +1,4 @@
-"""Deletes orphans beside a learner, when the deletion of a turn meets the facts of that turn.
+"""Deletes orphans beside a learner, when the deletion of a turn meets that turn's facts or replies.
 
 Prompts leave orphans out by themselves (``facts.orphans``). Their deletion takes them out of lists,
 searches and the extractor's questions too. Several learners may delete the same orphan.
@@ -18,7 +18,7 @@ from functools import partial
 from typing import Any, Final
 
 from crdtmem.api.backend import ChangeFeed
-from crdtmem.api.facts.orphans import orphans_of
+from crdtmem.api.facts.orphans import orphans_by, orphans_of, takes_replies, versions_of
 from crdtmem.api.handles import Register
 from crdtmem.api.jobs.following import Follower
 from crdtmem.api.jobs.job import Job, running
@@ -26,8 +26,10 @@ from crdtmem.api.jobs.problems import Item
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.crdt.folds import awaited_context
 from crdtmem.crdt.text.spelling import composed
+from crdtmem.crdt.turns import ASKED
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, HistoryGap, InvalidToken
 from crdtmem.learning.authors import PreferredAuthor
@@ -40,6 +42,9 @@ _log = logging.getLogger("crdtmem.learning")
 
 _LOOK_BACK_US: Final = 3_600_000_000
 """A learner that starts visits the deletions of this period, which it may have missed."""
+
+_LATE_REPLY_S: Final = 600
+"""After a deletion that takes replies, this replica's own new turns are visited for so long."""
 
 _CHANGES_PER_SAVE: Final = 2_000
 """A sweeper of one space saves its cursor this often, so that the next need not read the period."""
@@ -101,6 +106,7 @@ class _Sweeper(Follower[ChangeFeed]):
         self._backend = session._backend
         self._saved: Register[Any] | None = None
         self._live_from = Context()
+        self._expects_replies_until_s = float("-inf")
 
     async def run(self) -> None:
         if self._followed:
@@ -145,15 +151,27 @@ class _Sweeper(Follower[ChangeFeed]):
                 unsaved = 0
 
     async def _visit(self, change: Change) -> None:
-        """Sweep a key that may have got a deletion, or another replica's late mark."""
+        """Sweep a key that may have got a deletion or another replica's mark, or is a reply."""
         backend = await backend_of(self._session._backend, change.space)
-        if change.removed or not change.dot.startswith(f"{backend.replica_id:016x}:"):
+        is_own = change.dot.startswith(f"{backend.replica_id:016x}:")
+        may_be_late = asyncio.get_running_loop().time() < self._expects_replies_until_s
+        if change.removed or may_be_late or not is_own:
             turn = Item(change.space, change.key)
             await self._job.attempt(turn, partial(self._sweep, turn))
 
     async def _sweep(self, turn: Item) -> None:
-        if await orphans_of(self._session.space(*turn.space).facts, turn.id):
-            await self._author.write(self._session, partial(_delete, *turn))
+        facts, name = self._session.space(*turn.space).facts, turn.id
+        reading = await facts._backend.read(facts._space, FactType.code, name)
+        if reading.exists:
+            name = reading.value.get("metadata", {}).get(ASKED)
+            orphans = await orphans_of(facts, name) if name and isinstance(name, str) else []
+        else:
+            versions = await versions_of(facts, name)
+            if takes_replies(versions):
+                self._expects_replies_until_s = asyncio.get_running_loop().time() + _LATE_REPLY_S
+            orphans = await orphans_by(facts, name, versions)
+        if orphans:
+            await self._author.write(self._session, partial(_delete, turn.space, name))
 
 
 async def _delete(space: SpaceName, turn_id: str, writer: Session) -> None:

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import field
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.api.facts.fact import Fact
@@ -92,17 +93,23 @@ class Deleter:
         self._commit = commit
 
     def steps(
-        self, named: Sequence[Fact], linked: Sequence[Fact] | None, **noted: bool
+        self,
+        named: Sequence[Fact],
+        linked: Sequence[Fact] | None,
+        spared_replies: Sequence[str] | None = None,
+        **noted: bool,
     ) -> list[Operation]:
         """Return the operations that delete the ``linked`` memories, and then the named ones.
 
         With ``None``, a turn also spares the facts that another region is learning from it.
+        ``spared_replies`` is that of ``deletion_record``.
         """
         if linked is None:
             return [self._step(fact, {}) for fact in named]
         going = {fact.id for fact in (*linked, *named)}
+        record = partial(deletion_record, going=going, spared_replies=spared_replies)
         return [
-            self._step(fact, deletion_record(fact, going, is_linked=at < len(linked)) | noted)
+            self._step(fact, record(fact, is_linked=at < len(linked)) | noted)
             for at, fact in enumerate((*linked, *named))
         ]
 
@@ -111,10 +118,15 @@ class Deleter:
         return Operation(self._facts._space, FactType.code, fact.id, "delete", arguments, Options())
 
     async def delete(
-        self, named: Sequence[Fact], linked: Sequence[Fact] | None, **noted: bool
+        self,
+        named: Sequence[Fact],
+        linked: Sequence[Fact] | None,
+        spared_replies: Sequence[str] | None = None,
+        **noted: bool,
     ) -> list[Fact]:
         """Commit the ``steps`` in few transactions; return the memories that have no claim left."""
-        planned = [*zip((*(linked or ()), *named), self.steps(named, linked, **noted), strict=True)]
+        steps = self.steps(named, linked, spared_replies, **noted)
+        planned = [*zip((*(linked or ()), *named), steps, strict=True)]
         gone: list[Fact] = []
         for part in sliced(planned, _PER_TRANSACTION):
             if await self._try_together(part):
@@ -205,13 +217,15 @@ class Deleter:
         """Return a reader that also sees the verdicts on facts of other conversations."""
         return FactsRead(self._facts._backend, self._facts._space, self._facts.instructions, {})
 
-    async def withdraw(self, turns: Sequence[Fact], linked: Sequence[Fact]) -> list[Fact]:
+    async def withdraw(
+        self, turns: Sequence[Fact], linked: Sequence[Fact], spared_replies: Sequence[str] = ()
+    ) -> list[Fact]:
         """Delete turns that were never meant, so that the facts which they replaced hold again."""
         await self._withdraw_verdicts(linked)
-        return await self.delete(turns, linked, **{WITHDRAWN: True})
+        return await self.delete(turns, linked, spared_replies, **{WITHDRAWN: True})
 
     async def delete_orphans(self, turn_id: str) -> None:
-        """Delete the facts that the deletion or withdrawal of a turn has missed."""
+        """Delete the facts and replies that the deletion or withdrawal of a turn has missed."""
         orphans = await orphans_of(self._facts, turn_id)
         await self._withdraw_verdicts([one.fact for one in orphans if one.is_withdrawn])
         await self.delete([], [one.fact for one in orphans])

@@ -12,7 +12,8 @@ A user's turn, the facts that were learned from it and the replies to it are *li
 A fact that a program has stored is never linked, even if it cites a turn or repeats a learned fact.
 
 The deletion of a user's turn records the spared facts, so that ``orphans`` can tell them from facts
-that were learned concurrently. A deletion without that record spares all facts.
+that were learned concurrently. A deletion without that record spares all facts. If it takes the
+turn's replies, it records that too, since a reply may still be on its way.
 """
 
 from __future__ import annotations
@@ -38,6 +39,9 @@ from crdtmem.crdt.verdicts import SAME
 
 SPARED: Final = "spared"
 """The name, in the record of a turn's deletion, of the ids of the learned facts that stay."""
+
+SPARED_REPLIES: Final = "spared_replies"
+"""The name, in the record of a deletion that takes a turn's replies, of the ids that stay."""
 
 LINKED: Final = "linked"
 """The name that marks the record of a memory which was deleted along with another one."""
@@ -132,9 +136,16 @@ async def telling(facts: FactsRead, told: Sequence[Fact]) -> list[Fact]:
     return [*({one.id: one for one in await replies_to(facts, asked)} | turns).values()]
 
 
-def deletion_record(fact: Fact, going: Collection[str], *, is_linked: bool) -> dict[str, Any]:
-    """Return the record of a fact's deletion among the ids ``going``; empty if it needs none."""
+def deletion_record(
+    fact: Fact, going: Collection[str], spared_replies: Sequence[str] | None, *, is_linked: bool
+) -> dict[str, Any]:
+    """Return the record of a fact's deletion among the ids ``going``; empty if it needs none.
+
+    With ``spared_replies``, any turn takes its other replies, also one without learned facts.
+    """
     record: dict[str, Any] = {LINKED: True} if is_linked else {}
     if fact.source == USER_TURN:
         record[SPARED] = [one for one in learned_ids(fact) if is_linked and one not in going]
+        if spared_replies is not None or is_linked or learned_ids(fact):
+            record[SPARED_REPLIES] = [*(spared_replies or ())]
     return record

@@ -1,9 +1,12 @@
-"""Finds *orphans*: learned facts that the deletion or undo of their turn has missed.
+"""Finds *orphans*: learned facts and replies that the removal of their turn has missed.
 
 A region that deletes a turn cannot delete the facts that another region is learning from it. Once
 both writes have arrived, the turn's history shows them. A missing turn alone proves nothing, since
 its deletion may have spared the fact (see ``linked``), or an import may have left the turn out.
 The expiry of a turn takes no fact.
+
+A deletion also misses the reply that a model is still writing. That reply names its question, and
+is an orphan if the record of the deletion has ``SPARED_REPLIES``.
 """
 
 from __future__ import annotations
@@ -14,10 +17,18 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from crdtmem.api.facts.fact import Claim, Fact, Verdict
-from crdtmem.api.facts.linked import SPARED, WITHDRAWN, cited_ids, highest_trust, learned_facts
+from crdtmem.api.facts.linked import (
+    SPARED,
+    SPARED_REPLIES,
+    WITHDRAWN,
+    cited_ids,
+    highest_trust,
+    learned_facts,
+)
 from crdtmem.api.facts.reader import FactsRead
+from crdtmem.api.facts.replies import asked_id, replies_naming
 from crdtmem.api.versions import Version
-from crdtmem.crdt.datatypes.fact import CLAIM, DECISION, FactType
+from crdtmem.crdt.datatypes.fact import CLAIM, DECISION, MESSAGE_FIELD, SCOPES, FactType
 from crdtmem.crdt.entries import UNDOES
 from crdtmem.crdt.turns import LEARNED_FIELD, listed_in
 from crdtmem.crdt.verdicts import REPLACED_BY
@@ -27,7 +38,7 @@ _MOST_VERSIONS: Final = 1_000
 
 
 class Orphan(NamedTuple):
-    """A learned fact whose turn is gone."""
+    """A learned fact or a reply whose turn is gone."""
 
     fact: Fact
     is_withdrawn: bool
@@ -73,12 +84,41 @@ def _takes(version: Version, fact: Fact) -> bool:
     return version.removed and UNDOES in version.metadata
 
 
+def takes_replies(versions: Sequence[Version]) -> list[Version]:
+    """Return the records of those last deletions of a turn that take its replies."""
+    return [one for one in _from_last_claim(versions) if _records(one, SPARED_REPLIES)]
+
+
+async def _missed_replies(
+    facts: FactsRead, turn_id: str, versions: Sequence[Version]
+) -> list[Fact]:
+    if not (records := takes_replies(versions)):
+        return []
+    claim = _from_last_claim(versions)[0].value
+    scopes = {name: claim[name] for name in SCOPES if claim.get(name)}
+    marks = [one.value for one in versions if one.field == MESSAGE_FIELD and not one.removed]
+    return [
+        reply
+        for reply in await replies_naming(facts, scopes, turn_id, marks[-1] if marks else None)
+        if any(
+            highest_trust(reply) <= one.trust
+            and reply.id not in listed_in(one.value, SPARED_REPLIES)
+            for one in records
+        )
+    ]
+
+
 async def orphans_of(facts: FactsRead, turn_id: str) -> list[Orphan]:
     """Return the orphans of a turn. While the turn exists, that takes one read."""
     if (await facts._backend.read(facts._space, FactType.code, turn_id)).exists:
         return []
-    versions = await versions_of(facts, turn_id)
-    last, orphans = _from_last_claim(versions), []
+    return await orphans_by(facts, turn_id, await versions_of(facts, turn_id))
+
+
+async def orphans_by(facts: FactsRead, turn_id: str, versions: Sequence[Version]) -> list[Orphan]:
+    """Return the orphans of a turn that is gone, and has had some versions."""
+    last = _from_last_claim(versions)
+    orphans = [Orphan(one, False) for one in await _missed_replies(facts, turn_id, versions)]
     for fact in await learned_facts(facts, turn_id, marked_ids(versions)):
         if causes := [one for one in last if _takes(one, fact)]:
             is_withdrawn = any(one.field == CLAIM or _records(one, WITHDRAWN) for one in causes)
@@ -89,13 +129,14 @@ async def orphans_of(facts: FactsRead, turn_id: str) -> list[Orphan]:
 async def orphans_among(
     facts: FactsRead, shown: Iterable[Fact], checked: set[str]
 ) -> dict[str, Orphan]:
-    """Return by id the orphans of the turns that some facts or their verdicts cite.
+    """Return by id the orphans of the turns that some facts or their verdicts cite or answer.
 
     The turns in ``checked`` are skipped, and the others are added to it.
     """
     shown, local = [*shown], facts._backend._local_prompts if "user" in facts.scopes else None
     claims = [one for fact in shown for one in (fact, *[said.claim for said in fact.verdicts])]
-    turns = {name for claim in claims for name in cited_ids(claim)} - checked
+    turns = {name for claim in claims for name in cited_ids(claim)}
+    turns = (turns | {*filter(None, map(asked_id, shown))}) - checked
     checked.update(turns)
     if turns and local is not None:
         turns -= local.existing(facts._space, facts.scopes, sorted(turns))
@@ -105,7 +146,9 @@ async def orphans_among(
     orphans = {one.fact.id: one for orphans in found for one in orphans}
     if local is not None:
         # An orphan that a sweeper has deleted since it was read is no longer found as one.
-        citing = {one.id: one for one in shown if not turns.isdisjoint(cited_ids(one))}
+        citing = {
+            one.id: one for one in shown if not turns.isdisjoint([*cited_ids(one), asked_id(one)])
+        }
         swept = citing.keys() - orphans.keys() - local.existing(facts._space, facts.scopes, citing)
         orphans |= {name: Orphan(citing[name], False) for name in sorted(swept)}
     return orphans

@@ -1,19 +1,20 @@
 """Finds the assistant's replies to users' turns, without reading the rest of a long conversation.
 
 Listings run from the newest write backwards, and an update, import or undo moves a turn in them.
-So the turns that follow a turn are read by their time of creation, the earliest first.
+So the turns that follow a turn are read by their time of creation, the earliest first. Where
+turns have overlapped, a reply does not follow its question, but names it by ``ASKED``.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Final
 
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.reader import FactsRead
-from crdtmem.crdt.turns import ASSISTANT_TURN, MESSAGE, TURNS
+from crdtmem.crdt.turns import ASKED, ASSISTANT_TURN, MESSAGE, TURNS
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.facts.rows import EARLIEST
 
@@ -23,6 +24,24 @@ _TURNS_AT_ONCE: Final = 8
 def place_of(turn: Fact) -> tuple[int, ...]:
     """Return a turn's place in its conversation; an import, undo or update changes ``order``."""
     return turn.created_at_us or turn.recorded_at_us, *turn.order
+
+
+def asked_id(fact: Fact) -> str:
+    """Return the id of the turn that a reply names as its question; empty for other memories."""
+    name = fact.metadata.get(ASKED) if fact.source == ASSISTANT_TURN else None
+    return name if isinstance(name, str) else ""
+
+
+async def replies_naming(
+    facts: FactsRead, scopes: Mapping[str, str], turn_id: str, mark: object
+) -> list[Fact]:
+    """Return the replies that name a turn of a conversation. An index serves the turn's mark."""
+    talk = FactsRead(facts._backend, facts._space, facts.instructions, dict(scopes))
+    where = {f"metadata.{ASKED}": turn_id}
+    if isinstance(mark, str):
+        where[f"metadata.{MESSAGE}"] = mark
+    found = talk.every(where=where, everybody=True)
+    return [one async for one in found if asked_id(one) and one.scopes == scopes]
 
 
 class _Stretch:
@@ -69,7 +88,7 @@ async def replies_to(facts: FactsRead, turns: Iterable[Fact]) -> list[Fact]:
     stretches: dict[str, _Stretch] = {}
     replies: dict[str, Fact] = {}
     passed: set[str] = set()
-    for turn in sorted(turns, key=place_of):
+    for turn in (turns := sorted(turns, key=place_of)):
         if turn.id in passed:
             continue
         if (stretch := stretches.get(repr(turn.scopes))) is None or not stretch.has(turn):
@@ -85,4 +104,9 @@ async def replies_to(facts: FactsRead, turns: Iterable[Fact]) -> list[Fact]:
                 break
             marks.append(later.metadata.get(MESSAGE))
             passed.add((last := later).id)
+    answered = {str(one.metadata.get(MESSAGE)) for one in replies.values() if not asked_id(one)}
+    named = {*map(asked_id, replies.values())}
+    for turn in [one for one in turns if one.id not in named]:
+        if isinstance(mark := turn.metadata.get(MESSAGE), str) and mark not in answered:
+            replies |= {r.id: r for r in await replies_naming(facts, turn.scopes, turn.id, mark)}
     return [*replies.values()]
