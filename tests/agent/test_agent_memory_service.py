@@ -1,23 +1,31 @@
-"""What the users of a service may expect of ``AgentMemory``, whatever its model and regions do."""
+"""What the users of a service may expect of ``AgentMemory``, whatever its model and regions do.
+
+Requests overlap, and faults strike within them. A request without an answer has stored its message
+wholly or not at all, and has forgotten a matter wholly or not at all.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import math
 from dataclasses import dataclass
-from itertools import combinations
+from itertools import combinations, count
 from typing import NamedTuple
 
 import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
+from crdtmem.crdt.turns import RESENT
 from crdtmem.testing import Fault, Regions, Schedule, Turn
 from crdtmem.testing.strategies import schedules
-from tests.integrations.service import FACTS, MESSAGES, TOWN, Service
-from tests.support.depth import examples
+from tests.integrations.service import FACTS, KEYS, MESSAGES, TOWN, Service
+from tests.support.depth import deep, examples
 
 REGIONS = ("eu", "us")
 USERS = ("alice", "bob")
+LEARNING_MS = 90_000
+"""The time in which the leases of killed learners end, once the faults have ended."""
 
 
 class Action(NamedTuple):
@@ -28,6 +36,8 @@ class Action(NamedTuple):
     model_s: float = 0
     back: int = 0
     """Chooses the message to edit or forget, counted from the user's latest."""
+    answer_s: float = 0
+    """The time between a message and its answer."""
 
 
 ACTIONS = st.builds(
@@ -38,7 +48,11 @@ ACTIONS = st.builds(
     worker=st.integers(0, 1),
     model_s=st.sampled_from([0, 0, 0.4, 20]),
     back=st.integers(0, 2),
+    answer_s=st.sampled_from([0, 0, 0.4, 3]),
 )
+
+KEPT, SET_ASIDE, ABSENT = "kept", "set aside", "absent"
+"""The fates of a message. If its id is used again without an evident edit, its text is hidden."""
 
 
 @dataclass
@@ -49,9 +63,13 @@ class Said:
     kind: str
     town: str
     id: str
-    is_removed: bool = False
-    is_set_aside: bool = False
-    """Whether its id was used again without an evident edit, so that only its text is hidden."""
+    began: int
+    stored: float = math.inf
+    """The moment from which it is known to be stored, on the scale of ``began``."""
+    fates: tuple[str, ...] = (KEPT, ABSENT)
+    """The fates that the answers so far allow."""
+    changed_by: str = ""
+    """The verb of the request that edits or forgets it."""
 
     @property
     def text(self):
@@ -62,115 +80,171 @@ class Said:
         return FACTS.get(self.kind, "").format(self.town)
 
 
-async def held(service, region, user):
-    return list(await service.regions[region].space("memories").facts.of(user=user).get_all())
+class Plan(NamedTuple):
+    """The content of a request, which stays the same when it is resent."""
+
+    new: Said | None
+    old: Said | None = None
+    forgotten_id: str = ""
 
 
-async def is_last_and_recent(service, region, said):
-    turns = [one for one in await held(service, region, said.user) if one.source]
-    last = max(turns, key=lambda one: one.created_at_us)
-    age_s = abs(service.regions[region].now_us() - last.created_at_us) / 1e6
+class Users:
+    """Sends the requests, and notes what their answers promise."""
+
+    def __init__(self, model):
+        self.log: list[Said] = []
+        self._model, self._plans, self._moments = model, {}, count()
+
+    async def handle(self, workers, request):
+        action, is_resent = request.action, request.number in self._plans
+        worker = workers[action.worker]
+        held = await worker.held(action.user)
+        if not is_resent:
+            self._plans[request.number] = self._plan(action, held)
+        new, old, forgotten_id = self._plans[request.number]
+        if new is None:
+            await self._forget(worker, old, forgotten_id, is_resent)
+        elif new.changed_by != "edit":  # A user who has edited a message does not resend it.
+            await self._say(worker, action, new, old, None if is_resent else held)
+
+    def _plan(self, action, held):
+        """With no message to edit or forget, the user sends a new one."""
+        ids, old = {str(fact): fact.id for fact in held}, None
+        earlier = [one for one in reversed(self.log) if one.text in ids and not one.changed_by]
+        if earlier and action.verb != "say":
+            old = earlier[action.back % len(earlier)]
+            old.changed_by, old.fates = action.verb, (KEPT, ABSENT)
+            if action.verb != "edit":
+                by_fact = action.verb == "forget fact" and old.fact in ids
+                return Plan(None, old, ids[old.fact if by_fact else old.text])
+            old.fates = KEPT, SET_ASIDE, ABSENT
+        number = len(self.log)
+        name = old.id if old else f"m{number}"
+        self.log.append(Said(action.user, action.kind, f"Town{number}x", name, next(self._moments)))
+        self._model.seconds[f"Town{number}x"] = action.model_s
+        return Plan(self.log[-1], old)
+
+    async def _forget(self, worker, old, memory_id, is_resent):
+        answer = await worker.agent.of(old.user, "chat").acall_tool("forget", memory_id)
+        repeated = ("There is no memory", "That was already deleted") if is_resent else ()
+        assert answer.startswith(("Forgotten.", *repeated)), answer
+        old.fates = (ABSENT,)
+        assert old.town not in await worker.prompt(old.user, old.town)
+
+    async def _say(self, worker, action, new, old, held):
+        """Send a message; ``held`` are the user's memories before its only attempt."""
+        chat = worker.agent.of(action.user, "chat")
+        is_evident = old and held and await is_last_and_recent(worker, held, old)
+        memories = await chat.abefore([{"role": "user", "content": new.text, "id": new.id}])
+        new.stored = min(new.stored, next(self._moments))
+        if not new.changed_by:
+            new.fates = (KEPT,)
+        if old:
+            old.fates = SET_ASIDE, ABSENT
+            # A turn that comes or goes during an edit may decide whether that is evident.
+            if held and others(held, old, new) == others(await worker.held(old.user), old, new):
+                old.fates = (ABSENT if is_evident else SET_ASIDE,)
+        await asyncio.sleep(action.answer_s)
+        await chat.aafter(f"Tell me more of {new.town}!", memories)
+
+
+def others(held, old, new):
+    turns = [one for one in held if one.source]
+    return {one.id for one in turns if old.town not in one.text and new.town not in one.text}
+
+
+async def is_last_and_recent(worker, held, said):
+    last = max((one for one in held if one.source), key=lambda one: one.created_at_us)
+    age_s = abs(await worker.shared.ask(lambda memory: memory.now_us()) - last.created_at_us) / 1e6
     return said.town in last.text and age_s <= 6 * 3_600
 
 
-async def act(service, log, region, action):
-    """Carry out an action. With no message to edit or forget, the user sends a new one."""
-    chat = (await service.workers(region))[action.worker].of(action.user, "chat")
-    ids = {str(fact): fact.id for fact in await held(service, region, action.user)}
-    earlier = [
-        one for one in reversed(log) if one.text in ids and not (one.is_removed or one.is_set_aside)
-    ]
-    name = f"m{len(log)}"
-    if earlier and action.verb != "say":
-        chosen = earlier[action.back % len(earlier)]
-        chosen.is_removed = action.verb != "edit" or await is_last_and_recent(
-            service, region, chosen
-        )
-        chosen.is_set_aside, name = not chosen.is_removed, chosen.id
-        if action.verb != "edit":
-            by_fact = action.verb == "forget fact" and chosen.fact in ids
-            answer = await chat.acall_tool("forget", ids[chosen.fact if by_fact else chosen.text])
-            assert answer.startswith("Forgotten."), answer
-            assert chosen.town not in await prompt_of(service, region, action.user, chosen.town)
-            return
-    said = Said(action.user, action.kind, f"Town{len(log)}x", name)
-    log.append(said)
-    service.model.seconds[said.town] = action.model_s
-    memories = await chat.abefore([{"role": "user", "content": said.text, "id": said.id}])
-    await chat.aafter(f"Tell me more of {said.town}!", memories)
+async def check_fates(worker, log):
+    """Check that each message has an allowed fate, which then has to hold in all regions."""
+    for said in log:
+        held = await worker.held(said.user)
+        turns = [one for one in held if str(one) == said.text]
+        if not turns:
+            fate = ABSENT
+        else:
+            fate = SET_ASIDE if any(one.judge == RESENT for one in turns[0].verdicts) else KEPT
+        assert fate in said.fates, said
+        assert turns or said.town not in str([*map(str, held)]), said
+        said.fates = (fate,)
 
 
-async def prompt_of(service, region, user, question):
-    chat = (await service.workers(region))[0].of(user, "later")
-    return (await chat.abefore(question, store=False)).text
-
-
-async def finish_learning(service):
-    workers = [(await service.workers(region))[0] for region in REGIONS]
-    for worker in workers:
-        await worker.await_learning(timeout_ms=180_000)
-
-
-async def check_turns_are_learned_once_or_listed(service, log, region):
-    failed = await (await service.workers(region))[0].afailed_turns()
-    kept = [one for one in log if not one.is_removed]
+async def check_turns_are_learned_once_or_listed(worker, log):
+    failed = await worker.agent.afailed_turns()
+    stored = [one for one in log if ABSENT not in one.fates]
     assert sorted(one.turn.text for one in failed) == sorted(
-        one.text for one in kept if not one.fact
+        one.text for one in stored if not one.fact
     )
-    for said in kept:
-        texts = [*map(str, await held(service, region, said.user))]
+    for said in stored:
+        texts = [*map(str, await worker.held(said.user))]
         assert (texts.count(said.text), texts.count(said.fact)) == (1, bool(said.fact)), said
 
 
-async def check_prompts_have_only_kept_messages(service, log, region):
+async def check_prompts_have_only_kept_messages(worker, log):
     for user in USERS:
-        kept = {one.town for one in log if one.user == user and not one.is_removed}
+        kept = {one.town for one in log if one.user == user and ABSENT not in one.fates}
         for said in log:
-            prompt = await prompt_of(service, region, user, f"What did I say of {said.town}?")
+            prompt = await worker.prompt(user, f"What did I say of {said.town}?")
             shown = set(TOWN.findall(prompt))
             assert shown <= kept, prompt
-            if said.is_set_aside:
+            if SET_ASIDE in said.fates:
                 assert said.text not in prompt
                 continue
             assert said.town in shown or said.town not in kept or said.kind == "home", prompt
 
 
-async def check_opposite_facts_are_marked(service, log, region):
+async def check_opposite_facts_are_marked(worker, log):
     for user in USERS:
-        homes = [one for one in await held(service, region, user) if "lives in" in str(one)]
+        homes = [one for one in await worker.held(user) if "lives in" in str(one)]
         standing = [one for one in homes if not one.replaced_by]
         moves = [one for one in log if (one.user, one.kind) == (user, "home")]
+        moves = [one for one in moves if one.changed_by or ABSENT not in one.fates]
+        latest = [one for one in moves if one.stored > moves[-1].began]
         # Without its latest home, a user has none: an earlier one stays ended.
-        assert standing or not homes or moves[-1].is_removed or moves[-1].is_set_aside
-        prompt = await prompt_of(service, region, user, "Where do I live?")
+        assert standing or not homes or any(KEPT not in one.fates for one in latest)
+        prompt = await worker.prompt(user, "Where do I live?")
         for one, other in combinations(standing, 2):
             assert one.rivals, (str(one), str(other), prompt)
             assert other.rivals, (str(other), str(one), prompt)
             assert "contradicted by" in prompt
 
 
-def play(schedule):
+async def check(service, log, region):
+    async with service.program(region, learns=False) as (worker, *_):
+        await check_fates(worker, log)
+        await check_turns_are_learned_once_or_listed(worker, log)
+        await check_prompts_have_only_kept_messages(worker, log)
+        await check_opposite_facts_are_marked(worker, log)
+
+
+def time_to_learn_ms(schedule):
+    """Return the time for all model calls: four learners try a bad turn three times each."""
+    actions = [one.action for one in schedule.steps if isinstance(one, Turn)]
+    seconds = [one.model_s if one.kind in FACTS else 12 * one.model_s + 15 for one in actions]
+    return LEARNING_MS + 1_000 * sum(seconds)
+
+
+def play(schedule, keys, resend=True):
     with schedule.regions() as regions:
-        service, log = Service(regions, workers=2), []
-        try:
-            for turn in schedule.play(regions):
-                regions.run(act(service, log, turn.region, turn.action))
-            regions.run(finish_learning(service))
-            regions.advance(ms=60_000)
-            regions.converge()
-            for region in REGIONS:
-                regions.run(check_turns_are_learned_once_or_listed(service, log, region))
-                regions.run(check_prompts_have_only_kept_messages(service, log, region))
-                regions.run(check_opposite_facts_are_marked(service, log, region))
-        finally:
-            regions.run(service.close())
+        service = Service(regions, workers=2, keys=keys)
+        users, drain_ms = Users(service.model), time_to_learn_ms(schedule)
+        requests = schedule.run(
+            regions, users.handle, start=service.program, resend=resend, drain_ms=drain_ms
+        )
+        assert not resend or all(one.is_answered for one in requests)
+        for region in REGIONS:
+            regions.run(check(service, users.log, region))
 
 
 @pytest.mark.deep
-@settings(max_examples=examples(40), phases=set(Phase) - {Phase.explain})
-@given(schedules(*REGIONS, actions=ACTIONS))
-def test_service_learns_forgets_and_marks_through_any_faults(schedule):
-    play(schedule)
+@settings(max_examples=examples(deep(100, usually=40)), phases=set(Phase) - {Phase.explain})
+@given(schedules(*REGIONS, actions=ACTIONS), st.sampled_from(KEYS), st.booleans())
+def test_service_learns_forgets_and_marks_through_any_faults(schedule, keys, resend):
+    play(schedule, keys, resend)
 
 
 CUT, HEAL, WAIT = Fault("cut", "eu"), Fault("heal"), Fault("advance", ms=10_000)
@@ -192,47 +266,56 @@ CASES = {
     "earlier id used again": [EU, EU, EU, WAIT, at("eu", "edit", back=1)],
     "edited on both sides": [EU, WAIT, CUT, at("eu", "edit"), at("us", "edit")],
     "refused turn edited": [at("eu", kind="refused"), WAIT, at("eu", "edit")],
+    "forgotten before its answer": [at("eu", answer_s=3), at("eu", "forget turn", worker=1)],
+    "forgotten apart from its answer": [at("eu", answer_s=3), CUT, at("us", "forget turn"), WAIT],
+    "edited before its answer": [at("eu", answer_s=3), at("eu", "edit", worker=1)],
+    "answers overlap": [*[at("eu", answer_s=0.4)] * 2, WAIT, at("eu", "forget turn")],
     "crash after refusal": [at("eu", kind="refused"), at("eu", model_s=0.4), Fault("crash", "eu")],
 }
 
 
 @pytest.mark.deep
+@pytest.mark.parametrize("keys", KEYS)
 @pytest.mark.parametrize("name", CASES)
-def test_service_learns_forgets_and_marks_in_chosen_schedule(name):
-    play(Schedule(REGIONS, CASES[name]))
+def test_service_learns_forgets_and_marks_in_chosen_schedule(name, keys):
+    play(Schedule(REGIONS, CASES[name]), keys)
 
 
-async def seconds_until_learned(service, refused_per_round):
+async def seconds_until_learned(workers, refused_per_round):
     """Return the time from turn to fact, for three rounds of messages by six users."""
-    workers, clock = await service.workers("eu"), asyncio.get_running_loop()
+    clock = asyncio.get_running_loop()
 
     async def say(number, user):
         town, began_s = f"Town{number}x", clock.time()
-        await workers[number % 3].of(user, "chat").abefore(MESSAGES["trip"].format(town))
-        while FACTS["trip"].format(town) not in map(str, await held(service, "eu", user)):
-            await service.regions.advance(ms=50)
+        await workers[number % 3].agent.of(user, "chat").abefore(MESSAGES["trip"].format(town))
+        while FACTS["trip"].format(town) not in map(str, await workers[0].held(user)):  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
         return clock.time() - began_s
 
     seconds = []
     for first in range(0, 300, 100):
         for number in range(first + 50, first + 50 + refused_per_round):
             curse = MESSAGES["refused"].format(f"Town{number}x")
-            await workers[number % 3].of("mallory", "chat").abefore(curse)
+            await workers[number % 3].agent.of("mallory", "chat").abefore(curse)
         seconds += await asyncio.gather(*[say(first + n, f"user {n}") for n in range(6)])
     return seconds
 
 
 @pytest.mark.deep
 def test_user_with_only_refused_messages_does_not_slow_learning_for_others():
+    async def measure(service, refused):
+        async with service.program("eu") as workers:
+            seconds[refused], agent = (
+                await seconds_until_learned(workers, refused),
+                workers[0].agent,
+            )
+            assert await agent.await_learning(timeout_ms=500_000) == (not refused)
+            assert len(await agent.afailed_turns()) == 3 * refused
+        assert {service.model.calls[f"Town{200 + n}x"] for n in range(6)} == {1}
+
     seconds = {}
     for refused in (0, 4):
         with Regions("eu") as regions:
-            service = Service(regions, workers=3)
-            seconds[refused] = regions.run(seconds_until_learned(service, refused))
-            worker = regions.run(service.workers("eu"))[0]
-            assert regions.run(worker.await_learning(timeout_ms=500_000)) == (not refused)
-            assert len(regions.run(worker.afailed_turns())) == 3 * refused
-            assert {service.model.calls[f"Town{200 + n}x"] for n in range(6)} == {1}
-            regions.run(service.close())
+            regions.run(measure(Service(regions, workers=3), refused))
     assert sum(seconds[4]) <= 1.1 * sum(seconds[0])
     assert max(seconds[4]) <= 1.1 * max(seconds[0])

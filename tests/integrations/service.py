@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 from collections import Counter
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import NamedTuple
 
-from crdtmem import AgentMemory, ModelExtractor
+from crdtmem import AgentMemory, ModelExtractor, Shared
+from crdtmem.api.facts import Fact
 from crdtmem.testing import Regions
 
 MESSAGES = {
@@ -17,6 +22,7 @@ MESSAGES = {
 }
 FACTS = {"home": "The user lives in {}.", "trip": "The user visited {}."}
 TOWN = re.compile(r"Town\d+x")
+KEYS = ("no key", "one key", "own keys")
 
 
 class ContentFilterError(Exception):
@@ -28,8 +34,7 @@ class ContentFilterError(Exception):
 class Model:
     """Learns homes and trips, refuses curses, and answers mumbling with nonsense."""
 
-    def __init__(self, regions: Regions) -> None:
-        self._regions = regions
+    def __init__(self) -> None:
         self.seconds: dict[str, float] = {}
         """The time of a call, by the town of its message; one second for other towns."""
         self.calls = Counter[str]()
@@ -41,7 +46,7 @@ class Model:
             return json.dumps({"facts": []})
         (town,) = TOWN.findall(said)
         self.calls[town] += 1
-        await self._regions.advance(ms=round(1_000 * self.seconds.get(town, 1)))
+        await asyncio.sleep(self.seconds.get(town, 1))
         # A content filter reads the whole request, and so the earlier turns too.
         if "curse" in question:
             raise ContentFilterError("content_filter: the prompt was filtered")
@@ -55,28 +60,47 @@ class Model:
         return json.dumps({"facts": [fact]})
 
 
+class Worker(NamedTuple):
+    """An agent, and its connection."""
+
+    agent: AgentMemory
+    shared: Shared
+
+    async def held(self, user: str) -> list[Fact]:
+        """Return the turns and facts of a user."""
+        found = await self.shared.ask(
+            lambda one: one.space("memories").facts.of(user=user).get_all()
+        )
+        return [*found]
+
+    async def prompt(self, user: str, question: str) -> str:
+        """Return the memories that a new conversation gets."""
+        return (await self.agent.of(user, "later").abefore(question, store=False)).text
+
+
 class Service:
-    """Runs the workers of each region, and starts new ones when their region has restarted."""
+    """Starts the workers of a region's program. ``keys`` is one of ``KEYS``."""
 
-    def __init__(self, regions: Regions, workers: int) -> None:
-        self.regions, self.model, self._count = regions, Model(regions), workers
-        self._running: dict[str, tuple[object, list[AgentMemory]]] = {}
+    def __init__(self, regions: Regions, workers: int, keys: str = "no key") -> None:
+        self.regions, self.model = regions, Model()
+        common = regions.create_key("service") if keys == "one key" else None
+        self._keys = {
+            region: [
+                regions.create_key(f"{region}-{number}") if keys == "own keys" else common
+                for number in range(workers)
+            ]
+            for region in regions
+        }
 
-    async def workers(self, region: str) -> list[AgentMemory]:
-        """Return the workers of a running region, whose learners all run."""
-        memory = self.regions[region]
-        used, workers = self._running.get(region, (None, []))
-        if used is not memory:
-            for worker in workers:
-                worker.close()
-            extractor = ModelExtractor.using(self.model.answer, "rule")
-            workers = [AgentMemory(memory, extractor) for _ in range(self._count)]
-            self._running[region] = memory, workers
-            for worker in workers:
-                await worker.of("nobody").afind("A first call starts the learner.")
-        return workers
-
-    async def close(self) -> None:
-        for _, workers in self._running.values():
-            for worker in workers:
-                await worker.__aexit__()
+    @asynccontextmanager
+    async def program(self, region: str, *, learns: bool = True) -> AsyncIterator[list[Worker]]:
+        """Open the workers of a region, whose learners all run."""
+        extractor = ModelExtractor.using(self.model.answer, "rule") if learns else None
+        async with AsyncExitStack() as stack:
+            workers = []
+            for key in self._keys[region]:
+                shared = await stack.enter_async_context(Shared(self.regions.url(region), key=key))
+                agent = await stack.enter_async_context(AgentMemory(shared, extractor))
+                await agent.of("nobody").afind("A first call starts the learner.")
+                workers.append(Worker(agent, shared))
+            yield workers
