@@ -276,6 +276,7 @@ async def _wait_for_stop(flag: StopFlag, slots: list[asyncio.Task[None]]) -> Non
     """Wait until the flag is set or all slots have ended; raise the first error of any."""
     loop = asyncio.get_running_loop()
     woken: asyncio.Future[None] = loop.create_future()
+    timer: asyncio.TimerHandle
 
     def wake(_slot: object = None) -> None:
         if not woken.done():

@@ -57,6 +57,10 @@ async def run_callback(function: Callable[..., Any], *arguments: Any) -> Any:
             return await function(*arguments)
         answer = await call_in_thread(function, *arguments)
         return await answer if inspect.isawaitable(answer) else answer
+    except AssertionError as error:
+        # The caller may set a failing function aside. The loop of ``crdtmem.testing`` must know.
+        getattr(loop, "note_failed_assertion", lambda _: None)(error)
+        raise
     except asyncio.CancelledError as error:
         if (task := asyncio.current_task()) is None or task.cancelling():
             raise

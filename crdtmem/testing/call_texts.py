@@ -21,6 +21,7 @@ _VERBS: Final = {
     "history": "read the history of",
     "_select": "selected from",
     "_count": "counted in",
+    "changes": "opened the change feed of",
 }
 
 
@@ -42,11 +43,17 @@ def result_text(result: Any) -> str:
     return f" and got {short(result)}"
 
 
-def task_text(task: Any) -> str:
-    """Describe the record of the task that a claim was granted; empty for ``None``."""
-    if task is None:
+def answer_text(request: Any, task: Any) -> str:
+    """Describe the answer to a request about a task, as the end of its sentence."""
+    answer = (request or {}).get("answer") or {}
+    if "refused" in answer:
+        return f", which was refused: {answer['refused']}"
+    if task is None or "number" not in (grant := answer.get("next", answer)):
         return ""
-    return f" and got task {short(thaw(task['value']))}, in its claim number {task['number']}"
+    late = "" if grant["number"] == task["number"] else ", which had ended already"
+    return (
+        f" and got task {short(thaw(task['value']))}, in its claim number {grant['number']}{late}"
+    )
 
 
 def places_written(transaction: Transaction) -> Iterator[tuple[SpaceName, str]]:

@@ -22,14 +22,14 @@ from crdtmem.replica.read_results import Reading
 from crdtmem.replica.transaction import Committed, Transaction
 from crdtmem.simulated.event_heap import EventHeap
 from crdtmem.testing.call_texts import (
+    answer_text,
     places_written,
     read_text,
     result_text,
     settlement_text,
-    task_text,
     write_text,
 )
-from crdtmem.testing.origins import Origin, origin_of_caller
+from crdtmem.testing.origins import Origin, origin_of_caller, short
 from crdtmem.testing.process import CURRENT
 
 __tracebackhide__ = True  # pytest shows only the frames of the application.
@@ -39,6 +39,7 @@ _PLACES_KEPT: Final = 100
 _IDLE_US: Final = 100_000
 """Work of a method after such a pause, as that of a learner in the background, is a new call."""
 
+STREAM_WORK: Final = "Stream.work"
 SETTLE: Final = "Space.settle"
 """This method runs for ever, so each of its reads and writes is a call."""
 
@@ -51,7 +52,7 @@ _NESTED: Final[ContextVar[object]] = ContextVar("nested", default=None)
 _READS: Final[Mapping[str, int | None]] = {
     "read": 2, "read_member": 2, "read_updates": 1, "read_log": 1, "history": 2, "get_many": None,
     "read_events": None, "keys": None, "conflicts": None, "find_facts": None, "recall": None,
-    "count_facts": None, "_team_survey": None, "_select": None, "_count": None,
+    "count_facts": None, "_team_survey": None, "_select": None, "_count": None, "changes": None,
 }  # fmt: skip
 """The methods of a backend that read, each with the position of its key; the space comes first."""
 
@@ -76,6 +77,9 @@ class Call:
     """The result, or the error, as the end of a sentence."""
     has_failed: bool = False
     active_us: int = 0
+    answered_us: int = 0
+    task: object = None
+    """The asyncio task that waits for the call; ``None`` for work in the background."""
     is_lost: bool = False
     """Whether an acknowledged write was lost with a disk."""
     open_requests: int = 0
@@ -112,6 +116,23 @@ class CallLog:
             backend._send_step = partial(self._send_step, backend, backend._send_step)
             backend._answer = partial(self._answer, backend, backend._answer)
 
+    def note_handler(self, running: Any) -> None:
+        """Record that a stream's worker passes an event to its handler, in the task ``running``."""
+        if (process := running.process) is None or running.origin is None:
+            return
+        if running.origin.method == STREAM_WORK:
+            text = f"handled the event {short(running.item.value)}"
+            call = Call(self._heap.elapsed_us, process.region, "worker", running.origin.line, text)
+            self.calls.append(call)
+
+            def note_end(_: object) -> None:
+                if process.is_dead or running.cancelled():
+                    call.outcome = ", and was interrupted"
+                elif (error := running._exception) is not None:
+                    call.outcome = f", and raised {type(error).__name__}"
+
+            running.add_done_callback(note_end)
+
     def note_loss(self, vectors: list[Vector]) -> None:
         """Mark the calls whose writes are in none of the regions' version vectors any more."""
         for call in self.calls:
@@ -127,19 +148,25 @@ class CallLog:
             yield None
             return
         call = self._call_for(origin, backend.region if process is None else process.region, text)
-        call.open_requests += 1
+        call.actor = call.actor or ACTOR.get()
+        # The requests of other tasks are background work, such as a learner's wait for a turn.
+        is_awaited = task is call.task
+        call.open_requests += is_awaited
         nested = _NESTED.set(task)
         try:
             yield call
         except Exception as error:
-            call.outcome, call.has_failed = f", which raised {type(error).__name__}", True
+            if is_awaited:
+                call.outcome, call.has_failed = f", which raised {type(error).__name__}", True
             raise
         else:
-            if call.has_failed:  # The method has tried again.
+            if call.has_failed and is_awaited:  # The method has tried again.
                 call.outcome, call.has_failed = "", False
         finally:
             call.region, call.active_us = call.region or backend.region, self._heap.elapsed_us
-            call.open_requests -= process is None or not process.is_dead
+            if is_awaited:
+                call.answered_us = call.active_us
+            call.open_requests -= is_awaited and (process is None or not process.is_dead)
             if task is not None and not task.done():
                 _NESTED.reset(nested)
 
@@ -154,6 +181,8 @@ class CallLog:
         else:
             said = f"{'called' if known is None else 'went on with'} {method}({origin.arguments})"
         self.calls.append(call := Call(now_us, region, ACTOR.get(), origin.line, said, method))
+        if known is None:
+            call.task = asyncio.current_task()
         if method and method != SETTLE:
             self._by_origin[origin] = call
             if len(self._by_origin) > CALLS_KEPT:
@@ -189,7 +218,8 @@ class CallLog:
             if call is not None:
                 for one in given[1][:_PLACES_KEPT] if name == "get_many" and given[1:] else [key]:
                     self._note_read(call, backend, (_space_of(first), one))
-                call.outcome = call.outcome if call.method else result_text(result)
+                if not call.method and name != "changes":
+                    call.outcome = result_text(result)
                 if call.method == SETTLE and isinstance(result, Reading):
                     self._contested[call.region] = result
             return result
@@ -225,8 +255,9 @@ class CallLog:
     async def _await_task(self, backend: Any, answer: Callable[[], Awaitable[Any]]) -> Any:
         with self._request(backend, lambda: "waited for a task") as call:
             awaited = await answer()
-            if call is not None and (granted := task_text(awaited[0][1])):
-                call.outcome = granted
+            is_own = call is not None and call.method.startswith("Tasks.")
+            if call is not None and is_own and (outcome := answer_text(*awaited[0])):
+                call.outcome = outcome
                 if call.method == "Tasks.claim":
                     call.at_us = self._heap.elapsed_us
             return awaited

@@ -27,12 +27,13 @@ from functools import partial
 from itertools import count
 from typing import Any, Final, TypeVar
 
+from crdtmem.api.working import Attempt
 from crdtmem.common.daemon_threads import DaemonThreads, fulfil
 from crdtmem.common.event_loops import OWN_LOOPS
-from crdtmem.errors import Closed
+from crdtmem.errors import Closed, Unreachable
 from crdtmem.simulated.event_heap import EventHeap
 from crdtmem.testing.origins import Origin, origin_of_caller
-from crdtmem.testing.process import CURRENT
+from crdtmem.testing.process import CURRENT, Process
 
 T = TypeVar("T")
 
@@ -44,6 +45,8 @@ _IDLE_PROCESSOR_S: Final = 0.005
 """A job is blocked if the process has computed for less than this within ``_BLOCKED_S``."""
 
 _MOST_FAILED: Final = 1_000
+_MISTAKES: Final = (AttributeError, NameError, TypeError)
+_HANDLER: Final = Attempt._call.__code__
 
 _LONGEST_TURN_S: Final = 30.0
 """The real time after which a job becomes loose although the process computes."""
@@ -68,7 +71,13 @@ class NumberedTask(asyncio.Task[Any]):
         self.process = CURRENT.get() if context is None else context.get(CURRENT)
         self.origin: Origin | None = origin_of_caller()
         """The application's call that has led to this task."""
+        self.item: Any = None
+        """The task or event, if this runs the handler of a worker."""
+        if getattr(coroutine, "cr_code", None) is _HANDLER:
+            self.item = coroutine.cr_frame.f_locals["self"].item
         super().__init__(coroutine, loop=loop, **options)
+        if self.item is not None:
+            loop.on_handler(self)
         self.add_done_callback(loop.note_end, context=loop.own_context)
         if self.process is not None:
             self.process.adopt(self)
@@ -80,10 +89,12 @@ class NumberedTask(asyncio.Task[Any]):
 def has_failed_test(task: NumberedTask) -> bool:
     """Return whether nothing has retrieved a task's error, or an assertion of a program failed.
 
-    ``Tasks.work`` and similar loops catch all errors of a handler, also those of ``assert``.
+    ``Tasks.work`` and similar loops catch all errors of a handler, also those of ``assert`` and of
+    a typing mistake.
     """
     error = task._exception
     is_verdict = isinstance(error, AssertionError) or not isinstance(error, Exception)
+    is_verdict |= task.item is not None and isinstance(error, _MISTAKES)
     return task._log_traceback or (is_verdict and task.process is not None)
 
 
@@ -118,6 +129,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self.chance = heap.random("clients")
         self.own_context = Context()
         """The context of callbacks that belong to no process."""
+        self.on_handler: Callable[[NumberedTask], None] = lambda _: None
+        """Is called with each new task that runs the handler of a worker."""
         self.failed_tasks: list[NumberedTask] = []
         self.callback_errors: list[BaseException] = []
         self._ready = _ReadyCallbacks(self)
@@ -164,12 +177,23 @@ class VirtualLoop(asyncio.BaseEventLoop):
         if not isinstance(error, Closed) or process is not None:
             self.failed_tasks.append(task)
 
+    def note_failed_assertion(self, error: BaseException) -> None:
+        """Keep the failed ``assert`` of a function that a program has given to crdtmem."""
+        self._note_error(error, CURRENT.get())
+
+    def _note_error(self, error: BaseException, process: Process | None) -> None:
+        if process is not None and not process.is_dead:
+            self.callback_errors = self.callback_errors or [error]
+
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """Keep the error of a callback for the test, and log it as asyncio does."""
-        if "handle" in context and "exception" in context and not self.callback_errors:
+        error = context.get("exception")
+        if "future" in context and isinstance(error, Closed | Unreachable):
+            return  # A killed program has left a call behind.
+        if error is not None and "handle" in context:
             process = context["handle"]._context.get(CURRENT)
             if process is None or not process.is_dead:
-                self.callback_errors.append(context["exception"])
+                self.callback_errors = self.callback_errors or [error]
         super().call_exception_handler(context)
 
     def take_error(self) -> BaseException | None:
@@ -246,6 +270,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
         def end(result: Future[T]) -> None:
             self._jobs -= 1
+            if isinstance(error := result.exception(), AssertionError):
+                self._note_error(error, process)
             fulfil(outcome, result.result)
 
         self.give_turn(partial((executor or self._threads).submit, job))

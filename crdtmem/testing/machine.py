@@ -147,6 +147,16 @@ class Machine:
         self._device, self._joins = Device(self._device.random, inode, _SYNC_US), bool(others)
         self.start()
 
+    def propose_eviction(self, replica: int) -> bool:
+        """Propose to evict a member that never returns; return whether that is under way here."""
+        runtime = self._runtime
+        epoch = runtime.engine.epoch
+        if replica in epoch.leaving or replica in epoch.settled:
+            return True
+        if replica in epoch.members and runtime.engine.replica.writable:
+            runtime.apply(runtime.engine.evict(replica, runtime.now_us(), forced=True))
+        return False
+
     async def close(self) -> None:
         """Close the memory, and wait for the end of those that crashed."""
         for hang_up in [*self.process.hang_ups]:

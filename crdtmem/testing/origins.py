@@ -67,7 +67,9 @@ def origin_of_caller() -> Origin | None:
         line = f"{PurePath(frame.f_code.co_filename).name}:{frame.f_lineno}"
         found = Origin(line, is_in_library=own_line is None)
     if method is not None:
-        found.method, found.arguments = method.f_code.co_qualname, _arguments_of(method)
+        owner, name = method.f_code.co_qualname.split(".")
+        owner = type(method.f_locals["self"]).__name__ if "self" in method.f_locals else owner
+        found.method, found.arguments = f"{owner}.{name}", _arguments_of(method)
         found.frame = method
         if hasattr(task, "origin"):
             task.last_call = found
@@ -100,7 +102,7 @@ def _kind_of(code: CodeType, module: str) -> str:
         return "driver"
     if package == "crdtmem":
         is_public = name.count(".") == 1 and not any(one[0] in "_<" for one in name.split("."))
-        is_plain = module in _OF_STEPS or name in _PLAIN_METHODS
+        is_plain = name in _PLAIN_METHODS or (module in _OF_STEPS and "BoundedCounter" not in name)
         return "method" if is_public and module.startswith(_OF_API) and not is_plain else "inner"
     if package in sys.stdlib_module_names:
         return "inner"

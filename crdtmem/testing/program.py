@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from crdtmem.client.client import Client
-from crdtmem.common.callbacks import run_callback
+from crdtmem.common.callbacks import call_in_thread, run_callback
 from crdtmem.errors import NotCaughtUp, Unreachable
 from crdtmem.synchronous.memory import SyncClient
 from crdtmem.testing.calls import ACTOR
@@ -81,9 +81,14 @@ class Program:
     async def _call(self, function: Callable[..., Any], *arguments: Any) -> Any:
         """Call a function with the result of ``start``; a plain function gets a blocking client."""
         made = self._started.result()
-        if isinstance(made, Client) and not _is_async(function):
-            made = SyncClient(self._driver, made)
-        return await run_callback(function, made, *arguments)
+        if not isinstance(made, Client) or _is_async(function):
+            return await run_callback(function, made, *arguments)
+        result = await call_in_thread(function, SyncClient(self._driver, made), *arguments)
+        if inspect.iscoroutine(result):
+            # A lambda has only passed the client on to an async function, which has not begun.
+            result.close()
+            return await function(made, *arguments)
+        return result
 
     def kill(self) -> Awaitable[None]:
         """End the process at once, and return the task that clears its remains away."""

@@ -96,6 +96,7 @@ class Regions:
         self._hosted: _Programs | None = None
         self._delays_us: dict[tuple[str, str], int] = {}
         self._loop = VirtualLoop(self._heap)
+        self._loop.on_handler = self._calls.note_handler
         self._driver = Driver(self._loop, self._situation)
         try:
             self._driver.run(partial(self._found, None if model is None else ModelChoice.of(model)))
@@ -225,7 +226,7 @@ class Regions:
             raise InvalidValue(
                 f"run takes a coroutine, not {coroutine!r:.60}", hint="write regions.run(main())"
             )
-        _check_time("timeout_ms", timeout_ms)
+        check_time("timeout_ms", timeout_ms)
         return cast("T", self._driver.run(lambda: coroutine, timeout_ms))
 
     # ------------------------------------------------------------------ faults
@@ -243,7 +244,7 @@ class Regions:
 
     def delay(self, a: str, b: str, ms: float) -> None:
         """Let messages between ``a`` and ``b`` take ``ms`` longer than usual, until ``heal``."""
-        _check_time("ms", ms)
+        check_time("ms", ms)
         self._inject(partial(self._set_delay, a, b, round(ms * 1_000)), "delay", a, b, ms=ms)
 
     def _set_delay(self, a: str, b: str, delay_us: int) -> None:
@@ -282,17 +283,27 @@ class Regions:
     def lose(self, name: str) -> None:
         """Replace a region's machine: it starts again with an empty disk, and joins the others.
 
-        Writes that no other region holds are gone, also those that were under way.
+        Writes that no other region holds are gone, also those that were under way. The lost
+        member is evicted, as an operator would do, once the others can agree on that.
         """
         machine = self._machine(name)
 
         def lose() -> None:
+            lost = machine.memory.replica_id
             machine.lose_disk()
+            if self.names[1:]:
+                self._evict(lost, machine)
             self._calls.note_loss([one.vector() for one in self._machines.values()])
             if self._hosted is not None:
                 self._hosted.kill(name)
 
         self._inject(lose, "lose", name)
+
+    def _evict(self, replica: int, heir: Machine) -> None:
+        """Let another region propose to evict a member, and again each second until it has."""
+        others = [one for one in self._machines.values() if one is not heir and one.accepts]
+        if not any(one.propose_eviction(replica) for one in others):
+            self._heap.after(1_000_000, self._evict, replica, heir)
 
     def kill(self, name: str) -> None:
         """Kill the program that ``Schedule.run`` has started in a region, and start it again."""
@@ -300,7 +311,7 @@ class Regions:
 
     def freeze(self, name: str, ms: float) -> None:
         """Stop the program that ``Schedule.run`` has started in a region for ``ms``."""
-        _check_time("ms", ms)
+        check_time("ms", ms)
         self._inject(partial(self._programs().freeze, name, ms), "freeze", name, ms=ms)
 
     def _programs(self) -> _Programs:
@@ -320,7 +331,7 @@ class Regions:
 
     def skew(self, name: str, ms: float) -> None:
         """Set a region's clock ``ms`` ahead of the true time, or behind it if negative."""
-        _check_time("ms", ms, least=-math.inf)
+        check_time("ms", ms, least=-math.inf)
         clock = self._machine(name).clock
         self._inject(lambda: clock.jump(round(ms * 1_000) - clock.offset_us), "skew", name, ms=ms)
 
@@ -362,8 +373,8 @@ class Regions:
         within a jump fires at its end, so even a live worker loses its lease. With ``exact``, every
         timer fires on time, which takes seconds for each hour.
         """
-        _check_time("ms", ms)
-        _check_time("days", days)
+        check_time("ms", ms)
+        check_time("days", days)
         return self._driver.wait(partial(self._advance, ms + days * _DAY_MS, exact))
 
     async def _advance(self, ms: float, exact: bool) -> None:
@@ -382,7 +393,7 @@ class Regions:
         Await the call in a coroutine; elsewhere it blocks. It heals nothing. Raises
         ``NotConverged`` after ``timeout_ms`` of virtual time.
         """
-        _check_time("timeout_ms", timeout_ms)
+        check_time("timeout_ms", timeout_ms)
         return self._driver.wait(partial(self._converge, timeout_ms), timeout_ms)
 
     async def _converge(self, timeout_ms: int) -> None:
@@ -438,7 +449,8 @@ class Regions:
                 yield f"{a} and {b} have the same writes but different states"
 
 
-def _check_time(name: str, value: float, least: float = 0) -> None:
+def check_time(name: str, value: float, least: float = 0) -> None:
+    """Raise ``InvalidValue`` unless an argument is a finite number of at least ``least``."""
     if not (isinstance(value, int | float) and math.isfinite(value) and value >= least):
         raise InvalidValue(
             f"{name} cannot be {value!r:.40}", hint="pass a number; only a skew may be negative"

@@ -15,13 +15,14 @@ from typing import Final, Protocol
 from crdtmem.simulated.event_heap import EPOCH_US
 from crdtmem.simulated.timeline import draw_timeline
 from crdtmem.simulated.trace import Record, Trace
-from crdtmem.testing.calls import SETTLE, Call, CallLog
+from crdtmem.testing.calls import SETTLE, STREAM_WORK, Call, CallLog
 from crdtmem.testing.journal import CommitEntry, FaultEntry
 from crdtmem.testing.missed_writes import Miss, misses_of
 
 _FAULTS: Final = 10
 _CALLS: Final = 20
 _MISSES: Final = 5
+_SLOW_US: Final = 20_000
 _MARKED_CALLS: Final = 1_000
 
 
@@ -100,6 +101,8 @@ def _faults_of(journal: Iterable[FaultEntry | CommitEntry]) -> Iterator[FaultEnt
 
 def _is_of_interest(call: Call) -> bool:
     """Return whether a call says anything: a worker claims, and checks its lease, for ever."""
+    if call.method == STREAM_WORK:
+        return False
     if call.method == SETTLE:
         return call.text.startswith("settled")
     if call.method == "Tasks.claim":
@@ -126,6 +129,8 @@ def _sentence(call: Call, miss: Miss | None) -> str:
     text = _clause(call) + call.outcome
     if call.open_requests and not call.has_failed:
         text += ", and got no answer"
+    elif call.answered_us > call.at_us + _SLOW_US:
+        text += f", ending at {call.answered_us / 1e6:.3f} s"
     if call.is_lost:
         text += ", which was acknowledged, and lost with the disk"
     text += f"  ({call.line})"

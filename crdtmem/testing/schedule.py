@@ -6,6 +6,7 @@ A schedule stays valid when any step is removed, so that Hypothesis can shrink i
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import KW_ONLY, dataclass
@@ -17,7 +18,7 @@ from crdtmem.common.event_loops import refuse_on_own_loop
 from crdtmem.errors import InvalidValue
 from crdtmem.testing.hosted_run import HostedRun
 from crdtmem.testing.program import Application
-from crdtmem.testing.regions import Regions
+from crdtmem.testing.regions import Regions, check_time
 from crdtmem.testing.reports import save_picture
 from crdtmem.testing.steps import FAULTS as FAULTS
 from crdtmem.testing.steps import PAUSE_MS as PAUSE_MS
@@ -72,6 +73,8 @@ class Schedule:
                 if (failure := regions._loop.take_error()) is not None:
                     raise failure
             except BaseException as error:
+                if _hypothesis_prints_nothing():
+                    error.add_note(repr(self))
                 if picture is not None:
                     try:
                         save_picture(regions, picture)
@@ -98,7 +101,8 @@ class Schedule:
           called again after each kill. By default it connects to the region's node.
         - ``home`` is the region of all requests.
         - ``resend`` sends each request without an answer once more, after the faults have ended.
-        - ``drain_ms`` pass at the end: by default 40 s with ``serve``, and 1 s without.
+        - ``drain_ms`` pass at the end: by default 40 s with ``serve``, or with ``start`` after a
+          kill; otherwise 1 s.
 
         Each function may be ``async``. A plain one runs in a thread, with a blocking client.
 
@@ -117,7 +121,10 @@ class Schedule:
             return await connect(regions.url(region))
 
         if drain_ms is None:
-            drain_ms = _DRAIN_WITHOUT_WORKER_MS if serve is None else DRAIN_MS
+            # The result of ``start`` may hold a lease in the background, as a learner does.
+            may_lease = serve is not None or (start is not None and self._ends_a_program())
+            drain_ms = DRAIN_MS if may_lease else _DRAIN_WITHOUT_WORKER_MS
+        check_time("drain_ms", drain_ms)
         for name in [home] if home else {one.region for one in self.steps if isinstance(one, Turn)}:
             regions.is_up(name)
         steps = [*filter(None, [self.opening]), *self.steps]
@@ -128,6 +135,10 @@ class Schedule:
             lambda: hosted.run(steps, resend=resend, drain_ms=drain_ms), gaps_ms + drain_ms
         )
         return hosted.requests
+
+    def _ends_a_program(self) -> bool:
+        faults = [step if isinstance(step, Fault) else step.fault for step in self.steps]
+        return any(fault is not None and fault.kind in ("kill", "lose") for fault in faults)
 
     def play(self, regions: Regions, *, pause_ms: float = PAUSE_MS) -> Iterator[Turn]:
         """Inject the faults and yield the turns; a region that is down misses its turns.
@@ -152,3 +163,9 @@ class Schedule:
                 regions.advance(pause_ms)
         regions._recover()
         regions.converge()
+
+
+def _hypothesis_prints_nothing() -> bool:
+    """Return whether a plugin, such as that of Schemathesis, has turned off printing examples."""
+    printing = sys.modules.get("hypothesis.vendor.pretty")
+    return printing is not None and not printing.pretty(0)

@@ -18,7 +18,7 @@ _ADVANCES_MS: Final = (1_000, 5_000, 40_000)
 _LAST_SEED: Final = 255
 
 _GAPS_MS: Final = (PAUSE_MS, 20, 0)
-_OPENING_SKEWS_MS: Final = (2_000, -2_000)
+_OPENING_SKEWS_MS: Final = (2_000, -2_000, 60_000, -60_000)
 _LOSS: Final = Fault("lose")
 _STRIKES: Final = {
     Fault("kill"): 6, Fault("restart"): 2, Fault("cut"): 2, Fault("crash"): 2,
@@ -47,7 +47,7 @@ def schedules(
     With several regions and the fault ``cut``, most schedules begin with one region cut off.
 
     ``Schedule.run`` also uses the gap after each turn, up to ``max_faults`` further faults that
-    strike within turns, and a clock that is two seconds off from the start. With ``lose_disk``, one
+    strike within turns, and a clock that is wrong from the start. With ``lose_disk``, one
     of those faults may replace the disk of a region.
     """
     if not names:
@@ -88,7 +88,7 @@ def _strikes(kinds: Collection[str]) -> st.SearchStrategy[tuple[Fault | None, in
     """Draw the fault of a turn, if it has any, and the number of frames before it."""
     weighted = [one for one, weight in _STRIKES.items() for _ in range(weight) if one.kind in kinds]
     calm: list[Fault | None] = [None] * max(1, len(weighted) // _STRIKES_PER_CALM_TURN)
-    return st.tuples(st.sampled_from(calm + weighted), st.sampled_from(sorted(_FRAMES)))
+    return st.tuples(st.sampled_from([*calm, *weighted]), st.sampled_from(sorted(_FRAMES)))
 
 
 def _turns(drawn: Sequence[Any], max_faults: int) -> Iterator[Turn]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
 
 import pytest
@@ -165,6 +165,26 @@ def test_each_program_reads_the_clock_of_its_region(regions):
     assert (us[0] - eu[0], us[1] - eu[1], eu[0] - eu[1]) == (60, 60, 0)
 
 
+def test_lambda_around_an_async_function_gets_the_async_client(regions):
+    run(regions, [Turn("eu")], lambda memory, request: write_twice(memory, request))
+    assert keys(regions) == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize("names", [NAMES, (*NAMES, "ap")])
+def test_task_is_done_although_its_home_has_lost_its_disk(names):
+    done = []
+
+    async def add_widely(memory, _):
+        await memory.session(durability="majority").space("s").tasks.add("order", delay_ms=5_000)
+
+    async def work(memory):
+        await memory.space("s").tasks.work(done.append, stop=asyncio.Event())
+
+    with Regions(*names) as regions:
+        run(regions, [Turn("eu", gap_ms=1_000), Fault("lose", "eu")], add_widely, serve=work)
+    assert [task.value for task in done] == ["order"]
+
+
 def test_program_cannot_reach_into_a_node(regions):
     with pytest.raises(LocalError, match="process of its own"):
         run(regions, [Turn("eu")], lambda *_: regions.sync("eu"))
@@ -201,6 +221,15 @@ async def add(memory, _):
     await memory.space("s").tasks.add("order")
 
 
+async def fail_in_rule(memory):
+    await memory.space("s").put("k", memory.region)
+    await memory.space("s").settle(fail)
+
+
+async def fail_in_dropped_future(*_):
+    asyncio.get_running_loop().run_in_executor(None, exec, "assert False, 'sold twice'")
+
+
 async def fail_in_handler(memory):
     await memory.space("s").tasks.work(fail, stop=asyncio.Event())
 
@@ -214,11 +243,25 @@ async def fail_in_handler(memory):
         (add, {"serve": fail}),
         (add, {"start": fail}),
         (add, {"serve": fail_in_handler}),
+        (add, {"serve": fail_in_rule}),
+        (fail_in_dropped_future, {}),
     ],
 )
 def test_failed_assertion_anywhere_in_a_program_fails_the_run(regions, handle, options):
     with pytest.raises(AssertionError, match="sold twice"):
         run(regions, [Turn("eu"), Fault("kill", "eu")], handle, **options)
+
+
+@pytest.mark.parametrize("kind", [AttributeError, ConnectionError])
+def test_typing_mistake_in_a_handler_fails_the_run_but_an_outage_does_not(regions, kind):
+    async def handler(_):
+        raise kind
+
+    async def work(memory):
+        await memory.space("s").tasks.work(handler, stop=asyncio.Event())
+
+    with pytest.raises(kind) if kind is AttributeError else nullcontext():
+        run(regions, [Turn("eu")], add, serve=work, drain_ms=1_000)
 
 
 def test_task_that_the_test_has_left_behind_fails_it_with_a_report():

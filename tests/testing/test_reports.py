@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from crdtmem import AgentMemory, connect_sync
+from crdtmem import AgentMemory, ConditionFailed, connect_sync
 from crdtmem.testing import Fault, Regions, Schedule, Turn, report, save_picture
 
 
@@ -157,6 +157,36 @@ def test_report_of_a_repeated_task_shows_both_claims_and_no_idle_poll(regions):
         "kill('eu')",
         "eu worker called Tasks.claim() and got task 'order', in its claim number 2",
         "eu worker called Tasks.done_and_claim(task 'order')",
+    ]
+
+
+def test_report_says_that_a_late_result_was_refused(regions):
+    late, other = (connect_sync(regions.url("eu")).space("s").tasks for _ in range(2))
+    late.add("order")
+    task = late.claim(for_ms=1_000)
+    other.claim()
+    with pytest.raises(ConditionFailed):
+        late.done(task)
+    assert lines_of(regions)[-1].startswith("eu called Tasks.done(task 'order'), which was refused")
+
+
+def test_report_shows_each_delivery_of_an_event(regions):
+    async def publish(memory, _):
+        await memory.space("s").stream("orders").publish("order")
+
+    async def work(memory):
+        async def handle(_):
+            await asyncio.sleep(5)
+
+        if memory.region == "eu":
+            await memory.space("s").stream("orders").work("g", handle, stop=asyncio.Event())
+
+    steps = [Turn("eu", gap_ms=3_000), Fault("kill", "eu")]
+    Schedule(regions.names, steps).run(regions, publish, serve=work)
+    assert lines_of(regions)[2:] == [
+        "eu worker handled the event 'order', and was interrupted",
+        "kill('eu')",
+        "eu worker handled the event 'order'",
     ]
 
 
