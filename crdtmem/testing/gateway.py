@@ -131,7 +131,7 @@ class _Door:
         await self._gateway.dial(self._process, url, connection)
 
     def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-        context = Context() if self._process is None else self._process.new_context()
+        (context := Context()).run(CURRENT.set, self._process)
         return self._driver.loop.create_task(work, context=context)
 
     def watch(self, client: Any) -> None:

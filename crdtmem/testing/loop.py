@@ -68,7 +68,10 @@ class NumberedTask(asyncio.Task[Any]):
     def __init__(self, loop: Any, coroutine: Any, **options: Any) -> None:
         self._number: int = next(loop.task_numbers)
         context = options.get("context")
-        self.process = CURRENT.get() if context is None else context.get(CURRENT)
+        self.process = CURRENT.get() if context is None else context.get(CURRENT, CURRENT.get())
+        if context is not None and self.process is not None and CURRENT not in context:
+            # A new context, as that of a learner, does not leave the process.
+            context.run(CURRENT.set, self.process)
         self.origin: Origin | None = origin_of_caller()
         """The application's call that has led to this task."""
         self.item: Any = None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
+from contextvars import Context
 from datetime import UTC, datetime
 
 import pytest
@@ -153,6 +154,21 @@ def test_shared_of_the_test_outlives_the_program_that_used_it_first(regions):
 
     run(regions, [Turn("eu", gap_ms=0), Fault("kill", "eu"), Turn("eu")], write)
     assert "1" in keys(regions)
+
+
+def test_kill_ends_a_task_with_a_context_of_its_own(regions):
+    ticks = []
+
+    async def tick():
+        while True:
+            await asyncio.sleep(0.1)
+            ticks.append(time.monotonic())
+
+    async def start_ticking(*_):
+        return asyncio.create_task(tick(), context=Context())
+
+    run(regions, [Turn("eu"), Fault("kill", "eu")], start_ticking)
+    assert len(ticks) == 2
 
 
 def test_each_program_reads_the_clock_of_its_region(regions):
