@@ -201,6 +201,7 @@ crdtmem.store crdtmem.store.sqlite connection sqlite_backup=store sqlite_databas
 crdtmem.store crdtmem.store.sqlite sqlite_recovery=recovery sqlite_verify=store
 crdtmem.store crdtmem.store.streams event_table=table
 crdtmem.sync crdtmem.sync event_gaps=stream_gaps
+crdtmem.testing crdtmem.testing writes=missed_writes
 gossip gossip rotation=key_rotation
 gossip gossip.pool agenda=shared_state broadcast=broadcast_queue coordinates counters=shared_state
 gossip gossip.pool damping=member_table exchange=anti_entropy health=shared_state

@@ -49,7 +49,8 @@ DOCUMENTED = {
     "crdtmem.integrations.langgraph.events": "CrdtEvents",
     "crdtmem.integrations.openai": "CrdtEvents CrdtMemory CrdtSession",
     "crdtmem.integrations.pydantic_ai": "CrdtMemory",
-    "crdtmem.testing": "Regions NotConverged Stuck Schedule Fault Turn report save_picture",
+    "crdtmem.testing": "Regions NotConverged Stuck Schedule Fault Turn report save_picture "
+    "Request",
     "crdtmem.testing.strategies": "schedules",
     "simulations.stage": "Stage",
 }
@@ -92,6 +93,8 @@ Turn: call_tool finish for_agent memories note_tool_result pending recall reject
 Turn: tool_specs tools user
 Verdict: gone
 crdtmem.agent: {DOCUMENTED["crdtmem.agent"]} OfferedTool.works_in
+crdtmem.testing: Request Schedule.run Regions.create_key Regions.freeze Regions.kill Regions.lose
+crdtmem.testing: Regions.url
 """)
 """The Python names that the next release offers too. Its list takes their place."""
 
@@ -105,6 +108,7 @@ Memory: of_this_shard put_together reader recall_plain runtime seal seal_in_slic
 Memory: stop_listening submit subscribe unsubscribe written
 AgentMemory: given parts
 Limits: for_clients
+crdtmem.testing: Fault.regions_for
 Client: call events feed_closed
 DayWindows SessionWindows TimeWindows TopicWindows: revised
 Observed: text_in_slices text_of
