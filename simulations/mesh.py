@@ -108,7 +108,7 @@ class VirtualMesh:
         self._look_event: Event | None = None
         self._unread = 0
         self._due: deque[Effect] = deque()
-        self._is_carrying_out = False
+        self._is_carrying_out = self._has_member_changes = False
         self._published_vector: Any = None
         self.incarnation_schedule = IncarnationSchedule(Random(self.chance.getrandbits(64)))
         self._make()
@@ -318,6 +318,10 @@ class VirtualMesh:
             while self._due:
                 self.machine.before_effect()
                 self._do(self._due.popleft())
+                if self._has_member_changes and not self._due:
+                    # Once for all changes of a message, as a node does.
+                    self._has_member_changes = False
+                    self._update_links()
         finally:
             self._is_carrying_out = False
 
@@ -338,7 +342,7 @@ class VirtualMesh:
                 member = effect.record.member & 0xFFFF_FFFF
                 world.note("member", machine.name, state, member)
                 world.report("member_changed", machine, effect)
-                self._update_links()
+                self._has_member_changes = True
             case Annotated(member, annotation):
                 self._links.heard(member, annotation, self.now_us())
                 self.look_soon()

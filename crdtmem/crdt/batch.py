@@ -29,6 +29,8 @@ import hashlib
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
+from msgpack import Unpacker
+
 from crdtmem.common.lean_dataclass import lean_dataclass
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.columns import (
@@ -57,6 +59,8 @@ from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import MalformedFrame
 
 BATCH_VERSION: Final = 1
+
+_FIELDS_BEFORE_TABLE: Final = 6
 REDACTED_VERSION: Final = 2
 """The version of a redacted batch (see ``redaction``), which stays in the log and is never sent."""
 GENESIS_HASH: Final = bytes(16)
@@ -215,6 +219,17 @@ def encode_dots_column(column: Any, table: ReplicaTable) -> Any:
     if type(column) is Distances:
         return distance_bytes(column)
     return [table.flat(item) if type(item) is tuple else item for item in column]
+
+
+def replica_table_of(data: bytes) -> tuple[bytes, tuple[int, ...], bytes]:
+    """Split a valid batch into the bytes before its table of replica ids, the ids, and the rest."""
+    reader = Unpacker(use_list=False, max_buffer_size=len(data))
+    reader.feed(data)
+    reader.read_array_header()
+    for _ in range(_FIELDS_BEFORE_TABLE):
+        reader.skip()
+    begin, ids = reader.tell(), reader.unpack()
+    return data[:begin], ids, data[reader.tell() :]
 
 
 def encode_batch(

@@ -70,6 +70,9 @@ SPACE_BUCKETS: Final = "space-buckets"
 PACED_CONNECTIONS: Final = "paced-connections"
 """Announced by members that read bulk frames in pieces, and resume transfers. No data needs it."""
 
+SHORT_NAMES: Final = "short-names"
+"""Announced by members that read messages which name replicas by position. No data needs it."""
+
 HISTORY_ON_REQUEST: Final = "history-on-request"
 """Announced by members that send the history which another member lacks. No data needs it."""
 
@@ -305,6 +308,9 @@ FEATURE_TABLE: Final[Mapping[str, Feature]] = {
         "0.7.0",
         "keeps a silent short-lived member, decides about its tasks, and evicts without its vote",
         [_record(SYSTEM_SPACE, lambda key, _: key.startswith(AWAY_PREFIX))],
+    ),
+    SHORT_NAMES: Feature(
+        "0.7.0", "reads merged acknowledgements, and batches with short replica names", _NO_DATA
     ),
     PACKED_IDS: Feature(
         "0.7.0", "opens a store in which the fact ids of an event's basis are packed", _IN_ROWS

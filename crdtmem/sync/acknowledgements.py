@@ -3,8 +3,18 @@
 A later acknowledgement covers an earlier one, so they are delayed and merged, as TCP's are: up to
 a quarter of a second where no caller waits. They go out without delay to a peer that requests log
 ranges or waits for durability, and to all peers while membership changes. Acknowledgements of
-other members are forwarded more seldom, to peers without a connection of their own to that member.
+other members are forwarded more seldom, and merged (``replica_names``), to peers without a
+connection of their own to that member; ten times as often to a peer that waits for durability.
 Only published state is acknowledged, once per connection and peer.
+
+A replica with many connections spares those that reach nothing new, such as most within a region:
+
+- If the peer is connected to all our other peers, these forward to it all that they forward to us.
+  The last hop of a shortest path is never such a connection, so no acknowledgement arrives later.
+  The peer is sent only vectors that have *stalled*: we may be the last to hold those of a dead
+  member.
+- If we are connected to all of its other peers too, it forwards our acknowledgements to no member
+  soon. They are then spaced out with the number of peers, unless it requests them without delay.
 
 A connection on which nothing arrives is probed every ``ping_us`` and closed after ``silence_us``;
 one whose peer never introduces itself, after ``hello_us``.
@@ -22,7 +32,7 @@ from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import MalformedFrame, RemoteError
 from crdtmem.replica.effects import Effect
 from crdtmem.sync.messages import Acknowledge, Hears, Hurry, Ping, Pong
-from crdtmem.sync.session import PeerSession, SyncConfig, SyncHost
+from crdtmem.sync.session import FEW_MEMBERS, Overlap, PeerSession, SyncConfig, SyncHost
 
 NEVER_US: Final = 1 << 62
 """A time later than every deadline: nothing is due."""
@@ -31,6 +41,11 @@ _UNTOLD_DELTAS: Final = 16
 _CONNECTIONS_LIMIT: Final = 100_000
 _FORWARDED_NUMBERS: Final = 4_096
 """Vector components that one acknowledgement forwards: enough for all vectors of 64 members."""
+
+_AWAITED_PACE: Final = 10
+"""How many times as often vectors are forwarded to a peer at which a caller waits."""
+
+_STALLED_US: Final = 10_000_000
 
 
 class Acknowledger:
@@ -47,6 +62,12 @@ class Acknowledger:
         self.next_us = NEVER_US
         # Cache of the replicas with an open connection; None after a connection opened or closed.
         self._connections: frozenset[int] | None = None
+        # Until then a caller waits at some peer.
+        self._awaited_until_us = 0
+        # The sum of each member's vector at the last look, the time of that, and the unchanged ones.
+        self._progress: dict[int, int] = {}
+        self._looked_us = -_STALLED_US
+        self._stalled: set[int] = set()
         self.heard_us = BoundedDict[int, int](_CONNECTIONS_LIMIT)
         """When each replica was last heard by a connection that has ended, ours or a peer's."""
 
@@ -66,6 +87,8 @@ class Acknowledger:
         pause_us = config.acknowledge_us
         if now_us >= session.expedited_until_us and pause_us < config.unhurried_us:
             pause_us = config.unhurried_us
+            if len(self._by_replica) > FEW_MEMBERS and self._overlap(session) is Overlap.MUTUAL:
+                pause_us = pause_us * 2 * len(self._by_replica) // FEW_MEMBERS
         due_us = session.acknowledged_us + pause_us
         if now_us + early_us < due_us:
             session.acknowledge_due_us = due_us
@@ -84,6 +107,9 @@ class Acknowledger:
         session.advanced.clear()
         to_forward = self.vectors_to_forward(session, now_us)
         effects = self._announce_connections(session)
+        merged: list[Effect] = []
+        if to_forward and session.urgent_names is not None:
+            merged, to_forward = [session.send(session.urgent_names.merge(to_forward))], {}
         if changed or to_forward or self._hides_backlog(session, now_us):
             if session.owes_own:
                 # It may overtake our batches, and counts for stability only once those are joined.
@@ -91,6 +117,9 @@ class Acknowledger:
                 changed[own] = self.host.state.vector.get(own, 0)
             session.acknowledged.update(changed)
             effects.append(session.send(Acknowledge(changed, to_forward)))
+        effects += merged
+        if session.has_vector_news:
+            self._schedule_forwarding(session, now_us)
         if effects:
             session.acknowledged_us = now_us
         return effects
@@ -126,6 +155,11 @@ class Acknowledger:
         session.expedited_until_us = now_us + self.config.hurry_us
         return [] if session.acknowledge_due_us is None else self.acknowledge(session, now_us)
 
+    def hurry(self, session: PeerSession, _: Hurry, now_us: int) -> list[Effect]:
+        """Expedite a peer at which a caller waits, also with the vectors of other members."""
+        session.awaited_until_us = self._awaited_until_us = now_us + self.config.hurry_us
+        return self.expedite(session, now_us)
+
     def expedite_all(self, now_us: int) -> None:
         """Acknowledge to all peers without delay for ``hurry_us``, after membership changed."""
         for session in self._by_replica.values():
@@ -157,6 +191,7 @@ class Acknowledger:
         """Schedule telling every peer (with ``Hears``) that a connection has opened or closed."""
         self._connections = None
         for session in self._by_replica.values():
+            session.overlap = None
             if session.acknowledge_due_us is None:
                 due_us = session.acknowledged_us + self.config.unhurried_us
                 session.acknowledge_due_us = due_us
@@ -169,9 +204,29 @@ class Acknowledger:
         # A peer closes a dead connection only after that silence.
         self.note_heard(message.lost, now_us - self.config.silence_us)
         session.peer_connections = (session.peer_connections | message.gained) - message.lost
+        session.overlap = None
         if len(session.peer_connections) > _CONNECTIONS_LIMIT:
             raise MalformedFrame(f"a peer with streams to more than {_CONNECTIONS_LIMIT} replicas")
         return []
+
+    def _overlap(self, session: PeerSession) -> Overlap:
+        """Return how far the peer's connections are our own."""
+        if session.overlap is None:
+            ours = self._by_replica.keys() - {session.replica}
+            theirs = session.peer_connections - {self.host.replica_id}
+            if not ours <= theirs:
+                session.overlap = Overlap.PARTIAL
+            else:
+                session.overlap = Overlap.MUTUAL if ours == theirs else Overlap.COVERED
+        return session.overlap
+
+    def _stalled_members(self, now_us: int) -> set[int]:
+        """Return the members whose vectors were the same at the last two looks."""
+        if now_us >= self._looked_us + _STALLED_US:
+            progress = {one: sum(held.values()) for one, held in self.host.acknowledged().items()}
+            self._stalled = {one for one in progress if progress[one] == self._progress.get(one)}
+            self._progress, self._looked_us = progress, now_us
+        return self._stalled
 
     def _announce_connections(self, session: PeerSession) -> list[Effect]:
         """Send a peer the connections gained and lost since it was last told, if there are any."""
@@ -190,11 +245,19 @@ class Acknowledger:
         Members with a connection to the peer are left out. With very many members, each call
         returns the next part of them.
         """
-        if now_us < session.forward_vectors_us:
+        if now_us < _forward_due_us(session, now_us):
+            return {}
+        session.has_vector_news = False
+        has_many = len(self._by_replica) > FEW_MEMBERS
+        is_spared = has_many and self._overlap(session) is not Overlap.PARTIAL
+        if is_spared and not self._stalled_members(now_us):
             return {}
         others = self.host.acknowledged()
         needless = {session.replica, self.host.replica_id, *session.peer_connections}
-        turn = sorted(others.keys() - needless)
+        members = others.keys() - needless
+        if is_spared:
+            members &= self._stalled_members(now_us)
+        turn = sorted(members)
         start = bisect_right(turn, session.forwarded_member)
         to_forward: dict[int, VersionVector] = {}
         numbers = recurring = 0
@@ -217,8 +280,29 @@ class Acknowledger:
                 if numbers >= _FORWARDED_NUMBERS:
                     break
         pause_us = self.config.relayed_us + recurring * self.config.relayed_number_us
-        session.forward_vectors_us = now_us + pause_us
+        session.forwarded_us, session.forward_pause_us = now_us, pause_us
         return to_forward
+
+    def note_vector_news(self, source: PeerSession, now_us: int) -> None:
+        """Schedule forwarding what a peer has just reported to the peers at which callers wait."""
+        if now_us < self._awaited_until_us:
+            for session in self._by_replica.values():
+                is_waiting = session is not source and now_us < session.awaited_until_us
+                if is_waiting and self._overlap(session) is Overlap.PARTIAL:
+                    session.has_vector_news = True
+                    self._schedule_forwarding(session, now_us)
+
+    def _schedule_forwarding(self, session: PeerSession, now_us: int) -> None:
+        due_us = max(now_us, _forward_due_us(session, now_us))
+        if session.acknowledge_due_us is None or due_us < session.acknowledge_due_us:
+            session.acknowledge_due_us = due_us
+            self.next_us = min(self.next_us, due_us)
+
+
+def _forward_due_us(session: PeerSession, now_us: int) -> int:
+    """Return when other members' vectors may next be forwarded to a peer."""
+    is_awaited = now_us < session.awaited_until_us and session.urgent_names is not None
+    return session.forwarded_us + session.forward_pause_us // (_AWAITED_PACE if is_awaited else 1)
 
 
 Work = Callable[[PeerSession, int], list[Effect]]

@@ -1008,9 +1008,62 @@ class Prune(Message):
         return cls(frozenset(map(positive, array(origins))))
 
 
+@hashable_dataclass(slots=True)
+class Holders(Message):
+    """Forwards the acknowledgements of other members, merged: see ``sync.replica_names``.
+
+    ``names`` follow the ``known`` replica ids of earlier messages. A group is a bitmap of members,
+    and a flat vector that all of them hold; both name replicas by their positions.
+    """
+
+    CODE: ClassVar[int] = 76
+
+    known: int
+    names: tuple[int, ...]
+    groups: tuple[tuple[bytes, tuple[int, ...]], ...]
+
+    def body(self) -> tuple[Any, ...]:
+        """Return the groups as one list, in which bitmaps and vectors alternate."""
+        return self.known, self.names, [part for group in self.groups for part in group]
+
+    @classmethod
+    def parse(cls, parts: tuple[Any, ...]) -> Self:
+        """Check the shape; ``ReplicaNames.split`` checks the positions."""
+        known, names, merged = parts
+        groups = []
+        for bitmap, dots in zip(array(merged)[::2], merged[1::2], strict=True):
+            check(len(array(dots)) % 2 == 0 and all(map(positive, dots[1::2])), "a vector")
+            groups.append((byte_string(bitmap), tuple(map(number, dots))))
+        return cls(number(known), tuple(map(positive, array(names))), tuple(groups))
+
+
+@hashable_dataclass(slots=True)
+class ShortBatches(Message):
+    """Carries batches that name their replicas by position: see ``sync.replica_names``.
+
+    Each batch is the bytes before its table of replica ids, their positions, and the rest.
+    """
+
+    CODE: ClassVar[int] = 77
+
+    known: int
+    names: tuple[int, ...]
+    batches: tuple[tuple[bytes, tuple[int, ...], bytes], ...]
+
+    @classmethod
+    def parse(cls, parts: tuple[Any, ...]) -> Self:
+        """Check the shape; ``ReplicaNames.restore`` checks the positions."""
+        known, names, listed = parts
+        batches = [
+            (byte_string(before), tuple(map(number, array(positions))), byte_string(after))
+            for before, positions, after in map(array, array(listed))
+        ]
+        return cls(number(known), tuple(map(positive, array(names))), tuple(batches))
+
+
 BULK: Final = frozenset({
     Batches, Gap, SnapshotOffer, SnapshotChunk, SnapshotBatches, SnapshotEnd, ReconcileOnly,
     ReconcileOffer, ReconcileRanges, RepairFound, RepairSettle, RepairEntries, EventsPart,
-    HistoryPart,
+    HistoryPart, ShortBatches,
 })  # fmt: skip
 """The messages of the bulk lane: data, and what has to stay in order with it."""

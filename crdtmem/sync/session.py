@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import Any, Final, Protocol
 
 from crdtmem.common.lean_dataclass import hashable_dataclass
@@ -30,9 +31,13 @@ from crdtmem.replica.install_snapshot import Installation
 from crdtmem.sync.framing import FrameReader, encode_frame
 from crdtmem.sync.lanes import held_bytes
 from crdtmem.sync.messages import BULK, Batches, Beginning, Credit, Hello, Message
+from crdtmem.sync.replica_names import ReplicaNames
 
 PROTOCOL_VERSIONS: Final = (1, 1)
 """The lowest and highest protocol version that this program supports."""
+
+FEW_MEMBERS: Final = 8
+"""With no more peers or writers than this, saving on their connections or names is not worth it."""
 
 _MS: Final = 1_000
 _SECOND: Final = 1_000_000
@@ -51,7 +56,7 @@ class SyncConfig:
         ``acknowledge_us``: shortest interval between two to one peer that requested them without
         delay; that lasts for ``hurry_us``. ``unhurried_us``: the interval otherwise.
         ``relayed_us``: interval between two that forward those of other members, longer by
-        ``relayed_number_us`` for each forwarded number.
+        ``relayed_number_us`` for each forwarded number; a tenth of that while a caller waits.
     Requests for missing ranges:
         ``relay_us``: delay before a range is requested that peers forward. ``push_us``: delay
         before one is requested that its origin sends. ``request_us``: time without progress after
@@ -261,6 +266,17 @@ class SessionInfo:
     peer_connections: frozenset[int] = frozenset()
 
 
+class Overlap(Enum):
+    """How a peer's connections compare with ours."""
+
+    PARTIAL = auto()
+    """We have a peer that it lacks."""
+    COVERED = auto()
+    """It has all our peers, and further ones."""
+    MUTUAL = auto()
+    """Both have the same peers."""
+
+
 @dataclass(slots=True, eq=False)
 class PeerSession:
     """The state of one connection. Times are microseconds, sizes are bytes."""
@@ -299,6 +315,8 @@ class PeerSession:
     # The replicas that the peer has connections to, and those that we announced to it as ours.
     peer_connections: frozenset[int] = frozenset()
     announced_connections: frozenset[int] = frozenset()
+    # A cache; ``None`` after a connection of either side has opened or closed.
+    overlap: Overlap | None = None
     # Deltas of other replicas: the last that was forwarded, per origin.
     forwarded: dict[int, int] = field(default_factory=dict)
     # Origins that the peer requested from here and is therefore forwarded.
@@ -307,7 +325,15 @@ class PeerSession:
     lazy: set[int] = field(default_factory=set)
     # Origins that we asked the peer not to forward to us.
     pruned: set[int] = field(default_factory=set)
-    forward_vectors_us: int = 0
+    # When vectors were last looked at for forwarding, and the pause after that.
+    forwarded_us: int = 0
+    forward_pause_us: int = 0
+    # Until when a caller at the peer waits for other members, and whether it may lack their news.
+    awaited_until_us: int = -(1 << 60)
+    has_vector_news: bool = False
+    # If the peer reads short names: those of urgent messages, and those of the bulk lane.
+    urgent_names: ReplicaNames | None = None
+    bulk_names: ReplicaNames | None = None
     # The member whose acknowledgement was forwarded last; the next turn begins after it.
     forwarded_member: int = 0
     received_us: int = 0
@@ -454,7 +480,9 @@ class PeerSession:
             if not part:
                 break
             self.credit_out -= size
-            frames.append(self.send(Batches(tuple(part))))
+            message, names = Batches(tuple(part)), self.bulk_names
+            is_large = len(self.vector) > FEW_MEMBERS
+            frames.append(self.send(names.shorten(message) if names and is_large else message))
         return frames
 
     def info(self) -> SessionInfo:

@@ -16,13 +16,13 @@ only probes.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import replace
 from itertools import count
 from typing import Any, Final
 
 from crdtmem.crdt.batch import Batch
-from crdtmem.crdt.features import PACED_CONNECTIONS
+from crdtmem.crdt.features import PACED_CONNECTIONS, SHORT_NAMES
 from crdtmem.crdt.streams.event import EventGap, EventPage
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import CrdtmemError, MalformedFrame, RemoteError
@@ -58,6 +58,7 @@ from crdtmem.sync.messages import (
     Hello,
     HistoryPart,
     HistoryRequest,
+    Holders,
     Hurry,
     Message,
     Piece,
@@ -78,6 +79,7 @@ from crdtmem.sync.messages import (
     RepairStart,
     Request,
     Resume,
+    ShortBatches,
     SnapshotBatches,
     SnapshotChunk,
     SnapshotEnd,
@@ -87,6 +89,7 @@ from crdtmem.sync.messages import (
     SnapshotRequest,
 )
 from crdtmem.sync.receive import FORKED, BatchReceiver
+from crdtmem.sync.replica_names import ReplicaNames
 from crdtmem.sync.requests import Requests
 from crdtmem.sync.send import BatchSender
 from crdtmem.sync.session import (
@@ -144,9 +147,11 @@ class Sync:
         self._cluster_check = ClusterCheck(host)
         self._handlers: dict[type[Message], Callable[[PeerSession, Any, int], list[Effect]]] = {
             Batches: self._batches,
+            ShortBatches: self._short_batches,
             Piece: self._piece,
             Resume: self._resume,
             Acknowledge: self._acknowledge,
+            Holders: self._holders,
             Request: self._request,
             Gap: self._gap,
             Credit: self._credit,
@@ -154,7 +159,7 @@ class Sync:
             Ping: self.probes.ping,
             Pong: self.probes.pong,
             Evicted: self._evicted,
-            Hurry: lambda session, _, now_us: self.acknowledger.expedite(session, now_us),
+            Hurry: self.acknowledger.hurry,
             Hears: self._hears,
             Prune: self.broadcast_tree.prune,
             SnapshotRequest: self.outbound.request,
@@ -360,6 +365,8 @@ class Sync:
         if PACED_CONNECTIONS in hello.features:
             session.lane = FrameReader(host.limits.frame_bytes)
             session.beginnings = [*hello.beginnings]
+        if SHORT_NAMES in hello.features:
+            session.urgent_names, session.bulk_names = ReplicaNames(), ReplicaNames()
         self.by_replica[hello.replica] = session
         self._connections_changed()
         effects += host.acknowledge(hello.replica, hello.vector, now_us)
@@ -428,6 +435,11 @@ class Sync:
         forked, self.receiver.forked = self.receiver.forked, None
         return effects if forked is None else effects + self._close(session, forked, now_us)
 
+    def _short_batches(
+        self, session: PeerSession, message: ShortBatches, now_us: int
+    ) -> list[Effect]:
+        return self._batches(session, _announced(session.bulk_names).restore(message), now_us)
+
     # ------------------------------------------------------------------ published batches
 
     def published(self, batches: Sequence[Batch], now_us: int) -> list[Effect]:
@@ -491,15 +503,28 @@ class Sync:
         """Record what the peer and other members acknowledge, and what we lack of it."""
         session.vector.join(message.changed)
         effects = self.receiver.peer_acknowledged(session, message.changed, now_us)
-        for replica, vector in message.relayed.items():
-            session.forwarded_vectors.setdefault(replica, VersionVector()).join(vector)
-            if replica != self.host.replica_id:
-                effects += self.host.acknowledge(replica, vector, now_us)
+        effects += self._note_forwarded(session, message.relayed, now_us)
         self.requests.notice(message.changed, self.receiver.arriving, now_us)
         own = message.changed.get(self.host.replica_id, 0)
         if own > session.own_sent:
             session.own_sent = own
             effects += self.sender.push(session, [])
+        return effects
+
+    def _holders(self, session: PeerSession, message: Holders, now_us: int) -> list[Effect]:
+        vectors = _announced(session.urgent_names).split(message)
+        return self._note_forwarded(session, vectors, now_us)
+
+    def _note_forwarded(
+        self, session: PeerSession, vectors: Mapping[int, VersionVector], now_us: int
+    ) -> list[Effect]:
+        """Record what other members have acknowledged, and that this peer knows of it."""
+        effects: list[Effect] = []
+        for replica, vector in vectors.items():
+            session.forwarded_vectors.setdefault(replica, VersionVector()).join(vector)
+            if replica != self.host.replica_id:
+                effects += self.host.acknowledge(replica, vector, now_us)
+        self.acknowledger.note_vector_news(session, now_us)
         return effects
 
     def _request(self, session: PeerSession, message: Request, now_us: int) -> list[Effect]:
@@ -692,3 +717,9 @@ class Sync:
             if part.next_us is not None and part.next_us < next_us:
                 next_us = part.next_us
         return None if next_us == NEVER_US else next_us
+
+
+def _announced(names: ReplicaNames | None) -> ReplicaNames:
+    if names is None:
+        raise MalformedFrame("short names from a peer that has not announced them")
+    return names
