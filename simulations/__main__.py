@@ -31,6 +31,7 @@ from rich.table import Table
 from crdtmem.cli.exit_codes import print_json
 from simulations.campaign import SEED_S, Summary, repeat_command, run_campaign
 from simulations.checkers import CHECKERS
+from simulations.deployment.command import plan as plan_deployment
 from simulations.desk.command import desk
 from simulations.errors import BadPlan, SimulationError
 from simulations.faults import FAULTS
@@ -116,6 +117,8 @@ def run_one(
     as_json: bool,
 ) -> None:
     """Run one SCENARIO (a name or a file), or the random plan of a seed."""
+    if scenario is not None and scenario.endswith(".toml"):
+        raise BadPlan(f"a deployment is no scenario: python -m simulations plan {scenario}")
     if (scenario is None or real) and (picture or elle):
         raise BadPlan("--picture and --elle need a scenario that runs in the simulator")
     if scenario is None:
@@ -410,6 +413,7 @@ def live_a_year(seed: int, days: int, retention_days: int, as_json: bool) -> Non
 
 
 main.add_command(desk)
+main.add_command(plan_deployment)
 
 if __name__ == "__main__":
     main()

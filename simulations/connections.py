@@ -8,13 +8,29 @@ carry the checksums of a cluster without keys.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from crdtmem.node.peers.sealed_connection import SealedConnection
 from crdtmem.replica.effects import Send
 from crdtmem.simulated.network import Stream
+from crdtmem.sync.framing import HEADER_BYTES
+from crdtmem.sync.messages import Acknowledge, Digest, Holders, Ping, Pong
+from gossip.wire.keyring import Keyring
 from gossip.wire.sealed_streams import EMBEDDER, SALT_BYTES, StreamSeal
 from simulations.environment import Computer
 from simulations.protocol_v2 import ProtocolTranslator
+
+
+_WRAPPING_BYTES: Final = 28
+"""What a frame and its record add to the batches in them."""
+
+_RECURRING: Final = frozenset({one.CODE for one in (Acknowledge, Digest, Holders, Ping, Pong)})
+
+
+def overhead_of(frame: bytes) -> int:
+    """Return the bytes of a frame that grow with time or with the writes, and carry no data."""
+    is_recurring = frame[HEADER_BYTES + 1] in _RECURRING
+    return _WRAPPING_BYTES + (len(frame) - HEADER_BYTES if is_recurring else 0)
 
 
 class VirtualConnection:
@@ -36,9 +52,10 @@ class VirtualConnection:
         self._machine = machine
         salt = stream.number.to_bytes(SALT_BYTES, "big")
         frame_bytes = 2 * machine.world.config.limits.frame_bytes
+        ring = Keyring([machine.world.mesh_key]) if machine.world.config.seals_streams else None
         self._sealed = SealedConnection(
             StreamSeal(
-                "simulated", None, salt, initiator=initiator, purpose=EMBEDDER,
+                "simulated", ring, salt, initiator=initiator, purpose=EMBEDDER,
                 frame_bytes=frame_bytes,
             )
         )  # fmt: skip

@@ -49,6 +49,7 @@ class WorldConfig:
     Nodes pack tables only if ``unpacked_bytes`` is set: then also at random, after
     ``packing_percent`` of all calls, and within a call beyond an excess of ``overshoot_bytes``.
     ``traffic_percent`` limits the bytes that a node may receive: see ``checkers.traffic``.
+    With ``seals_streams``, replication is encrypted, and has the record sizes of real nodes.
     """
 
     sync_us: int = 1_000
@@ -66,8 +67,16 @@ class WorldConfig:
     packing_percent: int = 0
     overshoot_bytes: int = OVERSHOOT_BYTES
     traffic_percent: int = 0
+    seals_streams: bool = False
     limits: Limits = SMALL_LIMITS
     sync: SyncConfig = field(default_factory=lambda: SyncConfig(credit_bytes=1 << 20))
+
+
+NODE_DEFAULTS: Final = WorldConfig(
+    checkpoint_bytes=64 << 20, sync_log_bytes=256 << 20, buffer_bytes=24 << 20,
+    limits=Limits(), sync=SyncConfig(), seals_streams=True,
+)  # fmt: skip
+"""The settings of a node that has no configuration."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,6 +135,8 @@ class Environment:
         """Objects with the methods of ``world.Watcher``."""
         self.reached: Counter[str] = Counter()
         self.alarms: Counter[str] = Counter()
+        self.overhead_bytes: Counter[str] = Counter()
+        """By receiving machine, the bytes of probes, acknowledgements and frame headers."""
 
     def note(self, kind: str, lane: str, other: str = "", number: int = 0) -> None:
         """Add an event to the trace."""

@@ -165,4 +165,5 @@ class Exchange:
         if link.cut or not link.streams:
             self._send(link, data, then)
         else:
+            link.carried_bytes += len(data)
             then(data)

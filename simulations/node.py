@@ -36,7 +36,7 @@ from crdtmem.sync.handshake import DUPLICATE
 from crdtmem.sync.intake import Room
 from gossip.errors import GossipError
 from gossip.wire.sealed_streams import StreamSeal
-from simulations.connections import VirtualConnection
+from simulations.connections import VirtualConnection, overhead_of
 from simulations.environment import MESHES, Computer, Crashed, Environment
 from simulations.executor import Ticket, VirtualExecutor
 from simulations.mesh import VirtualMesh
@@ -549,6 +549,7 @@ class Machine(Computer):
         if effect.skipped:
             self.world.sometimes("a large frame resumed")
         connection.send(effect)
+        self.world.overhead_bytes[connection.stream.peer_name] += overhead_of(effect.frame)
         if connection.queued_bytes > self.world.config.buffer_bytes:
             self.world.sometimes("a stream dropped for its unread bytes")
             self._close(connection)

@@ -21,7 +21,7 @@ import signal
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from pathlib import Path
 from random import Random
 from typing import Any, ClassVar, Final, TypeVar
@@ -319,10 +319,12 @@ class RealStage(Stage):
             self._wait(asyncio.sleep(_LOOK_S))
         return time.monotonic() - began_s
 
-    def converge(self, within_s: float = 60.0, *, whom: Whom | None = None) -> float:
-        """See ``Stage``."""
-        names = self.machines if whom is None else self.named(whom)
-        return self.wait_until(lambda: self._agree(names), "convergence", within_s=within_s)
+    def _vectors_of(self, names: list[str]) -> dict[str, Mapping[int, int]]:
+        return {
+            name: {int(origin, 16): last for origin, last in status["vector"].items()}
+            for name, status in self._wait(self._cluster.statuses()).items()
+            if name in names
+        }
 
     def _agree(self, names: list[str]) -> bool:
         statuses = self._wait(self._cluster.statuses())

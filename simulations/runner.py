@@ -34,6 +34,7 @@ from simulations.errors import (
 )
 from simulations.faults import FAULTS, heal_all
 from simulations.ground_truth import History
+from simulations.healing import Healing
 from simulations.operators import (
     absent_members,
     evictions_pending,
@@ -42,11 +43,9 @@ from simulations.operators import (
     refound_cluster,
 )
 from simulations.plan import Injection, Plan, build_world
+from simulations.stage import LAG_S as LAG_S
 from simulations.workloads import WORKLOADS
 from simulations.world import SECOND, World
-
-LAG_S: Final = 3.0
-"""How far a node may be behind the others while they write."""
 
 _FIRST_CLIENT: Final = 2_000_000
 _KEYS: Final = 50
@@ -156,7 +155,8 @@ class Outcome:
     In a campaign it is timeout for a seed that was stopped from outside.
 
     ``simulated_us`` is the virtual time that has passed, and ``events`` the number of events.
-    ``converged_us`` is the time to convergence after healing, ``bytes`` the traffic. ``reached``
+    ``converged_us`` is the time from the last healing that left any node behind until all nodes
+    held what any node held then. ``bytes`` is the traffic. ``reached``
     counts rare paths, ``injected`` faults, and ``calls`` the clients' calls by outcome.
     """
 
@@ -212,9 +212,14 @@ class Run:
         self.checkers = watch(self.world, self.history, names)
         if mutate is not None:
             mutate(self.world)
-        self.converged_us = 0
+        self.healing = Healing(self.world)
         self.injected: dict[str, int] = {}
         self.base_us = 0
+
+    @property
+    def converged_us(self) -> int:
+        """How long the last catch-up after a healing has taken, or takes so far."""
+        return self.healing.took_us
 
     # ------------------------------------------------------------------ phases
 
@@ -259,8 +264,11 @@ class Run:
     def liveness(self) -> None:
         """Heal everything, wait for answers and convergence, and run the final checks."""
         world, config = self.world, self.world.config
+        is_broken = any(link.cut for link in world.network.links.values()) or not all(
+            machine.up and not machine.paused for machine in world.machines.values()
+        )
         heal_all(world)
-        began_us = world.kernel.now_us
+        self.healing.begin(keep_earlier=not is_broken)
         within_s = self.plan.liveness_us / SECOND
         world.after(_BEFORE_OPERATOR_S, self._intervene)
         world.run_until(self._have_retirements_ended, "end of all retirements", within_s=within_s)
@@ -268,7 +276,7 @@ class Run:
         if self.plan.steady_per_s:
             catch_up(world, self.clients, self.plan.steady_per_s, within_s)
         world.run_until(self._is_quiet, "convergence", within_s=within_s, step_s=0.5)
-        self.converged_us = world.kernel.now_us - began_us
+        self.healing.end()
         world.run_until(
             lambda: not (is_unattended(world) and absent_members(world)),
             "eviction of the short-lived members that have gone",

@@ -10,7 +10,7 @@ A scenario and a seed always give the same trace hash. Time passes only in metho
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
@@ -75,9 +75,12 @@ class SimulatedStage(Stage):
     @property
     def world(self) -> World:
         """The world, for scenarios that need more than ``Stage`` offers. Only after ``start``."""
+        return self._played().world
+
+    def _played(self) -> Run:
         if self.played is None:
             raise BadPlan("the stage has no cluster yet: call start first")
-        return self.played.world
+        return self.played
 
     # ------------------------------------------------------------------ building
 
@@ -255,6 +258,7 @@ class SimulatedStage(Stage):
             if link.cut:
                 self.world.note("heal", a, b)
         clean_links(self.world)
+        self._played().healing.begin()
 
     def links(self, whom: Whom, to: Whom | None = None, **wrong: float) -> None:
         """See ``Stage``."""
@@ -279,6 +283,7 @@ class SimulatedStage(Stage):
         """See ``Stage``."""
         for name in self.named(whom):
             self._machine(name).start()
+        self._played().healing.begin()
 
     def pause(self, whom: Whom) -> None:
         """See ``Stage``."""
@@ -289,6 +294,7 @@ class SimulatedStage(Stage):
         """See ``Stage``."""
         for name in self.named(whom):
             self._machine(name).resume()
+        self._played().healing.begin()
 
     def is_up(self, machine: str) -> bool:
         """See ``Stage``."""
@@ -459,12 +465,16 @@ class SimulatedStage(Stage):
 
     def converge(self, within_s: float = 60.0, *, whom: Whom | None = None) -> float:
         """See ``Stage``."""
-        names = self.machines if whom is None else self.named(whom)
-        took_s = self.world.run_until(
-            lambda: self._agree(names), "convergence", within_s=within_s, step_s=0.1
-        )
+        took_s = super().converge(within_s, whom=whom)
         self.world.note("converged", "")
         return took_s
+
+    def _await_agreement(self, condition: Callable[[], bool], within_s: float) -> float:
+        return self.world.run_until(condition, "convergence", within_s=within_s, step_s=0.1)
+
+    def _vectors_of(self, names: list[str]) -> dict[str, Mapping[int, int]]:
+        machines = map(self.world.machine, names)
+        return {machine.name: machine.engine.state.vector for machine in machines if machine.up}
 
     def _agree(self, names: list[str]) -> bool:
         machines = [self.world.machine(name) for name in names]

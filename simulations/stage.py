@@ -38,19 +38,24 @@ from __future__ import annotations
 
 import inspect
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from random import Random
 from typing import Any, ClassVar, Final, NoReturn
 
 from crdtmem.crdt.version_vector import Context
 from crdtmem.replica.read_results import Reading
-from simulations.errors import BadPlan, SafetyViolation
+from crdtmem.simulated.catch_up import CatchUp
+from simulations.errors import BadPlan, LivenessViolation, SafetyViolation
 from simulations.workloads import WORKLOADS
 from simulations.workloads.bulky import LARGE_VALUES, noise
 
 FINAL_S: Final = 180.0
 """The time limit for convergence after a scenario has ended and all faults are healed."""
+
+LAG_S: Final = 3.0
+"""How far a node may be behind the others while they write."""
 
 SPACE: Final = ("stage",)
 """The space for the scenario's own writes."""
@@ -408,12 +413,50 @@ class Stage(ABC):
         Raises ``LivenessViolation``, which names ``what``, if it takes longer than ``within_s``.
         """
 
-    @abstractmethod
     def converge(self, within_s: float = 60.0, *, whom: Whom | None = None) -> float:
-        """Let time pass until all running machines are equal; return the seconds.
+        """Let time pass until all running machines are equal; return the seconds of the catch-up.
 
-        Clients continue their work meanwhile. Raises ``LivenessViolation`` if it takes too long.
+        Clients continue their work meanwhile. If their writes leave no moment of equality, the call
+        ends after ``within_s``; the machines then have to hold what any of them held ``LAG_S``
+        before. With new writes, the result is the time until all machines held the earlier ones.
+
+        Raises ``LivenessViolation`` if it takes too long.
         """
+        names = self.machines if whom is None else self.named(whom)
+        first: list[CatchUp] = []
+        recent: deque[CatchUp] = deque()
+
+        def is_equal() -> bool:
+            vectors, now_us = self._vectors_of(names), round(self.now_s * 1e6)
+            for catch_up in *first, *recent:
+                for name, vector in vectors.items():
+                    catch_up.note(name, vector, now_us)
+            recent.append(CatchUp(vectors, now_us))
+            first[:] = first or [recent[0]]
+            while len(recent) > 1 and recent[1].began_us <= now_us - LAG_S * 1e6:
+                recent.popleft()
+            return self._agree(names)
+
+        try:
+            took_s = self._await_agreement(is_equal, within_s)
+        except LivenessViolation:
+            keeps_up = bool(first) and not (first[0].behind or recent[0].behind)
+            if not (keeps_up and recent[-1].target != recent[0].target):
+                raise
+            return (first[0].total_us or 0) / 1e6
+        has_new_writes = recent[-1].target != first[0].target
+        return first[0].total_us / 1e6 if has_new_writes and first[0].total_us else took_s
+
+    def _await_agreement(self, condition: Callable[[], bool], within_s: float) -> float:
+        return self.wait_until(condition, "convergence", within_s=within_s)
+
+    @abstractmethod
+    def _vectors_of(self, names: list[str]) -> dict[str, Mapping[int, int]]:
+        """Return the version vector of each running machine among these."""
+
+    @abstractmethod
+    def _agree(self, names: list[str]) -> bool:
+        """Return whether the running machines among these are equal."""
 
     def agree(self, within_s: float = 60.0) -> None:
         """Let all running machines converge, and say how long it took."""

@@ -14,7 +14,8 @@ from typing import Any, Final
 
 from crdtmem.errors import CrdtmemError
 from crdtmem.replica.effects import Alarm
-from crdtmem.simulated.network import Stream
+from crdtmem.simulated.geography import Geography
+from crdtmem.simulated.network import Link, Stream
 from gossip.effects import Deliver, MemberChanged
 from simulations.environment import Environment, WorldConfig
 from simulations.errors import LivenessViolation
@@ -93,8 +94,12 @@ class World(Environment):
         *,
         keep: bool = False,
         mesh_kind: str = "",
+        geography: Geography | None = None,
     ) -> None:
+        """Without a ``geography``, regions are keys of ``REGIONS``, at their real distances."""
         super().__init__(seed, config, keep=keep, mesh_kind=mesh_kind)
+        self.geography = geography or Geography((), usual_us=one_way_us)
+        self.network.shape = self._shape
         self.machines: dict[str, Machine] = {}
         self.former: dict[str, Machine] = {}
         """The machines that were removed."""
@@ -106,7 +111,7 @@ class World(Environment):
     # ------------------------------------------------------------------ building
 
     def add(self, name: str, region: str | None = None) -> Machine:
-        """Add a machine, not started. ``region`` is a key of ``REGIONS``, by default the name."""
+        """Add a machine, not started. Its ``region`` is by default its name."""
         machine = Machine(self, name, region or name, len(self.machines) + len(self.former) + 1)
         self.machines[name] = machine
         self.network.add(name, machine, self.latency_us)
@@ -132,7 +137,10 @@ class World(Environment):
 
     def latency_us(self, here: str, there: str) -> int:
         """Return the latency of a clean link between two machines."""
-        return one_way_us(self.machine(here).region, self.machine(there).region)
+        return self.geography.latency_us(self.machine(here).region, self.machine(there).region)
+
+    def _shape(self, link: Link, here: str, there: str) -> None:
+        self.geography.limit(link, self.kernel, self.machine(here).region, self.machine(there).region)
 
     def mesh(self, names: Iterable[str] | None = None) -> None:
         """Make all these machines peers of each other, by default all machines."""

@@ -69,12 +69,14 @@ class Link:
     delays everything until then, and without ``streams`` or ``datagrams`` that kind of traffic is
     blocked. A link without ``inward`` leads to a machine behind a router: it opens no stream, and
     carries only datagrams that answer. Links with the same ``shared`` link share its bandwidth.
+    ``carried_bytes`` counts what has arrived, without the headers of IP, TCP and UDP.
     """
 
     __slots__ = (
         "burst", "burst_loss", "bursting", "bytes_per_s", "clogged_until_us", "corrupt", "cut",
         "datagrams", "duplicate", "free_at_us", "jitter_us", "latency_us", "loss", "mtu_bytes",
         "random", "reorder", "replay", "streams", "inward", "shared", "datagram_us",
+        "carried_bytes",
     )  # fmt: skip
 
     def __init__(self, kernel: EventHeap, name: str, latency_us: int) -> None:
@@ -93,6 +95,7 @@ class Link:
         self.inward = True
         self.shared: Link | None = None
         self.datagram_us = 0
+        self.carried_bytes = 0
 
     @property
     def window_bytes(self) -> int:
@@ -230,6 +233,8 @@ class Network:
         self.messages = 0
         self._numbers = count(1)
         self._latency_of: Callable[[str, str], int] = _everywhere
+        self.shape: Callable[[Link, str, str], None] = lambda _link, _here, _there: None
+        """Gives a new link between two machines its lasting bandwidth."""
 
     def add(
         self, name: str, endpoint: Endpoint, latency_of: Callable[[str, str], int] | None = None
@@ -243,8 +248,13 @@ class Network:
         """Return the link from one machine to another, created on first use."""
         link = self.links.get((here, there))
         if link is None:
-            link = Link(self.kernel, f"{here}>{there}", self._latency_of(here, there))
-            self.links[here, there] = link
+            link = self.links[here, there] = self.clean_link(here, there)
+        return link
+
+    def clean_link(self, here: str, there: str) -> Link:
+        """Return a link from one machine to another as it is without faults."""
+        link = Link(self.kernel, f"{here}>{there}", self._latency_of(here, there))
+        self.shape(link, here, there)
         return link
 
     # ------------------------------------------------------------------ faults
@@ -393,6 +403,7 @@ class Network:
                     other.owner.lost(other)
             return
         pipe.unread_bytes -= len(data)
+        link.carried_bytes += len(data)
         pipe.delivered_us = self.kernel.now_us
         if pipe.drained is not None and stream.unsent_bytes <= pipe.drained[0]:
             self.kernel.after(0, pipe.drained[1])
@@ -458,6 +469,7 @@ class Network:
 
     def _arrive_datagram(self, here: str, there: str, data: bytes) -> None:
         endpoint = self.endpoints[there]
-        if endpoint.accepts and not self.link(here, there).cut:
+        if endpoint.accepts and not (link := self.link(here, there)).cut:
+            link.carried_bytes += len(data)
             self.trace.note(self.kernel.now_us, "datagram", there, here, crc32(data))
             endpoint.datagram(here, data)

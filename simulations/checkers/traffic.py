@@ -13,13 +13,20 @@ _RECENT_US: Final = 5_000_000
 _SPARE_BYTES: Final = 200_000
 """For probes and acknowledgements, and for what was under way when a connection broke."""
 
+_OVERHEAD_BYTES_PER_S: Final = 50
+_OVERHEAD_BYTES_PER_BATCH: Final = 80
+"""What each peer may send a node in probes, and in acknowledgements and frame headers."""
+
 
 class Traffic(Checker):
     """Checks two promises about thin links, which ``liveness`` cannot see once links are healed.
 
     No node closes a connection as silent on which intact bytes are arriving. And in a world with
     ``traffic_percent``, a node receives at most that share of the bytes of the batches that it
-    needs. Such a world has no fault that is worth a second copy, such as a cut.
+    needs. Such a world has no fault that is worth a second copy, such as a cut during a transfer.
+
+    Probes and acknowledgements grow with time and with the writes, also at a node that needs no
+    batch. Once they exceed half of the spare bytes, they are counted apart, against their own rate.
     """
 
     name = "traffic"
@@ -39,5 +46,10 @@ class Traffic(Checker):
             own, batches = machine.engine.replica_id, self.history.batches.values()
             needed = sum(len(batch.data) for batch in batches if batch.header.replica != own)
             received = self.world.network.received_bytes[machine.name]
-            if received > needed * percent // 100 + _SPARE_BYTES:
+            overhead = self.world.overhead_bytes[machine.name]
+            each = self.world.elapsed_s * _OVERHEAD_BYTES_PER_S
+            each += len(batches) * _OVERHEAD_BYTES_PER_BATCH
+            apart = min(overhead, round(each) * (len(self.world.machines) - 1))
+            spare = max(_SPARE_BYTES, _SPARE_BYTES // 2 + apart)
+            if received > needed * percent // 100 + spare:
                 raise self.fail(f"received {received:,} bytes for batches of {needed:,}", machine)

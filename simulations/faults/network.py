@@ -276,7 +276,7 @@ ACCESS_LINES: Final[tuple[Fault, ...]] = (
 
 def _clean(world: World, here: str, there: str) -> dict[str, Any]:
     """Return the attributes of a link without faults."""
-    fresh = Link(world.kernel, "clean", world.latency_us(here, there))
+    fresh = world.network.clean_link(here, there)
     return {name: getattr(fresh, name) for name in Link.__slots__}
 
 
@@ -284,7 +284,7 @@ def clean_links(world: World) -> None:
     """End all faults of all links."""
     for (here, there), link in world.network.links.items():
         for name, value in _clean(world, here, there).items():
-            if name not in {"random", "free_at_us", "bursting", "datagram_us"}:
+            if name not in {"random", "free_at_us", "bursting", "datagram_us", "carried_bytes"}:
                 setattr(link, name, value)
         link.free_at_us = min(link.free_at_us, world.kernel.now_us)
     world.network.flush()

@@ -14,8 +14,6 @@ def internet_scale(stage: Stage) -> None:
     must hold: everything that holds for three regions; a write reaches the other side of the earth
     within a second or two; and the fifty nodes converge within a minute after the cut.
     """
-    # With fifty nodes, acknowledgements are forwarded less often.
-    stage.settings(sync__relayed_us=60_000_000, sync__acknowledge_us=500_000)
     stage.regions(*REGIONS)
     stage.start(topology="hubs")
     stage.load("registers", rate_per_s=4, for_s=8)
@@ -48,7 +46,6 @@ def five_hundred_nodes(stage: Stage) -> None:
     a node without any configuration for that; and the cost of membership grows slowly enough for
     the run to end within minutes.
     """
-    stage.settings(sync__relayed_us=600_000_000, sync__acknowledge_us=100_000)
     stage.regions(*REGIONS, machines=10)
     stage.start(topology="star")
     stage.say("five hundred machines are one cluster")

@@ -1,0 +1,124 @@
+"""Draws a ``Summary`` as one HTML page without scripts: its tables, and plots over time."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping, Sequence
+from html import escape
+from itertools import cycle
+from typing import Final
+
+from crdtmem.crdt.text.counted import size_text
+from crdtmem.simulated.summary import Summary, seconds_text
+
+Outage = tuple[float, float, str]
+"""The seconds at which an outage begins and ends, and its description."""
+
+_WIDTH, _HEIGHT, _LEFT, _RIGHT, _TOP, _BOTTOM = 560, 210, 70, 24, 30, 28
+_COLOURS: Final = ("#0072b2", "#e69f00", "#009e73", "#cc79a7", "#d55e00", "#56b4e9", "#555555")
+_TICKS_S: Final = (0.1, 0.5, 1, 5, 10, 30, 60, 300, 600, 1_800, 3_600, 10_800, 43_200, 86_400)
+_STYLE: Final = (
+    "body{font:14px system-ui,sans-serif;margin:24px;color:#222;background:#fff;max-width:1140px}"
+    "text{font:11px system-ui,sans-serif;fill:#444}.title{font-size:13px;font-weight:bold}"
+    "table{border-collapse:collapse;margin:14px 0}td,th{padding:2px 12px;text-align:right}"
+    "td:first-child,th:first-child{text-align:left;padding-left:0}th{border-bottom:1px solid #999}"
+    ".grid{stroke:#ddd}.outage{fill:#d55e00;opacity:.1}polyline{fill:none;stroke-width:1.5}"
+    "span{margin-right:16px}"
+)
+
+
+def summary_page(title: str, summary: Summary, outages: Sequence[Outage] = ()) -> str:
+    """Return the page. ``outages`` are shaded in each plot."""
+    series, colours = summary.series, dict(zip(summary.regions, cycle(_COLOURS), strict=False))
+    plots = [
+        _Plot(summary, outages, heading, lines, label, is_logarithmic=is_logarithmic).svg(colours)
+        for heading, lines, label, is_logarithmic in (
+            ("Age of the oldest missing write", series.staleness_s, seconds_text, True),
+            ("Writes on one disk only", series.at_risk, _count_text, False),
+            ("Traffic from other regions", series.received_bytes_per_s, _rate_text, True),
+            ("Keys with concurrent values", {"": series.open_conflicts}, _count_text, False),
+        )
+    ]
+    keys = [f'<span style="color:{one}">━ {escape(name)}</span>' for name, one in colours.items()]
+    keys += [f"<span>shaded: {escape(text)}</span>" for _, _, text in outages[: len(_COLOURS)]]
+    return (
+        f'<!doctype html><html lang="en"><head><meta charset="utf-8"><title>{escape(title)}</title>'
+        f"<style>{_STYLE}</style></head><body><h1>{escape(title)}</h1>"
+        f"<p>{escape(summary.headline())}</p><p>{''.join(keys)}</p>{''.join(plots)}"
+        f"{''.join(map(_table, summary.tables()))}</body></html>\n"
+    )
+
+
+def _count_text(value: float) -> str:
+    return f"{value:,.0f}"
+
+
+def _rate_text(value: float) -> str:
+    return f"{size_text(round(value))}/s"
+
+
+def _table(rows: Sequence[Sequence[str]]) -> str:
+    def row(cells: Sequence[str], tag: str) -> str:
+        return f"<tr>{''.join(f'<{tag}>{escape(cell)}</{tag}>' for cell in cells)}</tr>"
+
+    return f"<table>{row(rows[0], 'th')}{''.join(row(one, 'td') for one in rows[1:])}</table>"
+
+
+class _Plot:
+    """One figure over time, with a line for each region."""
+
+    def __init__(
+        self,
+        summary: Summary,
+        outages: Sequence[Outage],
+        heading: str,
+        lines: Mapping[str, Sequence[float]],
+        label: Callable[[float], str],
+        *,
+        is_logarithmic: bool,
+    ) -> None:
+        self._heading, self._lines, self._label, self._outages = heading, lines, label, outages
+        self._seconds, self._step_s = summary.seconds or 1, summary.series.step_s
+        self._scale = math.log10 if is_logarithmic else float
+        values = [value for line in lines.values() for value in line if value > 0] or [1]
+        if is_logarithmic:
+            high = math.floor(math.log10(max(values))) + 1
+            low = max(high - 6, math.floor(math.log10(min(values))))
+            self._marks = [10.0**power for power in range(low, high + 1)]
+        else:
+            unit = 10 ** max(0, math.floor(math.log10(max(values) / 2)))
+            half = math.ceil(max(values) / 2 / unit) * unit
+            self._marks = [0, half, 2 * half]
+
+    def _x(self, seconds: float) -> float:
+        return round(_LEFT + min(1, seconds / self._seconds) * (_WIDTH - _LEFT - _RIGHT), 1)
+
+    def _y(self, value: float) -> float:
+        low, high = self._scale(self._marks[0]), self._scale(self._marks[-1])
+        share = (self._scale(max(value, self._marks[0])) - low) / (high - low)
+        return round(_HEIGHT - _BOTTOM - share * (_HEIGHT - _BOTTOM - _TOP), 1)
+
+    def svg(self, colours: Mapping[str, str]) -> str:
+        parts = [f'<text class="title" x="{_LEFT}" y="16">{self._heading}</text>']
+        for begin_s, end_s, text in self._outages:
+            width = max(1, round(self._x(end_s) - self._x(begin_s), 1))
+            parts.append(
+                f'<rect class="outage" x="{self._x(begin_s)}" y="{_TOP}" width="{width}" '
+                f'height="{_HEIGHT - _BOTTOM - _TOP}"><title>{escape(text)}</title></rect>'
+            )
+        for mark in self._marks:
+            y = self._y(mark)
+            parts.append(
+                f'<line class="grid" x1="{_LEFT}" x2="{_WIDTH - _RIGHT}" y1="{y}" y2="{y}"/>'
+                f'<text x="{_LEFT - 6}" y="{y + 4}" text-anchor="end">{self._label(mark)}</text>'
+            )
+        tick_s = next((one for one in _TICKS_S if self._seconds <= 7 * one), self._seconds / 6)
+        for at_s in [tick_s * n for n in range(1, int(self._seconds / tick_s) + 1)]:
+            where = f'x="{self._x(at_s)}" y="{_HEIGHT - 10}" text-anchor="middle"'
+            parts.append(f"<text {where}>{seconds_text(at_s)}</text>")
+        for name, line in self._lines.items():
+            points = [f"{self._x((n + 0.5) * self._step_s)},{self._y(v)}" for n, v in enumerate(line)]
+            colour = colours.get(name, "#222")
+            parts.append(f'<polyline stroke="{colour}" points="{" ".join(points)}"/>')
+        size = f'width="{_WIDTH}" height="{_HEIGHT}"'
+        return f'<svg xmlns="http://www.w3.org/2000/svg" role="img" {size}>{"".join(parts)}</svg>'
