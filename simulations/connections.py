@@ -20,7 +20,6 @@ from gossip.wire.sealed_streams import EMBEDDER, SALT_BYTES, StreamSeal
 from simulations.environment import Computer
 from simulations.protocol_v2 import ProtocolTranslator
 
-
 _WRAPPING_BYTES: Final = 28
 """What a frame and its record add to the batches in them."""
 

@@ -140,7 +140,9 @@ class World(Environment):
         return self.geography.latency_us(self.machine(here).region, self.machine(there).region)
 
     def _shape(self, link: Link, here: str, there: str) -> None:
-        self.geography.limit(link, self.kernel, self.machine(here).region, self.machine(there).region)
+        self.geography.limit(
+            link, self.kernel, self.machine(here).region, self.machine(there).region
+        )
 
     def mesh(self, names: Iterable[str] | None = None) -> None:
         """Make all these machines peers of each other, by default all machines."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Mapping
-from typing import Final
+from typing import Any, Final
 
 from crdtmem.errors import InvalidValue, UnknownName
 from crdtmem.simulated.event_heap import EventHeap
@@ -71,7 +71,7 @@ def _table(
     name: str, given: Figures, regions: Collection[str], *, least: float
 ) -> dict[object, float]:
     """Return checked figures by region and by pair, in both orders; ``None`` stands for all."""
-    entries: Mapping[object, object] = {None: given}
+    entries: Mapping[Any, object] = {None: given}
     if given is None or isinstance(given, Mapping):
         entries = dict(given or {})
     table: dict[object, float] = {}

@@ -146,7 +146,9 @@ class Measurement:
 
     def advance(self) -> None:
         """Finish the steps that have ended. Events do so; call it too if traffic has no events."""
-        while (end_us := self._began_us + self._step_us * (len(self._steps) + 1)) <= self._heap.now_us:
+        while (
+            end_us := self._began_us + self._step_us * (len(self._steps) + 1)
+        ) <= self._heap.now_us:
             self._steps.append(self._step_until(end_us))
             self._peaks = {("at_risk", name): self._at_risk[name] for name in self._names}
             self._peak("conflicts", "", self._conflicts.open)

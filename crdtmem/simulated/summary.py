@@ -97,10 +97,12 @@ class Summary:
         links = [["bytes from \\ to", *names]]
         links += [[a, *[sent.get((a, b), "-") for b in names]] for a in names]
         recoveries = [["catch-up after", *names]]
-        for one in self.recoveries:
-            took = one.catch_up_s
-            times = ["not yet" if took.get(at, 0) is None else seconds_text(took.get(at)) for at in names]
-            recoveries.append([f"{one.outage}, at {seconds_text(one.at_s)}", *times])
+        for ended in self.recoveries:
+            took = ended.catch_up_s
+            times = [
+                "not yet" if took.get(at, 0) is None else seconds_text(took.get(at)) for at in names
+            ]
+            recoveries.append([f"{ended.outage}, at {seconds_text(ended.at_s)}", *times])
         return [table for table in (regions, recoveries, links) if table[1:]]
 
     def __str__(self) -> str:
@@ -114,7 +116,7 @@ def seconds_text(seconds: float | None) -> str:
     if seconds < 1:
         return f"{seconds * 1_000:.0f} ms"
     for unit, length in ("d", 86_400), ("h", 3_600), ("min", 60):
-        if seconds >= 2 * length:
+        if seconds >= 2 * length or seconds == length:
             return f"{seconds / length:.3g} {unit}"
     return f"{seconds:.3g} s"
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from bisect import bisect_left
 from collections.abc import Callable, Mapping, Sequence
 from html import escape
 from itertools import cycle
@@ -17,6 +18,8 @@ Outage = tuple[float, float, str]
 _WIDTH, _HEIGHT, _LEFT, _RIGHT, _TOP, _BOTTOM = 560, 210, 70, 24, 30, 28
 _COLOURS: Final = ("#0072b2", "#e69f00", "#009e73", "#cc79a7", "#d55e00", "#56b4e9", "#555555")
 _TICKS_S: Final = (0.1, 0.5, 1, 5, 10, 30, 60, 300, 600, 1_800, 3_600, 10_800, 43_200, 86_400)
+_TIME_MARKS: Final = (0.001, 0.01, 0.1, 1, 10, 60, 600, 3_600, 36_000, 172_800, 2_592_000)
+_RATE_MARKS: Final = tuple(one * 1_024**power for power in range(4) for one in (1, 10, 100))
 _STYLE: Final = (
     "body{font:14px system-ui,sans-serif;margin:24px;color:#222;background:#fff;max-width:1140px}"
     "text{font:11px system-ui,sans-serif;fill:#444}.title{font-size:13px;font-weight:bold}"
@@ -31,12 +34,12 @@ def summary_page(title: str, summary: Summary, outages: Sequence[Outage] = ()) -
     """Return the page. ``outages`` are shaded in each plot."""
     series, colours = summary.series, dict(zip(summary.regions, cycle(_COLOURS), strict=False))
     plots = [
-        _Plot(summary, outages, heading, lines, label, is_logarithmic=is_logarithmic).svg(colours)
-        for heading, lines, label, is_logarithmic in (
-            ("Age of the oldest missing write", series.staleness_s, seconds_text, True),
-            ("Writes on one disk only", series.at_risk, _count_text, False),
-            ("Traffic from other regions", series.received_bytes_per_s, _rate_text, True),
-            ("Keys with concurrent values", {"": series.open_conflicts}, _count_text, False),
+        _Plot(summary, outages, heading, lines, label, marks).svg(colours)
+        for heading, lines, label, marks in (
+            ("Age of the oldest missing write", series.staleness_s, seconds_text, _TIME_MARKS),
+            ("Writes on one disk only", series.at_risk, _count_text, ()),
+            ("Traffic from other regions", series.received_bytes_per_s, _rate_text, _RATE_MARKS),
+            ("Keys with concurrent values", {"": series.open_conflicts}, _count_text, ()),
         )
     ]
     keys = [f'<span style="color:{one}">━ {escape(name)}</span>' for name, one in colours.items()]
@@ -54,7 +57,7 @@ def _count_text(value: float) -> str:
 
 
 def _rate_text(value: float) -> str:
-    return f"{size_text(round(value))}/s"
+    return f"{size_text(round(value)).replace('.0 ', ' ')}/s"
 
 
 def _table(rows: Sequence[Sequence[str]]) -> str:
@@ -65,7 +68,7 @@ def _table(rows: Sequence[Sequence[str]]) -> str:
 
 
 class _Plot:
-    """One figure over time, with a line for each region."""
+    """One figure over time, with a line for each region. ``marks`` make it logarithmic."""
 
     def __init__(
         self,
@@ -74,17 +77,17 @@ class _Plot:
         heading: str,
         lines: Mapping[str, Sequence[float]],
         label: Callable[[float], str],
-        *,
-        is_logarithmic: bool,
+        marks: Sequence[float],
     ) -> None:
         self._heading, self._lines, self._label, self._outages = heading, lines, label, outages
         self._seconds, self._step_s = summary.seconds or 1, summary.series.step_s
-        self._scale = math.log10 if is_logarithmic else float
+        self._scale = math.log10 if marks else float
         values = [value for line in lines.values() for value in line if value > 0] or [1]
-        if is_logarithmic:
-            high = math.floor(math.log10(max(values))) + 1
-            low = max(high - 6, math.floor(math.log10(min(values))))
-            self._marks = [10.0**power for power in range(low, high + 1)]
+        self._is_logarithmic = bool(marks)
+        if marks:
+            high = max(1, min(len(marks) - 1, bisect_left(marks, max(values))))
+            low = min(high - 1, max(0, high - 6, bisect_left(marks, min(values)) - 1))
+            self._marks = marks[low : high + 1]
         else:
             unit = 10 ** max(0, math.floor(math.log10(max(values) / 2)))
             half = math.ceil(max(values) / 2 / unit) * unit
@@ -107,17 +110,20 @@ class _Plot:
                 f'height="{_HEIGHT - _BOTTOM - _TOP}"><title>{escape(text)}</title></rect>'
             )
         for mark in self._marks:
-            y = self._y(mark)
+            y, is_floor = self._y(mark), self._is_logarithmic and mark == self._marks[0]
+            label = "≤ " * is_floor + self._label(mark)
             parts.append(
                 f'<line class="grid" x1="{_LEFT}" x2="{_WIDTH - _RIGHT}" y1="{y}" y2="{y}"/>'
-                f'<text x="{_LEFT - 6}" y="{y + 4}" text-anchor="end">{self._label(mark)}</text>'
+                f'<text x="{_LEFT - 6}" y="{y + 4}" text-anchor="end">{label}</text>'
             )
         tick_s = next((one for one in _TICKS_S if self._seconds <= 7 * one), self._seconds / 6)
         for at_s in [tick_s * n for n in range(1, int(self._seconds / tick_s) + 1)]:
             where = f'x="{self._x(at_s)}" y="{_HEIGHT - 10}" text-anchor="middle"'
             parts.append(f"<text {where}>{seconds_text(at_s)}</text>")
         for name, line in self._lines.items():
-            points = [f"{self._x((n + 0.5) * self._step_s)},{self._y(v)}" for n, v in enumerate(line)]
+            points = [
+                f"{self._x((n + 0.5) * self._step_s)},{self._y(v)}" for n, v in enumerate(line)
+            ]
             colour = colours.get(name, "#222")
             parts.append(f'<polyline stroke="{colour}" points="{" ".join(points)}"/>')
         size = f'width="{_WIDTH}" height="{_HEIGHT}"'

@@ -64,7 +64,7 @@ class Acknowledger:
         self._connections: frozenset[int] | None = None
         # Until then a caller waits at some peer.
         self._awaited_until_us = 0
-        # The sum of each member's vector at the last look, the time of that, and the unchanged ones.
+        # The sum of each member's vector at the last look, its time, and the unchanged members.
         self._progress: dict[int, int] = {}
         self._looked_us = -_STALLED_US
         self._stalled: set[int] = set()

@@ -342,7 +342,7 @@ class Sync:
     def _greet(self, session: PeerSession, hello: Hello, now_us: int) -> list[Effect]:
         """Accept or refuse a peer after its ``Hello``, and begin to replicate."""
         host = self.host
-        error, effects = check_hello(host, hello, host.hello(0))
+        error, effects = check_hello(host, hello, own_hello := host.hello(0))
         if error is not None:
             return [*effects, *self._close(session, error, now_us)]
         # Also on a duplicate connection: if this node opened it, the peer is a configured one.
@@ -365,7 +365,7 @@ class Sync:
         if PACED_CONNECTIONS in hello.features:
             session.lane = FrameReader(host.limits.frame_bytes)
             session.beginnings = [*hello.beginnings]
-        if SHORT_NAMES in hello.features:
+        if SHORT_NAMES in hello.features and SHORT_NAMES in own_hello.features:
             session.urgent_names, session.bulk_names = ReplicaNames(), ReplicaNames()
         self.by_replica[hello.replica] = session
         self._connections_changed()

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from crdtmem.simulated.summary import Summary
 from crdtmem.testing.failures import NotConverged, Stuck
 from crdtmem.testing.regions import Regions
-from crdtmem.testing.reports import report, save_picture
+from crdtmem.testing.reports import report, save_picture, save_summary
 from crdtmem.testing.schedule import Schedule
 from crdtmem.testing.steps import Fault, Request, Turn
 
@@ -15,7 +16,9 @@ __all__ = [
     "Request",
     "Schedule",
     "Stuck",
+    "Summary",
     "Turn",
     "report",
     "save_picture",
+    "save_summary",
 ]

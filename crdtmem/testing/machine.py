@@ -12,7 +12,8 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from crdtmem.crdt.batch import Batch
+from crdtmem.crdt.batch import REMOVED, Batch
+from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.features import FEATURES
 from crdtmem.membership.members import announcement_operation
 from crdtmem.membership.node_info import NodeInfo
@@ -20,12 +21,15 @@ from crdtmem.memory import Memory
 from crdtmem.node.rpc.connection import ControlService
 from crdtmem.recall.embedders.choice import ModelChoice
 from crdtmem.recall.store_model import use_model
+from crdtmem.replica.changes import visible_segments
 from crdtmem.replica.effects import Disconnect, Send
 from crdtmem.replica.transaction import Transaction
 from crdtmem.runtime.history_fetch import HistoryFetch
 from crdtmem.runtime.recovery import open_engine
 from crdtmem.runtime.replica_id_change import draw_replica_id
 from crdtmem.simulated.devices import Clock, Device
+from crdtmem.simulated.geography import Geography
+from crdtmem.simulated.measurement import Measurement
 from crdtmem.simulated.network import Network, Stream
 from crdtmem.store.memory import open_memory_store
 from crdtmem.testing.journal import CommitEntry
@@ -33,7 +37,6 @@ from crdtmem.testing.node_service import node_service
 from crdtmem.testing.process import Process
 from crdtmem.testing.runtime import VirtualRuntime
 
-_LATENCY_US: Final = 40_000
 _JOIN_US: Final = 60_000_000
 _SYNC_US: Final = 1_000
 _REDIAL_US: Final = 500_000
@@ -49,9 +52,11 @@ class Machine:
         model: ModelChoice | None,
         record: Callable[[CommitEntry], None],
         watch: Callable[[Memory], None],
+        geography: Geography,
     ) -> None:
         self.name, self._network, self._model, self._record = name, network, model, record
         self._watch = watch
+        self.measurement: Measurement | None = None
         self._heap = heap = network.kernel
         self._peers = list(network.endpoints)
         self._joins, self._serves_clients = bool(self._peers), False
@@ -61,7 +66,7 @@ class Machine:
         self._streams: dict[int, Stream] = {}
         self._dialling: set[str] = set()
         self._clean_ups: set[asyncio.Task[None]] = set()
-        network.add(name, self, lambda _here, _there: _LATENCY_US)
+        network.add(name, self, geography.latency_us)
         self.start()
 
     @property
@@ -87,7 +92,7 @@ class Machine:
         )
         self._runtime: VirtualRuntime = VirtualRuntime(
             engine, self._store, heap=self._heap, clock=self.clock, device=self._device,
-            random=self._random, committed=self._committed,
+            random=self._random, committed=self._committed, published=self._published,
         )  # fmt: skip
         self._runtime.handlers.update({Send: self._send, Disconnect: self._disconnect})
         self.memory = Memory(self._runtime)
@@ -141,6 +146,8 @@ class Machine:
         """Crash, and start on an empty disk. The bytes that were under way never arrive."""
         others = [name for name in self._network.endpoints if name != self.name]
         self.crash()
+        if self.measurement is not None:
+            self.measurement.lost_disk(self.name)
         for name in others:
             self._network.break_streams(name, self.name)
         inode = self._device.disk.inode + len(self._network.endpoints)
@@ -169,7 +176,17 @@ class Machine:
 
     def _committed(self, batch: Batch) -> None:
         self._note("publish")
-        self._record(CommitEntry(self._heap.elapsed_us, self.name, batch, self.vector()))
+        self._record(CommitEntry(self._heap.elapsed_us, self.name, batch, vector := self.vector()))
+        for segment in visible_segments(batch, None) if self.measurement is not None else ():
+            assert self.measurement is not None
+            is_replacing = DATATYPES_BY_CODE[segment.datatype].conflicting
+            for dot, key, field, value, _ in segment.deltas():
+                place = (segment.space, segment.datatype, key, field) if is_replacing else None
+                self.measurement.wrote(self.name, dot, vector, place, is_delete=value is REMOVED)
+
+    def _published(self) -> None:
+        if self.measurement is not None:
+            self.measurement.published(self.name, self._runtime.engine.state.vector)
 
     # ------------------------------------------------------------------ streams
 

@@ -25,7 +25,7 @@ _VIRTUAL: Final = "crdtmem_virtual_time"
 def pytest_configure(config: pytest.Config) -> None:
     """Declare the markers."""
     config.addinivalue_line(
-        "markers", "crdtmem_regions(*names, seed=0, model=None): arguments of the fixture regions"
+        "markers", "crdtmem_regions(*names, seed=0, **options): arguments of the fixture regions"
     )
     config.addinivalue_line(
         "markers",

@@ -18,7 +18,10 @@ from crdtmem.memory import Memory
 from crdtmem.recall.embedders.choice import ModelChoice
 from crdtmem.runtime.maintenance import space_digests
 from crdtmem.simulated.event_heap import EventHeap
+from crdtmem.simulated.geography import Figures, Geography
+from crdtmem.simulated.measurement import Measurement
 from crdtmem.simulated.network import Network
+from crdtmem.simulated.summary import Summary
 from crdtmem.simulated.trace import Trace
 from crdtmem.synchronous.memory import SyncMemory, connect_sync
 from crdtmem.synchronous.shared import Shared
@@ -67,6 +70,9 @@ class Regions:
     Without names, the regions are ``eu``, ``us`` and ``ap``. A message takes about 40 ms, and a
     commit 1 ms. One ``seed`` gives one run. ``model`` is that of ``Memory.open``.
 
+    ``latency_ms`` (one way) and ``mbit_per_s`` last through ``heal``. Each is one number for all
+    links, or a dict by region and by pair of regions, such as ``{"ship": 300, ("eu", "us"): 45}``.
+
     Faults are plain calls, in blocking and in asynchronous code. ``advance`` and ``converge`` take
     time: await them in a coroutine; elsewhere they block. A method raises ``UnknownName`` for a
     region that does not exist. An error that leaves the ``with`` block gets a ``report`` as a note.
@@ -74,7 +80,12 @@ class Regions:
     """
 
     def __init__(
-        self, *names: str, seed: int = 0, model: str | PathLike[str] | None = None
+        self,
+        *names: str,
+        seed: int = 0,
+        model: str | PathLike[str] | None = None,
+        latency_ms: Figures = None,
+        mbit_per_s: Figures = None,
     ) -> None:
         if not all(isinstance(name, str) for name in names) or len(set(names)) < len(names):
             raise InvalidValue(
@@ -90,6 +101,8 @@ class Regions:
         """The events of network and machines. Two equal runs have the same ``trace.digest()``."""
         self._heap = EventHeap(seed)
         self._network = Network(self._heap, self.trace)
+        self._geography = geography = Geography(self.names, latency_ms, mbit_per_s)
+        self._network.shape = lambda link, a, b: geography.limit(link, self._heap, a, b)
         self._machines: dict[str, Machine] = {}
         self._calls = CallLog(self._heap, lambda name: self._machine(name).vector())
         self._clients: Gateway | None = None
@@ -107,11 +120,14 @@ class Regions:
     async def _found(self, model: ModelChoice | None) -> None:
         for name in self.names:
             self._machines[name] = Machine(
-                name, self._network, model, self.journal.append, self._calls.watch
+                name, self._network, model, self.journal.append, self._calls.watch, self._geography
             )
             await self._machines[name].join()
         await self.converge()
         self.journal.clear()
+        self._measurement = Measurement(self._network, {name: name for name in self.names})
+        for machine in self._machines.values():
+            machine.measurement = self._measurement
 
     def __enter__(self) -> Self:
         return self
@@ -256,9 +272,12 @@ class Regions:
         """End all cuts and delays. Crashed regions stay down, and skewed clocks stay wrong."""
 
         def heal() -> None:
+            is_cut = any(link.cut for link in self._network.links.values())
             for a, b in self._delays_us:
                 self._set_delay(a, b, 0)
             self._network.heal(self.names, self.names)
+            if is_cut:
+                self._note_recovery("heal()")
 
         self._inject(heal, "heal")
 
@@ -277,6 +296,7 @@ class Regions:
         def restart() -> None:
             machine.crash()
             machine.start()
+            self._note_recovery(f"restart({name!r})")
 
         self._inject(restart, "restart", name)
 
@@ -291,6 +311,7 @@ class Regions:
         def lose() -> None:
             lost = machine.memory.replica_id
             machine.lose_disk()
+            self._note_recovery(f"lose({name!r})")
             if self.names[1:]:
                 self._evict(lost, machine)
             self._calls.note_loss([one.vector() for one in self._machines.values()])
@@ -298,6 +319,10 @@ class Regions:
                 self._hosted.kill(name)
 
         self._inject(lose, "lose", name)
+
+    def _note_recovery(self, call: str) -> None:
+        vectors = {name: one.vector() for name, one in self._machines.items() if one.accepts}
+        self._measurement.recovered(call, vectors)
 
     def _evict(self, replica: int, heir: Machine) -> None:
         """Let another region propose to evict a member, and again each second until it has."""
@@ -365,6 +390,15 @@ class Regions:
     def elapsed_ms(self) -> float:
         """The virtual time since the regions started."""
         return self._heap.elapsed_us / 1_000
+
+    def summary(self) -> Summary:
+        """Return staleness, conflicts, writes at risk, traffic and catch-ups up to now.
+
+        Print it, or take ``as_value()``. Each changed key counts as one write.
+        """
+        if self._loop.is_closed():
+            return self._measurement.summary()
+        return self._driver.at_once(self._measurement.summary)
 
     def advance(self, ms: float = 0, *, days: float = 0, exact: bool = False) -> Awaitable[None]:
         """Let time pass. Await the call in a coroutine; elsewhere it blocks.

@@ -13,6 +13,8 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from crdtmem.simulated.event_heap import EPOCH_US
+from crdtmem.simulated.summary import Summary
+from crdtmem.simulated.summary_page import summary_page
 from crdtmem.simulated.timeline import draw_timeline
 from crdtmem.simulated.trace import Record, Trace
 from crdtmem.testing.calls import SETTLE, STREAM_WORK, Call, CallLog
@@ -39,6 +41,9 @@ class Run(Protocol):
     def elapsed_ms(self) -> float:
         """The virtual time since the regions started."""
 
+    def summary(self) -> Summary:
+        """Return the figures of the run."""
+
 
 def report(regions: Run) -> str:
     """Return the seed, the last ten faults, and up to 20 calls of the application.
@@ -62,6 +67,11 @@ def save_picture(regions: Run, path: str | PathLike[str]) -> None:
     lanes = {name: name for name in regions.names}
     page = draw_timeline(_title(regions), records, lanes, verdict=" ".join(remarks))
     Path(path).write_text(page, encoding="utf-8")
+
+
+def save_summary(regions: Run, path: str | PathLike[str]) -> None:
+    """Write an HTML page with the tables of ``Regions.summary``, and its plots over time."""
+    Path(path).write_text(summary_page(_title(regions), regions.summary()), encoding="utf-8")
 
 
 def _title(regions: Run) -> str:

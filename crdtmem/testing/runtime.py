@@ -47,7 +47,11 @@ class _DiskWorker:
 
 
 class VirtualRuntime(Runtime):
-    """One run of a region's process. ``committed`` gets its own batches once they are durable."""
+    """One run of a region's process.
+
+    ``committed`` gets its own batches once they are durable. ``published`` is called after each
+    commit, when its writes can be read.
+    """
 
     def __init__(
         self,
@@ -59,9 +63,10 @@ class VirtualRuntime(Runtime):
         device: Device,
         random: Random,
         committed: Callable[[Batch], None],
+        published: Callable[[], None],
     ) -> None:
         self._heap, self._clock, self._committed = heap, clock, committed
-        self._has_crashed = False
+        self._has_crashed, self._published = False, published
         worker = _DiskWorker(heap, device)
         super().__init__(engine, store, tune_gc=False, random=random, store_worker=worker)
 
@@ -97,6 +102,7 @@ class VirtualRuntime(Runtime):
     def _written(self, flight: Flight, _: None, error: BaseException | None) -> None:
         if not self._has_crashed:
             super()._written(flight, None, error)
+            self._published()
 
     def log(self, alarm: Alarm, fault: BaseException | None = None) -> None:
         """Write an alarm to the log, unless the process has crashed."""

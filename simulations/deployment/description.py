@@ -74,7 +74,7 @@ class Workload(_Table):
 
 
 class Outage(_Table):
-    """``cut`` parts regions from all others, or from those of ``off``; ``down`` stops their nodes."""
+    """``cut`` parts regions from all others, or from those of ``off``; ``down`` stops nodes."""
 
     cut: Annotated[list[str], BeforeValidator(_names)] = []
     off: Annotated[list[str], BeforeValidator(_names)] = []

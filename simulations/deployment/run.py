@@ -36,7 +36,7 @@ def geography_of(deployment: Deployment) -> Geography:
     """Return the links of a deployment; regions that the simulator knows have real distances."""
 
     def figures(name: str) -> dict[str | tuple[str, str], float]:
-        given: dict[str | tuple[str, str], Any] = {**deployment.regions}
+        given: dict[Any, Any] = dict(deployment.regions)
         given |= {(link.between[0], link.between[1]): link for link in deployment.links}
         return {key: it for key, one in given.items() if (it := getattr(one, name)) is not None}
 
@@ -54,7 +54,10 @@ class DeploymentRun(Watcher):
     def __init__(self, deployment: Deployment) -> None:
         self._deployment = deployment
         self.world = world = World(
-            deployment.seed, NODE_DEFAULTS, mesh_kind="lan sealed", geography=geography_of(deployment)
+            deployment.seed,
+            NODE_DEFAULTS,
+            mesh_kind="lan sealed",
+            geography=geography_of(deployment),
         )
         self._machines = {
             name: [world.add(f"{name}.{number}", name) for number in range(1, region.nodes + 1)]

@@ -16,6 +16,7 @@ from zlib import crc32
 
 import zstandard
 
+from crdtmem.crdt.batch import replica_table_of
 from crdtmem.crdt.codec import unpack
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.replica.effects import (
@@ -43,6 +44,7 @@ from crdtmem.sync.messages import (
     Prune,
     Refuse,
     Resume,
+    ShortBatches,
     SnapshotBatches,
     SnapshotRefuse,
 )
@@ -85,6 +87,7 @@ def corpus() -> tuple[bytes, ...]:
     cluster.settle()
     frames += [frame for node in (a, b) for _, frame in node.sent]
     batch = next(record.data for record in a.store.replay(after_ordinal=0))
+    before, ids, after = replica_table_of(batch)
     frames += [
         encode_frame(message)
         for message in (
@@ -102,6 +105,7 @@ def corpus() -> tuple[bytes, ...]:
             Resume(bytes(8), 40_000),
             SnapshotRefuse(1, "busy"),
             SnapshotBatches(1, (batch,)),
+            ShortBatches(0, ids, ((before, tuple(range(len(ids))), after),)),
         )
     ]
     return tuple(dict.fromkeys(frames))

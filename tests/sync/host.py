@@ -8,6 +8,7 @@ in pieces; links break and reopen; commits take time. All randomness comes from 
 from __future__ import annotations
 
 import heapq
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
@@ -30,7 +31,9 @@ from crdtmem.replica.install_snapshot import Assembler, Installation
 from crdtmem.replica.replica import Identity, Replica
 from crdtmem.replica.transaction import Operation, Transaction
 from crdtmem.store import LogRecord, Store, open_store
-from crdtmem.sync.messages import Hello
+from crdtmem.sync.framing import HEADER_BYTES, decode_payload
+from crdtmem.sync.messages import Acknowledge, Hello, Holders, ShortBatches
+from crdtmem.sync.replica_names import ReplicaNames
 from crdtmem.sync.session import PROTOCOL_VERSIONS, SyncConfig
 from crdtmem.sync.synchronizer import Sync
 
@@ -70,6 +73,7 @@ class SyncNode:
         self.questioned: list[tuple[int, int, str]] = []
         self.disconnects: list[CrdtmemError] = []
         self.reads: list[ReadLog] = []
+        self.forgotten: list[tuple[Any, bytes]] = []
         self.known: dict[int, VersionVector] = {}
         self.evicted_from: dict[int, int] = {}
         self.halts: list[int] = []
@@ -315,6 +319,22 @@ class SyncNode:
                     replica.recover_installation(installation)
         replica.state.rebuild_derived()
         return replica.state
+
+    def sent_in_full(self) -> list[tuple[Any, Any]]:
+        """Return the sent messages with their streams, those with short names in their long form.
+
+        Earlier frames that were taken out of ``sent`` must be in ``forgotten``.
+        """
+        names: dict[object, ReplicaNames] = defaultdict(ReplicaNames)
+        found = []
+        for stream, frame in (*self.forgotten, *self.sent):
+            message = decode_payload(frame[HEADER_BYTES:])
+            if isinstance(message, ShortBatches):
+                message = names[stream, ShortBatches].restore(message)
+            elif isinstance(message, Holders):
+                message = Acknowledge(VersionVector(), names[stream, Holders].split(message))
+            found.append((stream, message))
+        return found[len(self.forgotten) :]
 
     def cut_log(self) -> None:
         """Truncate the log as far as the store allows."""

@@ -159,10 +159,8 @@ def test_peer_that_announces_no_streams_gets_all_acknowledgements() -> None:
     for session in b.sync.sessions.values():
         session.peer_connections = frozenset()
     write_for(cluster, 3, *cluster.nodes)
-    to_c = [
-        m for stream, m in sent_messages(b, Acknowledge) if c in (stream.initiator, stream.acceptor)
-    ]
-    assert any(1 in message.relayed for message in to_c)
+    to_c = [m for stream, m in b.sent_in_full() if c in (stream.initiator, stream.acceptor)]
+    assert any(1 in message.relayed for message in to_c if type(message) is Acknowledge)
 
 
 def test_peer_that_announces_too_many_streams_is_disconnected() -> None:

@@ -50,8 +50,8 @@ def sent(cluster: Cluster, kind: type) -> list[tuple[int, Any]]:
     return [
         (one.replica_id, message)
         for one in cluster.nodes
-        for _, frame in one.sent
-        if type(message := decode_payload(frame[HEADER_BYTES:])) is kind
+        for _, message in one.sent_in_full()
+        if type(message) is kind
     ]
 
 
@@ -62,6 +62,7 @@ def copies(cluster: Cluster) -> Counter[bytes]:
 
 def forget_sent(cluster: Cluster) -> None:
     for one in cluster.nodes:
+        one.forgotten += one.sent
         one.sent.clear()
 
 

@@ -34,6 +34,7 @@ EXAMPLES = [
     m.Pong(1, 2), m.Batches((b"b",)), m.Acknowledge(A, {1: B}), m.Request(((1, 2, 3),)),
     m.Gap(1, 0), m.Credit(1), m.Digest(SHORT, LONG, OTHER), m.Hurry(),
     m.Hears(frozenset({1}), frozenset({2})), m.Prune(frozenset({1})),
+    m.Holders(1, (2,), ((b"\3", (0, 4)),)), m.ShortBatches(1, (2,), ((b"a", (0, 1), b"z"),)),
 ]  # fmt: skip
 
 
