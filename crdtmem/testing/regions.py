@@ -11,6 +11,7 @@ from itertools import permutations
 from os import PathLike
 from typing import Any, Final, Protocol, Self, TypeVar, cast
 
+from crdtmem.client.client import connect
 from crdtmem.crdt.findings import is_team_space
 from crdtmem.crdt.space_names import parse_space
 from crdtmem.errors import InvalidValue, LocalError, UnknownName
@@ -23,7 +24,7 @@ from crdtmem.simulated.measurement import Measurement
 from crdtmem.simulated.network import Network
 from crdtmem.simulated.summary import Summary
 from crdtmem.simulated.trace import Trace
-from crdtmem.synchronous.memory import SyncMemory, connect_sync
+from crdtmem.synchronous.memory import SyncMemory
 from crdtmem.synchronous.shared import Shared
 from crdtmem.testing.calls import CallLog
 from crdtmem.testing.driver import TIMEOUT_MS, Driver
@@ -191,18 +192,24 @@ class Regions:
         role: str = "write",
         spaces: Iterable[str | Sequence[str]] = (),
         **options: Any,
-    ) -> str:
+    ) -> Any:
         """Create an API key, wait until all running regions hold it, and return its text.
 
         It has the fields of ``crdtmem keys create``; further ``options`` are ``kind``, ``trust``,
-        ``expires_us``, ``rate`` and ``rate_bytes``. Call it outside ``run``, before the first cut.
+        ``expires_us``, ``rate`` and ``rate_bytes``. Call it before the first cut. Await the call
+        in a coroutine on the regions' loop; elsewhere it blocks.
         """
         labels = [parse_space(one) if isinstance(one, str) else one for one in spaces]
         wanted = {"name": author, "author": author, "role": role, "spaces": labels, **options}
-        with connect_sync(self.url(next(filter(self.is_up, self), self.names[0]))) as owner:
-            key: str = owner._call("call", "create_api_key", (wanted,))["key"]
-        self.converge()
-        return key
+        url = self.url(next(filter(self.is_up, self), self.names[0]))
+
+        async def create() -> str:
+            async with connect(url) as owner:
+                key: str = (await owner.call("create_api_key", (wanted,)))["key"]
+            await self.converge()
+            return key
+
+        return create() if self._loop.is_current else self._driver.run(create)
 
     def __getitem__(self, name: str) -> Memory:
         """Return a region's memory, for code within ``run``. A restart replaces it."""

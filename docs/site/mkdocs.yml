@@ -104,6 +104,7 @@ nav:
       - kafka-clients.md
   - Operation:
       - operation.md
+      - plan.md
       - networks.md
       - memory-use.md
       - recovery.md

@@ -50,7 +50,7 @@ DOCUMENTED = {
     "crdtmem.integrations.openai": "CrdtEvents CrdtMemory CrdtSession",
     "crdtmem.integrations.pydantic_ai": "CrdtMemory",
     "crdtmem.testing": "Regions NotConverged Stuck Schedule Fault Turn report save_picture "
-    "Request",
+    "Request Summary save_summary",
     "crdtmem.testing.strategies": "schedules",
     "simulations.stage": "Stage",
 }
@@ -94,7 +94,7 @@ Turn: tool_specs tools user
 Verdict: gone
 crdtmem.agent: {DOCUMENTED["crdtmem.agent"]} OfferedTool.works_in
 crdtmem.testing: Request Schedule.run Regions.create_key Regions.freeze Regions.kill Regions.lose
-crdtmem.testing: Regions.url
+crdtmem.testing: Regions.summary Regions.url Summary Summary.as_value save_summary
 """)
 """The Python names that the next release offers too. Its list takes their place."""
 
@@ -108,7 +108,7 @@ Memory: of_this_shard put_together reader recall_plain runtime seal seal_in_slic
 Memory: stop_listening submit subscribe unsubscribe written
 AgentMemory: given parts
 Limits: for_clients
-crdtmem.testing: Fault.regions_for
+crdtmem.testing: Fault.regions_for Summary.headline Summary.tables
 Client: call events feed_closed
 DayWindows SessionWindows TimeWindows TopicWindows: revised
 Observed: text_in_slices text_of

@@ -93,7 +93,9 @@ def test_older_member_gets_the_long_forms_and_all_acknowledgements():
     assert not {Holders, ShortBatches} & kinds_sent(cluster, older)
     for node in older, newer:
         assert len(node.known) == 11
-        assert all(vector == node.state.vector for vector in node.known.values())
+        for member, vector in node.known.items():
+            # A member's own batches stand for its acknowledgement of them.
+            assert {**vector, member: 2} == node.state.vector
 
 
 def test_last_acknowledgement_of_a_dead_member_crosses_spared_connections():

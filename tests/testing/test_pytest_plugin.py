@@ -78,6 +78,7 @@ async def test_on_the_loop_of_the_other_plugin(regions):
 async def test_in_virtual_time(regions):
     await write_and_read(regions)
     await asyncio.sleep(300)
+    assert (await regions.create_key("app")).startswith("crdtmem_")
     assert await regions["us"].space("trip").get("city") == "Rome"
 
 {unmarked}
