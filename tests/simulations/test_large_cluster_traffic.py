@@ -6,8 +6,12 @@ import pytest
 
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.replica.transaction import Transaction
+from crdtmem.sync import acknowledgements, replica_names, session
 from simulations.executor import Ticket
+from simulations.random_plans import draw_plan
+from simulations.runner import run
 from tests.bench.large_clusters import bytes_per_write_and_member, formed, write
+from tests.support.depth import deep
 
 
 @pytest.mark.parametrize(
@@ -48,3 +52,15 @@ def test_durable_write_waits_about_a_round_trip_and_tombstones_go():
         return all(one.epoch.stable_vector(one.state.vector) == one.state.vector for one in engines)
 
     world.run_until(is_stable, "stability of all writes", within_s=15)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("seed", range(1, 1 + deep(8)))
+def test_random_faults_break_nothing_with_the_savings_of_a_large_cluster(seed, monkeypatch):
+    """Random plans have few machines, so the thresholds of the savings are lowered."""
+    for module in acknowledgements, session:
+        monkeypatch.setattr(module, "FEW_MEMBERS", 2)
+    monkeypatch.setattr(replica_names, "_LEAST_IDS", 1)
+    monkeypatch.setattr(replica_names, "MOST_NAMES", 3)
+    outcome = run(draw_plan(seed))
+    assert outcome.passed, outcome.details
