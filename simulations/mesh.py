@@ -415,10 +415,14 @@ class VirtualMesh:
         self.look_soon()
 
     def look_soon(self) -> None:
-        """Schedule ``_look`` within a fifth of a second."""
+        """Schedule ``_look`` for the next fifth of a second on the steady clock.
+
+        A node looks at each of these times. Here, those without any news are left out.
+        """
         if not self._looking:
             self._looking = True
-            self.machine.world.kernel.after(_LOOK_US, self.fire, self._look_now)
+            pause_us = _LOOK_US - self.now_us() % _LOOK_US
+            self.machine.world.kernel.after(pause_us, self.fire, self._look_now)
 
     def _look_now(self) -> None:
         self._looking = False

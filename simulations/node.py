@@ -385,6 +385,8 @@ class Machine(Computer):
         if has_published:
             self._published_vector = vector
             self.world.note("publish", self.name)
+            if self.mesh is not None:
+                self.mesh.look_soon()
             self._look("published")
         elif has_packed:
             self._look("packed")
