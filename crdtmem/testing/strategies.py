@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from itertools import combinations, permutations
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from hypothesis import strategies as st
 
 from crdtmem.errors import InvalidValue
 from crdtmem.testing.schedule import Schedule
 from crdtmem.testing.steps import ALL_FAULTS, FAULTS, PAUSE_MS, PROGRAM_FAULTS, Fault, Turn
+
+T = TypeVar("T")
 
 _DELAYS_MS: Final = (500, 3_000)
 _SKEWS_MS: Final = (1_000, -1_000, 60_000, -60_000)
@@ -27,7 +29,7 @@ _STRIKES: Final = {
 """The faults that strike within turns, with their weights."""
 
 _STRIKES_PER_CALM_TURN: Final = 3
-_FRAMES: Final = [*range(4)] * 20 + [*range(4, 8)] * 12 + [*range(8, 16)] * 3 + [*range(16, 48)]
+_FRAMES: Final = sorted([*range(48), *[*range(16)] * 2, *[*range(8)] * 10, *[*range(4)] * 9])
 """A plain read or write takes two frames, and a step of a LangGraph agent some twenty."""
 
 
@@ -54,9 +56,11 @@ def schedules(
         raise InvalidValue("a schedule needs regions", hint='write schedules("eu", "us", "ap")')
     if not set(faults) <= set(ALL_FAULTS):
         raise InvalidValue(f"faults cannot be {faults!r:.80}", hint=f"list some of {ALL_FAULTS}")
-    strike = _strikes({*faults, *["lose"] * lose_disk} - (set() if names[1:] else {"cut"}))
+    strikes = _strikes({*faults, *["lose"] * lose_disk} - (set() if names[1:] else {"cut"}))
     action = st.none() if actions is None else actions
-    turn = st.tuples(st.sampled_from(names), action, st.sampled_from(_GAPS_MS), strike)
+    # Gap, fault and frame are one draw. Hypothesis varies each draw alone in many examples, which
+    # would be the same schedule for ``play``.
+    turn = st.tuples(st.sampled_from(names), action, st.binary(min_size=3, max_size=3))
     skews: list[Fault | None] = [None]
     if "skew" in faults and max_faults:
         skews += [Fault("skew", name, ms=ms) for ms in _OPENING_SKEWS_MS for name in names]
@@ -73,7 +77,7 @@ def schedules(
     @st.composite
     def schedule(draw: st.DrawFn) -> Schedule:
         turns = draw(st.lists(turn, min_size=1, max_size=max_turns))
-        steps: list[Fault | Turn] = [*_turns(turns, max_faults)]
+        steps: list[Fault | Turn] = [*_turns(turns, strikes, max_faults)]
         opening = draw(st.sampled_from(openings))
         room = max_faults - len(opening) if families else 0
         for place, drawn in draw(st.lists(placed, max_size=room)):
@@ -84,17 +88,22 @@ def schedules(
     return schedule()
 
 
-def _strikes(kinds: Collection[str]) -> st.SearchStrategy[tuple[Fault | None, int]]:
-    """Draw the fault of a turn, if it has any, and the number of frames before it."""
+def _strikes(kinds: Collection[str]) -> list[Fault | None]:
+    """Return the equally likely faults of a turn, the simplest first; ``None`` is no fault."""
     weighted = [one for one, weight in _STRIKES.items() for _ in range(weight) if one.kind in kinds]
-    calm: list[Fault | None] = [None] * max(1, len(weighted) // _STRIKES_PER_CALM_TURN)
-    return st.tuples(st.sampled_from([*calm, *weighted]), st.sampled_from(sorted(_FRAMES)))
+    return [*[None] * max(1, len(weighted) // _STRIKES_PER_CALM_TURN), *weighted]
 
 
-def _turns(drawn: Sequence[Any], max_faults: int) -> Iterator[Turn]:
+def _chosen(choices: Sequence[T], byte: int) -> T:
+    return choices[byte * len(choices) >> 8]
+
+
+def _turns(drawn: Sequence[Any], strikes: list[Fault | None], max_faults: int) -> Iterator[Turn]:
     """Yield the drawn turns, with at most one lost disk: two could hold a majority's copies."""
     struck: list[Fault] = []
-    for region, action, gap_ms, (fault, frame) in drawn:
+    for region, action, (first, second, third) in drawn:
+        fault, gap_ms = _chosen(strikes, first), _chosen(_GAPS_MS, second)
+        frame = _chosen(_FRAMES, third)
         if fault is None or len(struck) >= max_faults or (fault is _LOSS and _LOSS in struck):
             yield Turn(region, action, gap_ms=gap_ms)
         else:
