@@ -170,7 +170,8 @@ class BatchSender:
             if not (first <= sent and _may_be_under_way(session)):
                 session.serve(replica, first, last)
             elif first > session.deferred.get(replica, 0):
-                session.deferred[replica] = sent
+                # A peer with a lane may have sent a request for the next range before the ``Gap``.
+                session.deferred[replica] = sent if session.lane is None else first
                 effects.append(session.send(Gap(replica, session.own_floor if is_own else 0)))
             elif session.lane is not None:
                 session.serve(replica, first, last)

@@ -97,6 +97,13 @@ def test_request_that_crossed_its_batches_is_put_off_once(origin, floor):
     assert sender.request(session, asked) == [read(1, origin, 1, 1)]
 
 
+def test_two_requests_that_crossed_one_backlog_are_both_put_off():
+    sender, session = sender_at({3: 9}), session_to(2, flushed={3: 9})
+    answers = [kinds(sender.request(session, Request((dots,)))) for dots in [(3, 1, 4), (3, 5, 9)]]
+    assert answers == [[Gap], [Gap]]
+    assert kinds(sender.request(session, Request(((3, 1, 9),)))) == [ReadLog]
+
+
 def test_peer_without_a_lane_is_served_again_once_its_credit_has_returned():
     sender, asked = sender_at({3: 1}), Request(((3, 1, 1),))
     session = session_to(2, flushed={3: 1}, lane=None, credit_out=6_999)
