@@ -12,7 +12,9 @@ returns.
 * Each probe carries a hash of its sender's published vector. If a member's hash differs from the
   own one, and neither has changed for ``settle_us``, no transfer is under way that would make them
   equal. Then anti-entropy is requested over the open connection. Without one, a *detour* is opened,
-  and closed once the hashes are equal.
+  and closed once the hashes are equal. A member is heard only now and then, so a hash that is older
+  than the own one is mostly outdated, and causes a detour only after ``grace_us``. If the two
+  really differ, that member hears the newer hash and opens the detour sooner.
 * A member that this node evicts may still run, and be the only one that the mesh names. What it
   forwards may lie beyond its cut. So the node then also dials a few members that stay, the lowest
   ids, which the other survivors choose too. No idle connection is closed meanwhile.
@@ -220,9 +222,7 @@ class ConnectionPlanner:
             if self._me > replica
         ]
         due += [since_us + self._grace_us for since_us in self._idle_since_us.values()]
-        due += [
-            self._unchanged_since_us(announced) + self._settle_us for announced in self._differing()
-        ]
+        due += [self._settled_at_us(replica) for replica in self._differing()]
         return min((at_us for at_us in due if at_us > now_us), default=None)
 
     def _may_dial(self, replica: int, now_us: int) -> bool:
@@ -232,18 +232,21 @@ class ConnectionPlanner:
             return True
         return now_us >= self._unconnected_since_us[replica] + self._patience_us
 
-    def _differing(self) -> list[_Announced]:
-        """Return the hashes that differ from the own one, except pairs already compared."""
+    def _differing(self) -> list[int]:
+        """Return the replicas with another hash, except for pairs already compared."""
         own = self._own.annotation
         return [
-            announced
+            replica
             for replica, announced in self._announced.items()
             if own and announced.annotation and announced.annotation != own
             if self._compared.get(replica) != (own, announced.annotation)
         ]
 
-    def _unchanged_since_us(self, announced: _Announced) -> int:
-        return max(announced.since_us, self._own.since_us)
+    def _settled_at_us(self, replica: int) -> int:
+        heard_us, own_us = self._announced[replica].since_us, self._own.since_us
+        if heard_us < own_us and replica not in self._open:
+            return own_us + self._grace_us
+        return max(heard_us, own_us) + self._settle_us
 
     def _compare(self, now_us: int) -> tuple[int, ...]:
         """Return the replicas to compare with; open and close detours."""
@@ -256,7 +259,7 @@ class ConnectionPlanner:
                     self._idle_since_us[replica] = now_us
                 continue
             pair = (own, announced.annotation)
-            settled = now_us >= self._unchanged_since_us(announced) + self._settle_us
+            settled = now_us >= self._settled_at_us(replica)
             if (
                 not (own and announced.annotation and settled)
                 or self._compared.get(replica) == pair

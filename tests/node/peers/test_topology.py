@@ -95,6 +95,17 @@ def test_additional_stream_is_opened_for_lasting_difference_and_closed_after_it(
     assert mine.due_actions(71 * SECOND).hang_up == (2,)
 
 
+def test_pause_in_writes_opens_no_stream_for_a_hash_that_was_heard_before_them() -> None:
+    mine = links(1)
+    mine.members({}, {2: "b:1"}, (), 0)
+    mine.heard(2, b"old", 0)
+    mine.own(b"new", SECOND)
+    assert mine.due_actions(5 * SECOND).dial == {}
+    # The member may really be behind, and unable to dial.
+    assert mine.next_deadline_us(5 * SECOND) == 11 * SECOND
+    assert mine.due_actions(11 * SECOND).dial == {2: "b:1"}
+
+
 def test_additional_streams_are_bounded() -> None:
     mine = ConnectionPlanner(1)
     mine.members({}, {one: f"m:{one}" for one in range(2, 12)}, (), 0)
