@@ -65,6 +65,7 @@ class Geography:
             if wire not in self._wires:
                 self._wires[wire] = Link(heap, "wire", 0)
             link.bytes_per_s, link.shared = round(mbit_per_s * _BYTES_PER_MBIT), self._wires[wire]
+            link.has_congestion = True
 
 
 def _table(

@@ -17,11 +17,13 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
+from functools import partial
 from itertools import count
 from operator import itemgetter
 from typing import Final, Protocol
 from zlib import crc32
 
+from crdtmem.simulated.congestion import ROUTER_QUEUE_US, SEGMENT_BYTES, Congestion, wire_bytes
 from crdtmem.simulated.event_heap import EventHeap
 from crdtmem.simulated.trace import Trace
 
@@ -31,7 +33,6 @@ _PIECE_BYTES: Final = 64 * 1024
 _SEGMENT_BYTES: Final = 1_400
 _REMEMBERED: Final = 8
 _WINDOW_BYTES: Final = 4 << 20
-_ROUTER_QUEUE_US: Final = 200_000
 _MAPPING_US: Final = 30_000_000
 """How long a router that translates addresses lets datagrams in, after one went out."""
 
@@ -69,14 +70,15 @@ class Link:
     delays everything until then, and without ``streams`` or ``datagrams`` that kind of traffic is
     blocked. A link without ``inward`` leads to a machine behind a router: it opens no stream, and
     carries only datagrams that answer. Links with the same ``shared`` link share its bandwidth.
-    ``carried_bytes`` counts what has arrived, without the headers of IP, TCP and UDP.
+    ``carried_bytes`` counts what has arrived, without the headers of IP, TCP and UDP. With
+    ``has_congestion``, streams take their bandwidth as TCP does (``congestion``), not ideally.
     """
 
     __slots__ = (
         "burst", "burst_loss", "bursting", "bytes_per_s", "clogged_until_us", "corrupt", "cut",
         "datagrams", "duplicate", "free_at_us", "jitter_us", "latency_us", "loss", "mtu_bytes",
         "random", "reorder", "replay", "streams", "inward", "shared", "datagram_us",
-        "carried_bytes",
+        "carried_bytes", "has_congestion",
     )  # fmt: skip
 
     def __init__(self, kernel: EventHeap, name: str, latency_us: int) -> None:
@@ -96,13 +98,14 @@ class Link:
         self.shared: Link | None = None
         self.datagram_us = 0
         self.carried_bytes = 0
+        self.has_congestion = False
 
     @property
     def window_bytes(self) -> int:
         """The bytes that TCP has under way at most: for a round trip, and in a router's queue."""
         if not self.bytes_per_s:
             return _WINDOW_BYTES
-        return self.bytes_per_s * (2 * self.latency_us + _ROUTER_QUEUE_US) // 1_000_000
+        return self.bytes_per_s * (2 * self.latency_us + ROUTER_QUEUE_US) // 1_000_000
 
     def is_lost(self) -> bool:
         """Draw whether one piece or datagram is lost."""
@@ -114,6 +117,10 @@ class Link:
             if self.bursting and self.random.random() < self.burst_loss:
                 return True
         return bool(self.loss) and self.random.random() < self.loss
+
+    def queued_us(self, now_us: int) -> int:
+        """Return how long new bytes would wait for those before them."""
+        return max(0, (self.shared or self).free_at_us - now_us)
 
     def delay_us(self, now_us: int, size: int) -> int:
         """Return the time until ``size`` bytes arrive, queueing included."""
@@ -138,7 +145,7 @@ class _Pipe:
 
     __slots__ = (
         "arrived_us", "early", "held", "link", "next_in", "next_out", "recent", "unread_bytes",
-        "drained", "delivered_us", "was_harmed",
+        "drained", "delivered_us", "was_harmed", "congestion",
     )  # fmt: skip
 
     def __init__(self, link: Link) -> None:
@@ -152,6 +159,7 @@ class _Pipe:
         self.drained: tuple[int, Callable[[], None]] | None = None
         self.delivered_us = 0
         self.was_harmed = False
+        self.congestion: Congestion | None = None
 
 
 class Stream:
@@ -184,6 +192,8 @@ class Stream:
     @property
     def unsent_bytes(self) -> int:
         """The part of ``unread_bytes`` that a socket would still hold."""
+        if (congestion := self._pipe.congestion) is not None:
+            return congestion.unsent_bytes
         return self._pipe.unread_bytes - self._pipe.link.window_bytes
 
     @property
@@ -288,8 +298,15 @@ class Network:
                 del self._holding[stream.number]
                 held = sorted(pipe.held.items(), key=itemgetter(0))
                 pipe.held.clear()
-                for number, data in held:
-                    self._schedule(stream, pipe, number, data)
+                if pipe.congestion is None:
+                    for number, data in held:
+                        self._schedule(stream, pipe, number, data)
+                elif stream.other.open:
+                    wait_us = pipe.congestion.next_retransmission_us()
+                    for number, data in held:
+                        self.kernel.after(wait_us, self._transmit, stream, number, data)
+                else:
+                    pipe.congestion.give_up()
 
     def reset(self, name: str, *, silent: bool = False) -> None:
         """End all streams of a crashed machine, which is not notified itself.
@@ -333,6 +350,12 @@ class Network:
         near = Stream(self, next(self._numbers), here, ours, _Pipe(out))
         far = Stream(self, next(self._numbers), there, theirs, _Pipe(back))
         near.other, far.other = far, near
+        for end, there_link, back_link in (near, out, back), (far, back, out):
+            if there_link.has_congestion:
+                transmit, on_room = partial(self._transmit, end), partial(self._note_room, end)
+                end._pipe.congestion = Congestion(
+                    self.kernel, there_link, back_link, transmit, on_room
+                )
         self.streams[near.number], self.streams[far.number] = near, far
         self.trace.note(self.kernel.now_us, "connect", here, there, near.number)
         theirs.opened(far, initiator=False)
@@ -346,6 +369,8 @@ class Network:
         # A thin link delivers something at least ten times a second, or each segment.
         rate = stream._pipe.link.bytes_per_s
         size = min(max(rate // 10, _SEGMENT_BYTES), _PIECE_BYTES) if rate else _PIECE_BYTES
+        if stream._pipe.congestion is not None:
+            size = min(max(1, rate // 200 // SEGMENT_BYTES) * SEGMENT_BYTES, _PIECE_BYTES)
         if len(data) <= size:
             self._enqueue(stream, data)
             return
@@ -353,9 +378,16 @@ class Network:
             self._enqueue(stream, data[begin : begin + size])
 
     def _enqueue(self, stream: Stream, data: bytes | None) -> None:
-        pipe, link = stream._pipe, stream._pipe.link
+        pipe = stream._pipe
         number = pipe.next_out
         pipe.next_out = number + 1
+        if pipe.congestion is None:
+            self._transmit(stream, number, data)
+        else:
+            pipe.congestion.send(number, data)
+
+    def _transmit(self, stream: Stream, number: int, data: bytes | None) -> None:
+        pipe, link = stream._pipe, stream._pipe.link
         if link.cut or not link.streams:
             self._hold(stream, number, data)
         else:
@@ -367,7 +399,8 @@ class Network:
 
     def _schedule(self, stream: Stream, pipe: _Pipe, number: int, data: bytes | None) -> None:
         now_us, link = self.kernel.now_us, pipe.link
-        due_us = now_us + link.delay_us(now_us, len(data) if data else 40)
+        size = len(data) if data else 40
+        due_us = now_us + link.delay_us(now_us, wire_bytes(size) if pipe.congestion else size)
         if link.loss or link.burst:
             for _ in range(_RETRANSMISSIONS):
                 if not link.is_lost():
@@ -383,6 +416,8 @@ class Network:
         if link.cut or not link.streams:
             self._hold(stream, number, data)
             return
+        if pipe.congestion is not None:
+            pipe.congestion.arrived(len(data or b""))
         if number != pipe.next_in:
             pipe.early[number] = data
             return
@@ -405,9 +440,8 @@ class Network:
         pipe.unread_bytes -= len(data)
         link.carried_bytes += len(data)
         pipe.delivered_us = self.kernel.now_us
-        if pipe.drained is not None and stream.unsent_bytes <= pipe.drained[0]:
-            self.kernel.after(0, pipe.drained[1])
-            pipe.drained = None
+        if pipe.drained is not None:
+            self._note_room(stream)
         if not other.open or not other.owner.accepts:
             return
         self.received_bytes[other.owner_name] += len(data)
@@ -421,6 +455,12 @@ class Network:
                     other.owner.received(other, piece)
             return
         other.owner.received(other, data)
+
+    def _note_room(self, stream: Stream) -> None:
+        pipe = stream._pipe
+        if pipe.drained is not None and stream.unsent_bytes <= pipe.drained[0]:
+            self.kernel.after(0, pipe.drained[1])
+            pipe.drained = None
 
     def _harmed(self, link: Link, pipe: _Pipe, data: bytes) -> list[bytes]:
         """Return the pieces that arrive for one, after corruption, duplication and replay."""

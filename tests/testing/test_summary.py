@@ -35,7 +35,8 @@ def test_links_of_a_region_share_its_bandwidth():
         regions.converge()
         summary = regions.summary()
     (recovery,) = summary.recoveries
-    assert recovery.catch_up_s == {"eu": 0, "us": 0, "ship": pytest.approx(10, abs=1)}
+    # A megabyte with its headers takes 10.4 s, and TCP does not quite fill a link.
+    assert recovery.catch_up_s == {"eu": 0, "us": 0, "ship": pytest.approx(11.2, abs=0.8)}
     assert sum(one.bytes for one in summary.links if one.target == "ship") == pytest.approx(
         1_000_000, rel=0.05
     )
