@@ -21,6 +21,7 @@ from crdtmem.testing import Fault, Regions, Schedule, Turn
 from crdtmem.testing.strategies import schedules
 from tests.integrations.service import FACTS, KEYS, MESSAGES, TOWN, Service
 from tests.support.depth import deep, examples
+from tests.support.waiting import pass_virtual_time
 
 REGIONS = ("eu", "us")
 USERS = ("alice", "bob")
@@ -144,7 +145,7 @@ class Users:
             # A turn that comes or goes during an edit may decide whether that is evident.
             if held and others(held, old, new) == others(await worker.held(old.user), old, new):
                 old.fates = (ABSENT if is_evident else SET_ASIDE,)
-        await asyncio.sleep(action.answer_s)
+        await pass_virtual_time(action.answer_s)
         await chat.aafter(f"Tell me more of {new.town}!", memories)
 
 
@@ -288,8 +289,8 @@ async def seconds_until_learned(workers, refused_per_round):
     async def say(number, user):
         town, began_s = f"Town{number}x", clock.time()
         await workers[number % 3].agent.of(user, "chat").abefore(MESSAGES["trip"].format(town))
-        while FACTS["trip"].format(town) not in map(str, await workers[0].held(user)):  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
+        while FACTS["trip"].format(town) not in map(str, await workers[0].held(user)):
+            await pass_virtual_time(0.05)
         return clock.time() - began_s
 
     seconds = []

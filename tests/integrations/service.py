@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import re
 from collections import Counter
@@ -13,6 +12,7 @@ from typing import NamedTuple
 from crdtmem import AgentMemory, ModelExtractor, Shared
 from crdtmem.api.facts import Fact
 from crdtmem.testing import Regions
+from tests.support.waiting import pass_virtual_time
 
 MESSAGES = {
     "home": "I moved to {}.",
@@ -46,7 +46,7 @@ class Model:
             return json.dumps({"facts": []})
         (town,) = TOWN.findall(said)
         self.calls[town] += 1
-        await asyncio.sleep(self.seconds.get(town, 1))
+        await pass_virtual_time(self.seconds.get(town, 1))
         # A content filter reads the whole request, and so the earlier turns too.
         if "curse" in question:
             raise ContentFilterError("content_filter: the prompt was filtered")

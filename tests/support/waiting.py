@@ -98,6 +98,20 @@ async def eventually_answered(
     return result
 
 
+async def pass_virtual_time(seconds: float) -> None:
+    """Take time on the loop of simulated regions, as a model does; fail on a real loop."""
+    from crdtmem.testing.loop import VirtualLoop
+
+    assert isinstance(asyncio.get_running_loop(), VirtualLoop), "this loop would really sleep"
+    await asyncio.sleep(seconds)
+
+
+def pass_virtual_time_sync(seconds: float) -> None:
+    """Do as ``pass_virtual_time`` in a function; fail unless regions simulate ``time.sleep``."""
+    assert hasattr(time.sleep, "__wrapped__"), "this call would really sleep"
+    time.sleep(seconds)
+
+
 def set_clock_ahead(monkeypatch: pytest.MonkeyPatch, by_ms: int) -> None:
     """Set this process's wall clock ahead until the test ends; the monotonic clock stays.
 

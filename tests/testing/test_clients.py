@@ -16,6 +16,7 @@ from fastapi.testclient import TestClient
 from crdtmem import AgentMemory, Shared, attach, attach_sync, connect, connect_sync
 from crdtmem.errors import ConfigError, Forbidden, LocalError, Unauthenticated, Unreachable
 from crdtmem.testing import Regions
+from tests.support.waiting import pass_virtual_time, pass_virtual_time_sync
 
 
 @pytest.fixture
@@ -67,7 +68,7 @@ def test_write_whose_answer_is_lost_counts_once(regions):
     async def interrupted(step):
         async with attach(regions.url("eu")) as client:
             write = asyncio.ensure_future(client.space("s").counter("n").increment())
-            await asyncio.sleep(step / 10_000)
+            await pass_virtual_time(step / 10_000)
             regions.restart("eu")
             return (await write).repeated
 
@@ -136,7 +137,8 @@ def test_sleep_lets_a_lease_end_and_all_clocks_agree(regions):
     tasks.add("report")
     tasks.claim(for_ms=1_000)
     began = time.time(), datetime.now(UTC).timestamp(), monotonic(), regions.elapsed_ms / 1_000
-    sleep(3)
+    assert sleep is time.sleep
+    pass_virtual_time_sync(3)
     ended = time.time(), datetime.now(UTC).timestamp(), monotonic(), regions.elapsed_ms / 1_000
     assert [b - a for a, b in zip(began, ended, strict=True)] == pytest.approx([3] * 4, abs=1e-3)
     assert tasks.claim(timeout_ms=500).number == 2

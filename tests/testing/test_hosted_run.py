@@ -16,6 +16,7 @@ from crdtmem.errors import InvalidValue, LocalError, UnknownName
 from crdtmem.testing import Fault, Regions, Schedule, Turn
 from crdtmem.testing.strategies import schedules
 from tests.support.depth import examples
+from tests.support.waiting import pass_virtual_time, pass_virtual_time_sync
 
 NAMES = ("eu", "us")
 KILL = Fault("kill")
@@ -96,9 +97,9 @@ def test_frozen_worker_goes_on_after_another_has_taken_its_task(regions):
 
     async def work(memory):
         tasks = memory.space("s").tasks
-        await asyncio.sleep(0 if memory.region == "eu" else 1)
+        await pass_virtual_time(0 if memory.region == "eu" else 1)
         task = await tasks.claim(for_ms=5_000, timeout_ms=60_000)
-        await asyncio.sleep(1)
+        await pass_virtual_time(1)
         ends.append((memory.region, task.number))
 
     run(regions, [Turn("eu"), Fault("freeze", "eu", ms=20_000)], add, serve=work)
@@ -161,7 +162,7 @@ def test_kill_ends_a_task_with_a_context_of_its_own(regions):
 
     async def tick():
         while True:
-            await asyncio.sleep(0.1)
+            await pass_virtual_time(0.1)
             ticks.append(time.monotonic())
 
     async def start_ticking(*_):
@@ -173,7 +174,7 @@ def test_kill_ends_a_task_with_a_context_of_its_own(regions):
 
 def test_each_program_reads_the_clock_of_its_region(regions):
     def read(_memory, _request):
-        time.sleep(1)
+        pass_virtual_time_sync(1)
         return round(time.time()), round(datetime.now(UTC).timestamp())
 
     steps = [Fault("skew", "us", ms=60_000), Turn("eu", gap_ms=0), Turn("us")]
@@ -221,7 +222,7 @@ def test_wrong_arguments_are_refused(regions):
 
 
 async def fail(*_):
-    await asyncio.sleep(0.1)
+    await pass_virtual_time(0.1)
     raise AssertionError("sold twice")
 
 

@@ -11,6 +11,7 @@ import pytest
 
 from crdtmem import AgentMemory, ConditionFailed, connect_sync
 from crdtmem.testing import Fault, Regions, Schedule, Turn, report, save_picture
+from tests.support.waiting import pass_virtual_time
 
 
 @pytest.fixture
@@ -145,7 +146,7 @@ def test_report_of_a_repeated_task_shows_both_claims_and_no_idle_poll(regions):
 
     async def work(memory):
         async def charge(task):
-            await asyncio.sleep(2)
+            await pass_virtual_time(2)
 
         if memory.region == "eu":
             await memory.space("s").tasks.work(charge, stop=asyncio.Event())
@@ -176,7 +177,7 @@ def test_report_shows_each_delivery_of_an_event(regions):
 
     async def work(memory):
         async def handle(_):
-            await asyncio.sleep(5)
+            await pass_virtual_time(5)
 
         if memory.region == "eu":
             await memory.space("s").stream("orders").work("g", handle, stop=asyncio.Event())

@@ -42,10 +42,13 @@ IMPURE_GOSSIP = frozenset({"__main__", "_moved", "driver", "transport"})
 
 # The edge of the simulator: the rest of it depends on nothing but its arguments and its seed.
 WORLDLY_SIMULATIONS = frozenset({
-    "__main__", "campaign", "desk", "processes", "real_stage", "report", "worker_pool",
+    "__main__", "campaign", "deployment.command", "desk", "processes", "real_stage", "report",
+    "worker_pool",
 })  # fmt: skip
-# They look for files before a world begins: scenarios by path, recordings to be replayed.
-_READERS = frozenset({"scenarios", "workloads.replays", "workloads.text_editing"})
+# They look for files before a world begins: scenarios, deployments, recordings to be replayed.
+_READERS = frozenset({
+    "deployment.description", "scenarios", "workloads.replays", "workloads.text_editing",
+})  # fmt: skip
 
 # What a simulated world may not use of production: it would reach the real one.
 _EDGE = frozenset({
