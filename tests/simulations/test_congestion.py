@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from crdtmem.simulated.network import Stream
-from tests.simulations.wires import MS, Pair, times_ms
+from tests.simulations.wires import MS, Pair
 
 pytestmark = pytest.mark.smoke
 
@@ -25,12 +25,12 @@ def thin_stream(latency_ms: int) -> tuple[Pair, Stream]:
 
 def transfer_s(latency_ms: int, size: int) -> float:
     (pair, near), data = thin_stream(latency_ms), Random(size).randbytes(size)
-    began_ms = pair.kernel.now_us / MS
+    began_us = pair.kernel.elapsed_us
     near.send(data)
     pair.run(120_000)
     assert pair.b.text == data
     assert (near.unread_bytes, near.unsent_bytes) == (0, 0)
-    return (times_ms(pair.b)[-1] - began_ms) / 1_000
+    return (pair.b.heard[-1][0] - began_us) / 1e6
 
 
 def test_long_transfer_nearly_fills_the_link_despite_drops() -> None:
