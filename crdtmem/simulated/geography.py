@@ -84,6 +84,8 @@ def _table(
             )
         if isinstance(key, tuple) and (len(key) != 2 or key[0] == key[1]):
             raise InvalidValue(f"{name} has no link {key!r:.80}", hint="name two regions")
+        if table.get(key, value) != value:
+            raise InvalidValue(f"{name} has two figures for {key!r:.80}", hint="name a pair once")
         if not (isinstance(value, int | float) and math.isfinite(value) and value >= least):
             raise InvalidValue(
                 f"{name} cannot be {value!r:.40}", hint=f"pass a number of at least {least}"

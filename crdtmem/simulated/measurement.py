@@ -30,26 +30,28 @@ _Writes = deque[tuple[int, int]]
 class _Conflicts:
     """Counts concurrent values of a place, and those that last-write-wins would have dropped.
 
-    A value that its own side has overwritten in the ordinary way does not count as dropped.
+    A value that its own side has overwritten in the ordinary way does not count as dropped, nor
+    does a value that equals a concurrent one.
     """
 
     def __init__(self) -> None:
-        self._values: dict[Hashable, tuple[int, ...]] = {}
+        self._values: dict[Hashable, dict[int, int]] = {}
         self.count = self.open = self.dropped = 0
 
-    def note(self, place: Hashable, dot: int, seen: Mapping[int, int], *, is_delete: bool) -> None:
-        before = self._values.pop(place, ())
-        unseen = [
-            one
-            for one in before
+    def note(self, place: Hashable, dot: int, seen: Mapping[int, int], content: int | None) -> None:
+        before = self._values.pop(place, {})
+        after = {
+            one: held
+            for one, held in before.items()
             if one >> SEQUENCE_BITS != dot >> SEQUENCE_BITS
             and seen.get(one >> SEQUENCE_BITS, 0) < one & SEQUENCE_MASK
-        ]
-        after = (*unseen, *([] if is_delete else [dot]))
+        }
+        if content is not None:
+            after[dot] = content
         if after:
             self._values[place] = after
         # Each further value beside another costs one; a writer that replaces any costs none.
-        self.dropped += len(after) > max(1, len(before))
+        self.dropped += len({*after.values()}) > max(1, len({*before.values()}))
         self.count += len(before) < 2 <= len(after)
         self.open += (len(after) > 1) - (len(before) > 1)
 
@@ -82,10 +84,12 @@ class Measurement:
         dot: int,
         seen: Mapping[int, int],
         place: Hashable | None = None,
-        *,
-        is_delete: bool = False,
+        content: int | None = None,
     ) -> None:
-        """Note a durable write. ``place`` is its key if it replaces the values that it has seen."""
+        """Note a durable write. ``place`` is its key if it replaces the values that it has seen.
+
+        ``content`` is the same number for equal values, and ``None`` for a delete.
+        """
         self.advance()
         replica, write = dot >> SEQUENCE_BITS, (dot & SEQUENCE_MASK, self._heap.now_us)
         for other, missing in self._missing.items():
@@ -99,7 +103,7 @@ class Measurement:
         self._most_at_risk[region] = max(self._most_at_risk[region], self._at_risk[region])
         self._peak("at_risk", region, self._at_risk[region])
         if place is not None:
-            self._conflicts.note(place, dot, seen, is_delete=is_delete)
+            self._conflicts.note(place, dot, seen, content)
             self._peak("conflicts", "", self._conflicts.open)
 
     def published(self, node: str, vector: Mapping[int, int]) -> None:

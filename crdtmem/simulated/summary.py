@@ -80,9 +80,9 @@ class Summary:
         """Return the totals in a sentence."""
         lost = f" Lost with a disk: {self.lost_with_disks:,}." if self.lost_with_disks else ""
         return (
-            f"{self.writes:,} writes in {seconds_text(self.seconds)}. Conflicts: "
-            f"{self.conflicts:,}, in which last-write-wins would have lost "
-            f"{self.lost_by_last_write_wins:,} values.{lost}"
+            f"Writes: {self.writes:,} in {seconds_text(self.seconds)}. Conflicts: "
+            f"{self.conflicts:,}. Values that last-write-wins would have lost: "
+            f"{self.lost_by_last_write_wins:,}.{lost}"
         )
 
     def tables(self) -> list[list[list[str]]]:
@@ -102,7 +102,7 @@ class Summary:
             times = [
                 "not yet" if took.get(at, 0) is None else seconds_text(took.get(at)) for at in names
             ]
-            recoveries.append([f"{ended.outage}, at {seconds_text(ended.at_s)}", *times])
+            recoveries.append([f"{ended.outage}, until {seconds_text(ended.at_s)}", *times])
         return [table for table in (regions, recoveries, links) if table[1:]]
 
     def __str__(self) -> str:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from random import Random
 from typing import Final
+from zlib import crc32
 
 from crdtmem.crdt.batch import REMOVED, Batch
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
@@ -182,7 +183,8 @@ class Machine:
             is_replacing = DATATYPES_BY_CODE[segment.datatype].conflicting
             for dot, key, field, value, _ in segment.deltas():
                 place = (segment.space, segment.datatype, key, field) if is_replacing else None
-                self.measurement.wrote(self.name, dot, vector, place, is_delete=value is REMOVED)
+                content = None if value is REMOVED else crc32(ascii(value).encode())
+                self.measurement.wrote(self.name, dot, vector, place, content)
 
     def _published(self) -> None:
         if self.measurement is not None:

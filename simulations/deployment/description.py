@@ -86,6 +86,8 @@ class Outage(_Table):
     def _check(self) -> Self:
         if bool(self.cut) == bool(self.down) or (self.off and not self.cut):
             raise ValueError("name either the regions that are cut, or those that are down")
+        if "off" in self.model_fields_set and not self.off:
+            raise ValueError("off is empty; leave it out to cut off from all other regions")
         if set(self.cut) & set(self.off):
             raise ValueError("a region cannot be cut off from itself")
         return self
@@ -175,6 +177,8 @@ def read_deployment(path: Path) -> Deployment:
         # A misspelt key also makes the right one missing.
         first = min(error.errors(), key=lambda one: one["type"] != "extra_forbidden")
         raise BadPlan(f"{path}: {_problem(first)}") from error
+    except (ValueError, RecursionError) as error:
+        raise BadPlan(f"{path} has too long a number, or too many nested brackets") from error
 
 
 def _problem(error: Any) -> str:

@@ -16,7 +16,7 @@ from crdtmem.simulated.summary import Summary
 from simulations.cluster_setup import await_mesh, found_by_mesh
 from simulations.deployment.description import Deployment, Outage
 from simulations.environment import NODE_DEFAULTS
-from simulations.errors import SafetyViolation
+from simulations.errors import LivenessViolation, SafetyViolation
 from simulations.node import Machine
 from simulations.region_latency import REGIONS, one_way_us
 from simulations.workloads.bulky import noise
@@ -64,8 +64,15 @@ class DeploymentRun(Watcher):
             for name, region in deployment.regions.items()
         }
         world.seed_mesh()
-        found_by_mesh(world)
-        await_mesh(world)
+        try:
+            found_by_mesh(world)
+            await_mesh(world)
+        except LivenessViolation as error:
+            raise LivenessViolation(
+                "liveness",
+                f"the {len(world.machines)} nodes did not form a cluster before the first write: "
+                "a link is too thin or too slow for so many members; raise its mbit_per_s",
+            ) from error
         world.run(_SETTLING_S)
         regions = {name: machine.region for name, machine in world.machines.items()}
         self._measurement = Measurement(world.network, regions)
@@ -113,7 +120,8 @@ class DeploymentRun(Watcher):
         """Schedule a region's next write. Agents act independently, so the gaps are exponential."""
         if rate := self._deployment.writes_per_s(region):
             kernel = self.world.kernel
-            if (due_us := kernel.now_us + round(random.expovariate(rate) * SECOND)) < self._end_us:
+            gap_s = min(random.expovariate(rate), self._deployment.duration)
+            if (due_us := kernel.now_us + round(gap_s * SECOND)) < self._end_us:
                 kernel.at(due_us, self._write, region, random)
 
     def _write(self, region: str, random: Any) -> None:
@@ -133,7 +141,7 @@ class DeploymentRun(Watcher):
     ) -> None:
         if error is None:
             self.refused[machine.region] -= 1
-            self._measurement.wrote(machine.name, done.first, seen, key or None)
+            self._measurement.wrote(machine.name, done.first, seen, key or None, done.first)
 
     # ------------------------------------------------------------------ outages
 
@@ -148,7 +156,10 @@ class DeploymentRun(Watcher):
             self._downs[machine.name] += by
             machine.crash(silent=True) if self._downs[machine.name] else machine.start()
         if by < 0:
-            meeting = self._reachable_from(self._in(outage.cut or outage.down))
+            struck = self._in(outage.cut or outage.down)
+            meeting = self._reachable_from(struck)
+            if outage.cut and all(machine in struck for machine in meeting):
+                meeting = []  # Another outage still cuts them off, so no catch-up begins.
             vectors = {machine.name: machine.engine.state.vector for machine in meeting}
             self._measurement.recovered(str(outage), vectors)
 

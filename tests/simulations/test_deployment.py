@@ -84,7 +84,7 @@ def test_overlapping_outages_and_a_region_that_is_down(plan, tmp_path):
     """
     found = figures(plan, text)
     inner, down, outer = (one["catch_up_s"] for one in found["recoveries"])
-    assert (set(inner), set(down), set(outer)) == ({"b"}, {"a", "<c>"}, {"a", "b", "<c>"})
+    assert (set(inner), set(down), set(outer)) == (set(), {"a", "<c>"}, {"a", "b", "<c>"})
     assert None not in {*down.values(), *outer.values()}
     assert found["regions"]["b"]["staleness_max_s"] > 55
     assert found["refused_writes"] == {"<c>": pytest.approx(20, rel=0.5)}
@@ -92,6 +92,13 @@ def test_overlapping_outages_and_a_region_that_is_down(plan, tmp_path):
     assert "At the end, all 4 nodes have the same state." in printed
     page = (tmp_path / "plots.html").read_text(encoding="utf-8")
     assert (page.count("<svg"), "<c>" in page, "&lt;c&gt; down" in page) == (4, False, True)
+
+
+@pytest.mark.slow
+def test_link_too_thin_to_form_a_cluster_is_named_as_the_cause(plan):
+    regions = "".join(f"[regions.r{number}]\n" for number in range(6))
+    result = plan(f"duration = 10\n{regions}latency_ms = 300\nmbit_per_s = 0.001\n")
+    assert (result.exit_code, "raise its mbit_per_s" in result.stderr) == (11, True)
 
 
 @pytest.mark.parametrize(
@@ -108,6 +115,9 @@ def test_overlapping_outages_and_a_region_that_is_down(plan, tmp_path):
         ('"1m"', '"soon"', "outages[1].lasts: 'soon' is no duration"),
         ('"1m"', '"1h"', "outages[1].lasts: it ends after the duration"),
         ("[[outages]]", "[outages]", "outages: begin each of them with [[outages]]"),
+        ('cut = "ship"', 'cut = "ship"\noff = []', "outages[1]: off is empty"),
+        pytest.param("= 120", "= " + "[" * 2_000, "nested brackets", id="brackets"),
+        pytest.param("= 120", "= " + "1" * 5_000, "too long a number", id="digits"),
         ("duration = 120", 'duration = "30d"', "GiB of memory"),
     ],
 )

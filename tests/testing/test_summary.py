@@ -99,3 +99,17 @@ def test_wrong_figures_are_refused():
     for wrong in -1, "2", {("eu", "eu"): 1}:
         with pytest.raises(InvalidValue):
             Regions(mbit_per_s=wrong)
+
+
+def test_equal_concurrent_values_are_no_loss_for_last_write_wins():
+    with Regions("eu", "us", "ap") as regions:
+        for name in regions:
+            regions.cut(name)
+        for name, city in ("eu", "Rome"), ("us", "Rome"), ("ap", "Oslo"):
+            put(regions, name, "city", city)
+        assert regions.summary().lost_by_last_write_wins == 1
+
+
+def test_pair_with_two_latencies_is_refused():
+    with pytest.raises(InvalidValue, match="two figures"):
+        Regions("eu", "us", latency_ms={("eu", "us"): 3, ("us", "eu"): 300})
