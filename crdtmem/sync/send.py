@@ -167,11 +167,12 @@ class BatchSender:
                 raise MalformedFrame("a request beyond what was acknowledged")
             is_own = replica == self.host.replica_id
             sent = session.flushed.get(replica, 0)
+            # A peer may have requested the next range before it got the ``Gap`` for the last.
+            following = session.next_range.pop(replica, 0) if session.lane is not None else 0
             if not (first <= sent and _may_be_under_way(session)):
                 session.serve(replica, first, last)
-            elif first > session.deferred.get(replica, 0):
-                # A peer with a lane may have sent a request for the next range before the ``Gap``.
-                session.deferred[replica] = sent if session.lane is None else first
+            elif first > session.deferred.get(replica, 0) or first == following:
+                session.deferred[replica], session.next_range[replica] = sent, last + 1
                 effects.append(session.send(Gap(replica, session.own_floor if is_own else 0)))
             elif session.lane is not None:
                 session.serve(replica, first, last)

@@ -365,6 +365,8 @@ class PeerSession:
     # Per origin: the last delta that was sent, and that for which a request was last put off.
     flushed: dict[int, int] = field(default_factory=dict)
     deferred: dict[int, int] = field(default_factory=dict)
+    # Per origin: the delta after the latest requested range, if that request was put off.
+    next_range: dict[int, int] = field(default_factory=dict)
     # Whether a snapshot is being sent, which brings the peer all that the log would.
     is_sent_state: bool = False
 
