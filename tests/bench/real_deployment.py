@@ -274,7 +274,7 @@ def real(deployment: Deployment, congestion: str, logs: Path | None = None) -> d
     environment = {name: it for name, it in os.environ.items() if not name.startswith("CRDTMEM_")}
     with TemporaryDirectory(prefix="crdtmem-real-") as name:
         folder = Path(name)
-        (folder / "deployment.json").write_text(deployment.model_dump_json())
+        (folder / "deployment.json").write_text(deployment.model_dump_json(exclude_unset=True))
         inside = [sys.executable, "-m", "tests.bench.real_deployment", "--inside", name]
         inside.append(f"--congestion={congestion}")
         try:
