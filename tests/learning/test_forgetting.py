@@ -243,10 +243,10 @@ def test_fact_that_another_region_learns_meanwhile_goes_too(verb, sweeper):
 @pytest.mark.slow
 @pytest.mark.parametrize("sweeper", ["eu", "us"])
 def test_sweeper_resumes_at_its_cursor_and_finds_later_orphans(sweeper, monkeypatch):
-    visited, orphans_of = [], sweeping.orphans_of
+    visited, versions_of = [], sweeping.versions_of
     monkeypatch.setattr(sweeping, "_CHANGES_PER_SAVE", 1)
     monkeypatch.setattr(
-        sweeping, "orphans_of", lambda facts, key: visited.append(key) or orphans_of(facts, key)
+        sweeping, "versions_of", lambda facts, key: visited.append(key) or versions_of(facts, key)
     )
 
     async def scene(regions, eu, us):
