@@ -36,15 +36,9 @@ from crdtmem.crdt.policy import (
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Forbidden, InvalidValue
 from crdtmem.integrations.bridge.running import RENEWED_S
-from crdtmem.integrations.bridge.target import PAGE, STREAM, KeyReading, Selection
+from crdtmem.integrations.bridge.target import BELOW, PAGE, STREAM, UNKNOWN, KeyReading, Selection
 
 Table = Mapping[str, str]
-
-_BELOW: Final = "+"
-"""Ends the entry of a policy that also counts for the spaces below."""
-
-_UNKNOWN: Final = "?"
-"""Takes the place of a digest where the target may hold the values of any policy."""
 
 _BUCKET_DIGITS: Final = 2
 _RESOLVER_DIGITS: Final = 6
@@ -86,8 +80,8 @@ def _digest_in(table: Table, space: SpaceName) -> str:
     for size in range(len(space), 0, -1):
         label = _label(space[:size])
         entry = table.get(label[:_BUCKET_DIGITS]) or table.get(label)
-        if entry is not None and (size == len(space) or entry.endswith(_BELOW)):
-            return entry.removesuffix(_BELOW)
+        if entry is not None and (size == len(space) or entry.endswith(BELOW)):
+            return entry.removesuffix(BELOW)
     return _digest(DEFAULT_POLICY)
 
 
@@ -95,7 +89,7 @@ def _table_of(policies: Mapping[SpaceName, Policy]) -> Table:
     table: dict[str, str] = {}
     for space, policy in sorted(policies.items(), key=lambda one: len(one[0])):
         if _digest(policy) != _digest_in(table, space):
-            table[_label(space)] = _digest(policy) + _BELOW * policy.below
+            table[_label(space)] = _digest(policy) + BELOW * policy.below
     return table
 
 
@@ -141,7 +135,7 @@ class PolicyWatch:
         self._marks, self._taken_marks, self._compared_at = set(), set(), None
         if stored is not None and _has_buckets(stored):
             changed = _differing(stored, _buckets_of(present))
-            stored = {**present, **dict.fromkeys(changed, _UNKNOWN + _BELOW)}
+            stored = {**present, **dict.fromkeys(changed, UNKNOWN + BELOW)}
         self._former = present if stored is None else stored
 
     def as_stored(self) -> Table:
@@ -149,7 +143,7 @@ class PolicyWatch:
         table = dict(self._present)
         for label in _differing(table, self._former) | self._marks | self._taken_marks:
             entries = table.get(label, ""), self._former.get(label, "")
-            table[label] = _UNKNOWN + _BELOW * any(one.endswith(_BELOW) for one in entries)
+            table[label] = UNKNOWN + BELOW * any(one.endswith(BELOW) for one in entries)
         return _buckets_of(table) if len(table) > _MOST_ENTRIES or _has_buckets(table) else table
 
     async def note(self, held: KeyReading) -> bool:
@@ -187,7 +181,7 @@ class PolicyWatch:
             present = await self._read()
             # Where a policy has changed twice, the target may hold values of both earlier ones.
             twice = _differing(self._former, self._present) & _differing(self._present, present)
-            self._former = {**self._former, **dict.fromkeys(twice, _UNKNOWN + _BELOW)}
+            self._former = {**self._former, **dict.fromkeys(twice, UNKNOWN + BELOW)}
             self._present, self._compared_at = present, joined
             self._due_s = loop.time() + _REST * (loop.time() - began_s)
         if self._former == self._present and not self._marks:

@@ -6,6 +6,8 @@ target has reached after it. ``follower`` describes how the two work together.
 
 from __future__ import annotations
 
+import json
+import zlib
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple, Protocol, runtime_checkable
@@ -23,6 +25,12 @@ PART_BYTES: Final = 4 << 20
 """The approximate size limit of one write; a single value may exceed it."""
 
 STREAM: Final = "stream"
+
+BELOW: Final = "+"
+"""Ends the entry of a policy that also counts for the spaces below: see ``policy_watch``."""
+
+UNKNOWN: Final = "?"
+"""Takes the place of a policy's digest where the target may hold the values of any policy."""
 
 TypedKey = tuple[SpaceName, str, str]
 """The address of a key: its space, the name of its datatype, and its name."""
@@ -93,14 +101,16 @@ class TargetPosition:
 
         A follower of 0.3.0 refuses unknown fields, but ignores ``known_of`` after a copy. So the
         expiries are stored there, and only after a copy. The policies are stored there too, during
-        a copy beside the selection.
+        a copy beside the selection. Followers before 0.7.0 keep them unchanged, whatever policy
+        they write under, so ``policies_at`` ties them to this position.
         """
         known_of = self.known_of
         if self.expiries and not self.is_copying:
             ends = [[[*space], *key, end] for (space, *key), end in self.expiries.items()]
             known_of = {"expiries": ends}
         if self.policies:
-            known_of = {**(known_of or ALL), "policies": dict(self.policies)}
+            stamped = {"policies": dict(self.policies), "policies_at": self._checksum()}
+            known_of = {**(known_of or ALL), **stamped}
         return {
             "context": self.context,
             "round": self.round,
@@ -122,6 +132,8 @@ class TargetPosition:
         position = cls(**{**value, "copied": copied, "streams": streams})
         known_of = dict(position.known_of or {})
         if policies := known_of.pop("policies", None):
+            if known_of.pop("policies_at", None) != position._checksum():
+                policies = dict.fromkeys(policies, UNKNOWN + BELOW)
             is_needed = position.known or "expiries" in known_of
             kept = known_of if is_needed else None
             position = replace(position, known_of=kept, policies=policies)
@@ -129,6 +141,10 @@ class TargetPosition:
             expiries = {(tuple(space), datatype, key): end for space, datatype, key, end in ends}
             return replace(position, known_of=None, expiries=expiries)
         return position
+
+    def _checksum(self) -> int:
+        """Return a number that changes whenever a follower advances."""
+        return zlib.crc32(json.dumps([self.context, self.round, self.copied]).encode())
 
     def for_new_copy(self) -> TargetPosition:
         """Return the position that starts a new full copy; the caller must set its ``context``."""

@@ -96,6 +96,23 @@ def test_follower_rewrites_only_the_affected_spaces_after_a_restart() -> None:
     with_memory(fresh_url(), body)
 
 
+def test_follower_rewrites_a_space_that_an_older_follower_wrote_under_another_policy() -> None:
+    async def body(memory: Memory) -> None:
+        target = await filled(memory)
+        await memory.space("other").set_policy(LISTS)
+        await target.follow(memory)
+        left_behind = target.position.as_value()["known_of"]
+        await memory.space("other").set_policy(Policy())
+        await target.follow(memory)
+        # An older follower advances the position, and stores ``known_of`` as it has found it.
+        target.position = TargetPosition.of(target.position.as_value() | {"known_of": left_behind})
+        await memory.space("other").set_policy(LISTS)
+        assert (await target.follow(memory), target.listed()) == (["other"], ["other"])
+        assert await target.follow(memory) == []
+
+    with_memory(fresh_url(), body)
+
+
 def test_follower_rewrites_a_selected_space_when_a_policy_above_comes_and_is_undone() -> None:
     async def body(memory: Memory) -> None:
         target, notes = await filled(memory), ("team", "notes")
