@@ -28,6 +28,7 @@ from crdtmem.node.held_history import HeldHistory
 from crdtmem.node.peers.invitations import NewNode
 from crdtmem.node.peers.keyring import describe_keys, new_key
 from crdtmem.node.settings import parse_address
+from crdtmem.runtime.subjects.waits import evicted_but_listed
 from crdtmem.version import __version__
 from gossip.driver import steady_us
 from gossip.effects import Effect
@@ -380,7 +381,7 @@ def members_of(node: NodeParts) -> list[dict[str, Any]]:
     views = {view.record.member: view for view in node.meshing.views()}
     living = node.meshing.liveness()
     rows = [_own_row(node, mesh)]
-    known = epoch.members | views.keys()
+    known = (epoch.members | views.keys()) - evicted_but_listed(engine)
     for replica in sorted(known - {own}, key=lambda one: _order(one, views, epoch.region_of)):
         view, connection = views.get(replica), sessions.get(replica)
         row = _row_of(replica, view, mesh)

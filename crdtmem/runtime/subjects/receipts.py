@@ -5,6 +5,10 @@ the time, and the members that it knew. So no acknowledgement can be left out of
 unnoticed, because the remaining ones name its member. The node that issues the receipt signs it as
 a whole. An exempt member (``replica.subjects.exemptions``) acknowledges only to issue a receipt.
 
+A member may be evicted, or go away, after others have named it and before it has signed. The
+receipt is then valid only because it lists that member as not covered, under the issuer's
+signature. An issuer gains nothing by a false entry there, since every member can force an eviction.
+
 A receipt contains the public keys of the members, and can be checked without a node. A forger could
 replace all keys together with the signatures, so an auditor should note the *fingerprint* of the
 keys beforehand and compare it.
@@ -390,7 +394,12 @@ def _faults(receipt: Any, keys: Mapping[str, str] | None, mark: str) -> Iterable
     )  # fmt: skip
     if not _is_signed(receipt["key"], receipt["signature"], statement_of(receipt)):
         yield "the receipt was changed after it was signed"
-    if found.get(receipt["issuer"]) != receipt["key"]:
+    if receipt["issuer"] not in found:
+        yield (
+            f"the issuer {receipt['issuer']} has not acknowledged the erasure, and may be a copy "
+            "of a store; save the receipt at a member that has acknowledged"
+        )
+    elif found[receipt["issuer"]] != receipt["key"]:
         yield f"the receipt was signed by a key that is not that of {receipt['issuer']}"
     for row in rows:
         fields = row["replica"], row["erased_us"], row["members"]
@@ -398,7 +407,8 @@ def _faults(receipt: Any, keys: Mapping[str, str] | None, mark: str) -> Iterable
             row["key"], row["signature"], _statement(receipt["cluster"], erasure, *fields)
         ):
             yield f"{row['node'] or row['replica']} did not sign this"
-    missing = {name for row in rows for name in row["members"]} - found.keys()
+    former = {one["replica"] for one in receipt["not_covered"]["former_members"]}
+    missing = {name for row in rows for name in row["members"]} - found.keys() - former
     for name in sorted(missing | set(receipt["pending"])):
         yield f"the member {name} has not acknowledged"
     if copies := receipt.get("waits", {}).get("copies"):

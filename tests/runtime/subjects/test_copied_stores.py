@@ -10,6 +10,7 @@ import pytest
 
 from crdtmem import Memory
 from crdtmem.membership import eviction
+from crdtmem.node.handlers.cluster import members_of
 from crdtmem.node.health import subjects
 from crdtmem.node.health.subjects import erasure_findings
 from crdtmem.runtime.subjects.receipts import faults_of
@@ -79,7 +80,24 @@ def test_copy_of_a_member_does_not_wait_for_an_evicted_one(
         settings = settings_of(tmp_path, "copy", isolated=True, join="127.0.0.1:1")
         async with started(settings) as node:
             assert not node.memory.engine.epoch.is_member
-            await assert_not_covered(node.memory, identity, gone)
+            (fault,) = faults_of(await assert_not_covered(node.memory, identity, gone))
+            assert "may be a copy of a store" in fault
+            names = [row["node"] for row in members_of(node)[1:]]
+            assert names == ["here/n0"]
+
+    run(scene)
+
+
+def test_receipt_is_valid_after_the_eviction_of_a_member_that_never_signed(tmp_path: Path) -> None:
+    async def scene() -> None:
+        async with cluster(tmp_path, 2) as (first, second):
+            gone = second.memory.replica_id
+            await second.stop()
+            identity = await first.memory.erase("alice", reason="asked")
+            await wait_until_owing(first.memory, f"{gone:016x}")
+            assert faults_of(await first.memory.receipt(identity))
+            await evict(first.memory, gone)
+            assert faults_of(await assert_not_covered(first.memory, identity, gone)) == []
 
     run(scene)
 

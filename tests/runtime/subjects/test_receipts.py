@@ -33,7 +33,10 @@ _MEMBERS = (1, 2, 3)
 
 
 def _receipt(
-    signed: tuple[int, ...] = _MEMBERS, joined_since: tuple[int, ...] = (), **fields: Any
+    signed: tuple[int, ...] = _MEMBERS,
+    joined_since: tuple[int, ...] = (),
+    evicted: tuple[int, ...] = (),
+    **fields: Any,
 ) -> dict[str, Any]:
     """Return a receipt of three members, of which some have signed."""
     value = record_value(b"secret", "alice", (), "asked", "dpo", 5)
@@ -48,7 +51,7 @@ def _receipt(
         said = {"at_us": 6, "key": key, "members": names, "signature": signature}
         erased.done.setdefault("one", {})[replica] = said
     epoch = SimpleNamespace(
-        members=(members := {*_MEMBERS, *joined_since}),
+        members=(members := {*_MEMBERS, *joined_since} - {*evicted}),
         present=members,
         away=set(),
         is_member=True,
@@ -101,6 +104,29 @@ def test_missing_member_is_named_even_if_the_issuer_leaves_it_out() -> None:
     rows = [row for row in whole["acknowledgements"] if row["replica"] != f"{3:016x}"]
     forged = _sealed({**whole, "acknowledgements": rows}, forger)
     assert "the member 0000000000000003 has not acknowledged" in faults_of(forged)
+
+
+def test_member_evicted_before_it_signed_is_not_covered_by_a_valid_receipt() -> None:
+    receipt = _receipt((1, 2), evicted=(3,))
+    assert faults_of(receipt, keys_in(receipt)) == []
+    assert [one["node"] for one in receipt["not_covered"]["former_members"]] == ["n3", "n4"]
+    assert faults_of(_receipt((1,), evicted=(3,))) == [f"the member {2:016x} has not acknowledged"]
+
+
+def test_only_the_issuer_can_list_a_missing_member_as_former() -> None:
+    pending = _receipt((1, 2))
+    edited = pending | {
+        "pending": [],
+        "not_covered": _receipt((1, 2), evicted=(3,))["not_covered"],
+    }
+    assert faults_of(edited) == ["the receipt was changed after it was signed"]
+    forger = signer_of(open_store("memory:"))
+    for issuer in (1, 3):
+        assert faults_of(_sealed(edited | {"issuer": f"{issuer:016x}"}, forger))
+
+
+def test_issuer_cannot_leave_a_member_out_without_listing_it() -> None:
+    assert faults_of(_receipt((1, 2), pending=[])) == [f"the member {3:016x} has not acknowledged"]
 
 
 def test_foreign_keys_are_recognised() -> None:
