@@ -41,11 +41,28 @@ _WAITING = ("tests/api/facts/test_judging.py", "tests/node/http/test_connection_
 _PLUGIN = Path(expected_differences.__file__)
 
 
+def _paths_of(checkout: Path, commit: str, *folders: str) -> list[str]:
+    command = ["git", "ls-tree", "-r", "--name-only", commit, *folders]
+    return subprocess.check_output(command, cwd=checkout, text=True).splitlines()
+
+
+def _link(source: Path, place: Path) -> None:
+    """Link a file or folder to ``place``, around the files that are there already."""
+    if not place.exists():
+        place.symlink_to(source)
+    elif place.is_dir():
+        for child in source.iterdir():
+            _link(child, place / child.name)
+
+
 def unpack(checkout: Path, commit: str, home: Path) -> None:
     """Fill a folder with the files of a commit, but with the packages and the list of today."""
     extract(commit, home, ".", *(f":!{name}" for name in PACKAGES), checkout=checkout)
+    # Some pages of a release's manual lie inside its packages, and its tests read them.
+    if pages := [path for path in _paths_of(checkout, commit, *PACKAGES) if path.endswith(".md")]:
+        extract(commit, home, *pages, checkout=checkout)
     for name in PACKAGES:
-        (home / name).symlink_to(checkout / name)
+        _link(checkout / name, home / name)
     (home.parent / "shared").symlink_to(checkout.parent / "shared")
     shutil.copy(_PLUGIN, home)
     shutil.copy(checkout / "tests" / "compatibility" / LIST, home)
@@ -81,8 +98,7 @@ def replace_helpers(checkout: Path, home: Path, listed: Sequence[Difference]) ->
 
 def missing_paths(checkout: Path, commit: str) -> list[str]:
     """Return the paths that the choice of tests names, but that a release lacks."""
-    command = ["git", "ls-tree", "-r", "--name-only", commit]
-    held = subprocess.check_output(command, cwd=checkout, text=True).splitlines()
+    held = _paths_of(checkout, commit)
     modules = [name.replace(".", "/") + ".py" for name in sorted(HARNESS | TOOLS)]
     folders = [f"tests/{name}/" for name in sorted(NOT_OF_THE_API)]
     named = [*QUICK, *_WAITING, *modules, *folders]

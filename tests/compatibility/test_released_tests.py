@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility import released_tests
-from tests.compatibility.expected_differences import Difference
+from tests.compatibility.expected_differences import LIST, Difference
 from tests.compatibility.public_tests import Suite
 from tests.compatibility.released_node import LAST_RELEASE
 from tests.support.capabilities import RELEASES, needs
@@ -112,6 +112,19 @@ def test_command_fails_if_a_release_lacks_a_path_that_chooses_its_tests(
     printed = capsys.readouterr().err
     assert released_tests.QUICK[0] in printed
     assert "tests/conftest.py" not in printed
+
+
+def test_release_keeps_the_pages_inside_its_packages_beside_the_code_of_today(
+    tmp_path: Path,
+) -> None:
+    needs("git")
+    checkout, home = tmp_path / "checkout", tmp_path / "unpacked" / "release"
+    page, code = "crdtmem/store/formats.md", "crdtmem/store/log.py"
+    commit_release(checkout, {page: "then", code: "then", f"tests/compatibility/{LIST}": ""})
+    (checkout / page).unlink()
+    plant(checkout, {code: "now"})
+    released_tests.unpack(checkout, "HEAD", home)
+    assert [(home / path).read_text() for path in (page, code)] == ["then", "now"]
 
 
 def test_helper_that_has_moved_to_support_replaces_that_of_the_release(tmp_path: Path) -> None:
