@@ -1,4 +1,4 @@
-"""Finds the tables of one datatype, or of requests, without a walk through all spaces.
+"""Finds the tables of one datatype, or with a special label, without a walk through all spaces.
 
 A node may have a hundred thousand spaces, of which a few hold streams, budgets or tasks. A state
 never removes a table, and lists new ones last, so the index reads only the end of that list when it
@@ -28,9 +28,14 @@ RIGHTS_LABEL: Final = "rights"
 REQUEST_LABELS: Final = frozenset({TASKS_LABEL, RIGHTS_LABEL})
 """The last labels of the spaces whose registers a replica watches: see ``coordination``."""
 
+JOBS_LABEL: Final = "background-jobs"
+"""The last label of the space that holds the problems of the jobs of the space above it."""
+
+_INDEXED_LABELS: Final = REQUEST_LABELS | {JOBS_LABEL}
+
 
 class TableIndex:
-    """The spaces of a state's tables, by datatype and by the label of requests."""
+    """The spaces of a state's tables, by datatype and by some last labels."""
 
     __slots__ = ("_by_datatype", "_by_label", "_known", "_tables")
 
@@ -46,13 +51,13 @@ class TableIndex:
         self._known += len(new)
         for space, datatype in reversed(new):
             self._by_datatype.setdefault(datatype, []).append(space)
-            if space and space[-1] in REQUEST_LABELS:
+            if space and space[-1] in _INDEXED_LABELS:
                 self._by_label.setdefault((space[-1], datatype), []).append(space)
 
     def spaces(self, datatype: int, label: str | None = None) -> Sequence[SpaceName]:
         """Return the spaces with a table of a datatype, oldest first; the list may grow later.
 
-        With ``label``, one of ``REQUEST_LABELS``, only the spaces whose names end in it.
+        With ``label``, one of ``_INDEXED_LABELS``, only the spaces whose names end in it.
         """
         self.catch_up()
         if label is None:

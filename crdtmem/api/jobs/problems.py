@@ -13,12 +13,10 @@ from crdtmem.api.backend import InternalBackend
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.space_names import space_text
+from crdtmem.crdt.table_index import JOBS_LABEL
 from crdtmem.crdt.text.counted import counted
 from crdtmem.crdt.turns import text_digest
 from crdtmem.replica.transaction import Operation, Options
-
-JOBS: Final = "background-jobs"
-"""The subspace with the problems of a space's jobs."""
 
 MOST_ITEMS: Final = 1_000
 """The most items that one job sets aside, and the most problems of a space that are read."""
@@ -62,18 +60,20 @@ def storing(space: SpaceName, problem: Problem, until_us: int) -> Operation:
     item = problem.item and {"space": [*problem.item.space], "id": problem.item.id}
     value = {"job": problem.job, "error": problem.error, "item": item}
     options = Options(expires_at_us=until_us)
-    return Operation((*space, JOBS), REGISTER, problem.key, "set", (value,), options)
+    return Operation((*space, JOBS_LABEL), REGISTER, problem.key, "set", (value,), options)
 
 
 def removing(space: SpaceName, problem: Problem) -> Operation:
     """Return the write that removes a problem."""
-    return Operation((*space, JOBS), REGISTER, problem.key, "delete", ())
+    return Operation((*space, JOBS_LABEL), REGISTER, problem.key, "delete", ())
 
 
 async def problems_of(backend: InternalBackend, space: SpaceName) -> list[Problem]:
     """Return the stored problems of a space's jobs."""
     memory: Any = backend
-    page = await memory.select((*space, JOBS), datatype="register", after=None, limit=MOST_ITEMS)
+    page = await memory.select(
+        (*space, JOBS_LABEL), datatype="register", after=None, limit=MOST_ITEMS
+    )
     found = []
     for stored in page.items:
         match stored.reading.value:  # Any client may have written to the space.
@@ -85,8 +85,8 @@ async def problems_of(backend: InternalBackend, space: SpaceName) -> list[Proble
 
 
 def spaces_with_problems(spaces: Iterable[SpaceName]) -> list[SpaceName]:
-    """Return the spaces whose jobs have problems, from the list of all spaces."""
-    return [one[:-1] for one in spaces if len(one) > 1 and one[-1] == JOBS]
+    """Return the spaces whose jobs have problems, from a list that has their subspaces."""
+    return [one[:-1] for one in spaces if len(one) > 1 and one[-1] == JOBS_LABEL]
 
 
 async def summaries_of(backend: InternalBackend, space: SpaceName) -> list[Summary]:

@@ -18,8 +18,11 @@ from crdtmem.api.streams.rejected import REJECTED_SUFFIX
 from crdtmem.common.wall_clock import now_us
 from crdtmem.coordination.task_workers import RECENT_US
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.table_index import JOBS_LABEL
 from crdtmem.crdt.text.counted import counted, duration_text
 from crdtmem.errors import CrdtmemError
+from crdtmem.node.handlers.shard_guard import shown_spaces
 from crdtmem.node.http.pages.backlogs import StreamGroups, groups_of_streams, stream_of
 from crdtmem.node.http.pages.conflicts import listed_conflicts
 from crdtmem.node.http.pages.parts import cut, path_to
@@ -177,8 +180,21 @@ async def _tasks(visit: Visit, check: Check) -> None:
         check.limits.append(f"the workers of {others} with shorter waits")
 
 
+async def _spaces_of_jobs(visit: Visit) -> list[SpaceName]:
+    """Return the visitor's spaces that hold problems of jobs, perhaps among others.
+
+    No verb selects spaces by their last label, so other shards and remote nodes list all spaces.
+    """
+    if not visit.has_node or visit.is_forwarded:
+        return await visit.memory.spaces()
+    memory = visit.exchange.face.node.memory
+    replica, shown = memory.engine.replica, shown_spaces(memory, visit.exchange.grant)
+    named = filter(shown, replica.state.index.spaces(REGISTER, JOBS_LABEL))
+    return sorted(filter(replica.names.is_held, named))
+
+
 async def _jobs(visit: Visit, check: Check) -> None:
-    troubled = spaces_with_problems(await visit.memory.spaces())
+    troubled = spaces_with_problems(await _spaces_of_jobs(visit))
     for space in troubled[:_TROUBLED_SPACES]:
         for one in await summaries_of(visit.memory, space):
             text = cut(one.text[0].upper() + one.text[1:], 300)

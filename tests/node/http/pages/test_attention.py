@@ -18,8 +18,10 @@ from crdtmem import AgentMemory, Team
 from crdtmem.api.tasks.tasks import claim_for_person
 from crdtmem.client.client import connect
 from crdtmem.coordination.task_workers import ClaimKeys
+from crdtmem.crdt.table_index import JOBS_LABEL
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import Unreachable
+from crdtmem.node.http.backend import RequestBackend
 from crdtmem.node.http.pages import attention
 from crdtmem.node.http.pages.attempts import attempts_in
 from crdtmem.node.http.pages.cluster import cluster_state
@@ -30,6 +32,7 @@ from tests.node.http.pages.held_searches import Held
 from tests.node.http.pages.page_reader import Page, finished, look
 from tests.support.inside import cluster, settings_of, started
 from tests.support.inside import run as run_nodes
+from tests.support.keyed import bearer, make_key
 from tests.support.serving import Served, run
 from tests.support.shard_fleet import fleet_of
 from tests.support.waiting import eventually, eventually_answered, set_clock_ahead
@@ -374,5 +377,28 @@ def test_overview_and_doctor_show_a_topic_that_a_teams_rule_has_set_aside(tmp_pa
             doctor = await asyncio.create_subprocess_exec(sys.executable, *asked, stdout=PIPE)
             printed, _ = await doctor.communicate()
         assert (doctor.returncode, said in printed.decode()) == (6, True)
+
+    run(tmp_path, scene)
+
+
+def test_overview_finds_failing_jobs_of_its_key_without_listing_all_spaces(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr(RequestBackend, "spaces")
+    monkeypatch.setattr(attention, "_TROUBLED_SPACES", 1)
+
+    async def scene(served: Served) -> None:
+        problem = {"job": "judge", "error": "it raised ValueError", "item": None}
+        for name in ("healed", "hidden", "mine"):
+            await served.node.memory.space(name, JOBS_LABEL).put("judge", problem)
+        await served.node.memory.space("healed", JOBS_LABEL).register("judge").delete()
+        text = (await _overview(served))[0].text
+        assert "judge of hidden keeps failing" in text
+        assert "background jobs of 1 further space" in text
+        async with await connect(served.node.readiness()["control"]) as owner:
+            key = await make_key(owner, "read", "mine")
+        text = Page((await finished(served, "/", **bearer(key))).value, scripts=1).text
+        assert "judge of mine keeps failing" in text
+        assert ("hidden" in text, "further space" in text) == (False, False)
 
     run(tmp_path, scene)
