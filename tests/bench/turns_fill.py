@@ -32,7 +32,7 @@ if IS_RELEASE:
     from crdtmem.api.learning.learner import MARK
     from crdtmem.api.learning.turns import ANSWERS, LEARNING
 else:
-    from crdtmem.crdt.turns import MESSAGE, text_digest
+    from crdtmem.crdt.turns import ASKED, MESSAGE, text_digest
     from crdtmem.learning.concurrent_facts import _CURSOR, COMPARING
     from crdtmem.learning.learner import MARK
     from crdtmem.learning.sweeping import saved_cursor
@@ -56,10 +56,11 @@ class _Records:
             shared[MESSAGE] = text_digest(f"q{number}")
             said["kind"] = fact["kind"] or None
         marked = shared | {MARK: mark}
+        linked = shared if IS_RELEASE else shared | {ASKED: self.asked_id}
         self.facts = [(fact["text"], said)]
         self.messages = [
             (turn.asked, {"key": asked_key, "source": "turn:user", "metadata": marked}),
-            (turn.answer, {"key": answer_key, "source": "turn:assistant", "metadata": shared}),
+            (turn.answer, {"key": answer_key, "source": "turn:assistant", "metadata": linked}),
         ]
 
     def finished_task(self, name: str, home: int) -> dict[str, Any]:
