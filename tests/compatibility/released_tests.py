@@ -1,7 +1,7 @@
 """Runs the tests of the last release's public API against today's tree.
 
 A list of names cannot show that a call has changed its behaviour; the release's own tests can. They
-are taken from git into a temporary folder, with the release's manual and with links to today's
+are taken from git into a temporary folder, with the release's manual and with copies of today's
 packages. ``public_tests`` chooses among them. A test that fails is a break, unless
 ``differences.toml`` gives the reason.
 
@@ -46,23 +46,15 @@ def _paths_of(checkout: Path, commit: str, *folders: str) -> list[str]:
     return subprocess.check_output(command, cwd=checkout, text=True).splitlines()
 
 
-def _link(source: Path, place: Path) -> None:
-    """Link a file or folder to ``place``, around the files that are there already."""
-    if not place.exists():
-        place.symlink_to(source)
-    elif place.is_dir():
-        for child in source.iterdir():
-            _link(child, place / child.name)
-
-
 def unpack(checkout: Path, commit: str, home: Path) -> None:
     """Fill a folder with the files of a commit, but with the packages and the list of today."""
     extract(commit, home, ".", *(f":!{name}" for name in PACKAGES), checkout=checkout)
+    for name in PACKAGES:
+        if (checkout / name).is_dir():
+            shutil.copytree(checkout / name, home / name)
     # Some pages of a release's manual lie inside its packages, and its tests read them.
     if pages := [path for path in _paths_of(checkout, commit, *PACKAGES) if path.endswith(".md")]:
         extract(commit, home, *pages, checkout=checkout)
-    for name in PACKAGES:
-        _link(checkout / name, home / name)
     (home.parent / "shared").symlink_to(checkout.parent / "shared")
     shutil.copy(_PLUGIN, home)
     shutil.copy(checkout / "tests" / "compatibility" / LIST, home)
