@@ -14,7 +14,14 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
 from crdtmem.agent.breakpoints import with_breakpoints
-from crdtmem.agent.message_content import appended, content_of, prepended, with_content
+from crdtmem.agent.message_content import (
+    appended,
+    content_of,
+    last_question,
+    prepended,
+    with_content,
+)
+from crdtmem.agent.thinking import without_stale_thinking
 from crdtmem.api.facts import Assembled
 from crdtmem.api.facts.messages import USER, message_of
 from crdtmem.crdt.version_vector import Context
@@ -58,6 +65,8 @@ class Memories:
     _number: int = field(default=-1, compare=False, repr=False)
     silent_regions: dict[str, int] = field(default_factory=dict, compare=False)
     """With a team: the regions that the node does not reach, with the milliseconds of silence."""
+    keeps_thinking: bool = field(default=False, compare=False)
+    """Whether the model's thinking in this turn was made with these memories, and may be sent."""
 
     def __str__(self) -> str:
         return self.text
@@ -74,10 +83,7 @@ class Memories:
 
     def index_in(self, messages: Sequence[Any]) -> int | None:
         """Return the index of the message that gets the memories, or ``None`` for ``system``."""
-        if self.place != "message":
-            return None
-        backwards = reversed(range(len(messages)))
-        return next((at for at in backwards if message_of(messages[at]).role == USER), None)
+        return last_question(messages) if self.place == "message" else None
 
     def added_to(
         self, messages: Iterable[Any] | str, *, cache_mark: Mapping[str, Any] | None = None
@@ -87,6 +93,7 @@ class Memories:
         Send the copy to the model, and keep the original as the history. A dict or a pair of role
         and content is extended; beside a user's message of any other type the memories are a dict
         of their own. A system message is always extended, since some models accept only one.
+        The copy lacks the thinking that Claude has bound to other memories, and would refuse.
 
         ``cache_mark`` has the fields that mark the history before the memories for a provider's
         cache, such as ``{"cache_control": {"type": "ephemeral"}}``.
@@ -95,6 +102,7 @@ class Memories:
         sent: list[Any] = [
             {"role": USER, "content": one} if isinstance(one, str) else one for one in given
         ]
+        sent = without_stale_thinking(sent, keeps_thinking=self.keeps_thinking)
         if not self.text:
             return sent
         if (at := self.index_in(sent)) is not None:

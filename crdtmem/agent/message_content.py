@@ -1,12 +1,12 @@
-"""Changes the content of a message, whether that is a dict, a pair or a framework's object."""
+"""Reads and changes a message, whether that is a dict, a pair or a framework's object."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import is_dataclass, replace
 from typing import Any
 
-from crdtmem.api.facts.messages import message_of
+from crdtmem.api.facts.messages import USER, message_of
 
 
 def content_of(message: Any) -> Any:
@@ -18,17 +18,39 @@ def content_of(message: Any) -> Any:
     return content or ""
 
 
+def part_field(holder: Any, *path: str) -> Any:
+    """Return a field, or a field of a field, of a dict or an object; ``None`` if it is missing."""
+    for name in path:
+        holder = holder.get(name) if isinstance(holder, Mapping) else getattr(holder, name, None)
+    return holder
+
+
+def last_question(messages: Sequence[Any]) -> int | None:
+    """Return the index of the user's last message. Bedrock gives a tool's result that role too."""
+    for at in reversed(range(len(messages))):
+        parts = content if isinstance(content := content_of(messages[at]), list) else ()
+        is_result = any(part_field(one, "toolResult") for one in parts)
+        if message_of(messages[at]).role == USER and not is_result:
+            return at
+    return None
+
+
 def with_content(message: Any, content: Any) -> Any:
     """Return a copy of a message with another content; a dict if its type cannot be copied."""
+    return with_fields(message, {"content": content})
+
+
+def with_fields(message: Any, fields: dict[str, Any]) -> Any:
+    """Return a copy of a message with other fields; a dict if its type cannot be copied."""
     if isinstance(message, Mapping):
-        return {**message, "content": content}
+        return {**message, **fields}
     if type(message) in (tuple, list):
-        return message[0], content
+        return message[0], fields["content"]
     if callable(getattr(message, "model_copy", None)):
-        return message.model_copy(update={"content": content})
+        return message.model_copy(update=fields)
     if is_dataclass(message) and not isinstance(message, type):
-        return replace(message, content=content)
-    return {"role": message_of(message).role, "content": content}
+        return replace(message, **fields)
+    return {"role": message_of(message).role, "content": content_of(message), **fields}
 
 
 def prepended(content: Any, text: str) -> Any:
@@ -46,7 +68,12 @@ def appended(content: Any, text: str) -> Any:
 
 
 def _part_for(parts: Iterable[Any], text: str) -> dict[str, str]:
-    """Return a text part that suits other parts: OpenAI's Responses API has types of its own."""
-    types = [str(one.get("type")) for one in parts if isinstance(one, Mapping)]
+    """Return a text part that suits other parts.
+
+    OpenAI's Responses API has types of its own, and Bedrock's Converse API refuses any type.
+    """
+    types = [one.get("type") for one in parts if isinstance(one, Mapping)]
+    if types and not any(types):
+        return {"text": text}
     is_input = any(name in ("input_text", "input_image", "input_file") for name in types)
     return {"type": "input_text" if is_input else "text", "text": text}

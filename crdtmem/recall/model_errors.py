@@ -35,7 +35,8 @@ _FILTERED: Final = re.compile(
     re.IGNORECASE,
 )
 _FILTERED_FINISH: Final = re.compile(
-    r"content_filter(ed|: \w+)?|refusal|safety|recitation|blocklist|prohibited_content|spii"
+    r"content_filter(ed|: \w+)?|guardrail_intervened|refusal|blocklist|spii|model_armor|jailbreak"
+    r"|(image_)?(safety|recitation|prohibited_content)"
 )
 _FILTER_ERRORS: Final = re.compile(r"ContentFilter|ContentPolicy|Refusal|BlockedPrompt")
 _LENGTH_ERRORS: Final = re.compile(r"LengthFinishReason|ContextOverflow|ContextWindowExceeded")
@@ -130,6 +131,19 @@ def timed_out(label: str, timeout_s: float) -> Unreachable:
     )
 
 
+def is_blocked(*reasons: object) -> bool:
+    """Return whether a reason for the end of an answer is a guardrail, a filter or a refusal."""
+    return any(_FILTERED_FINISH.fullmatch(_name_of(one)) for one in reasons)
+
+
+def is_filter_error(raised: BaseException) -> bool:
+    """Return whether the error of an SDK or a framework stands for a provider's content filter."""
+    outcome = outcome_of(raised, "the model", "") if isinstance(raised, Exception) else None
+    if isinstance(outcome, Response):
+        return outcome.is_filtered
+    return outcome is not None and bool(outcome.details.get("filtered"))
+
+
 def is_broken_off(*finish_reasons: object) -> bool:
     """Return whether a content filter or a failure has ended a response that raised no error."""
     try:
@@ -145,8 +159,8 @@ def check_finish(*reasons: object, label: str = "the model") -> None:
     The model's own words of refusal are never quoted, since they may paraphrase the user.
     """
     for reason in reasons:
-        name = str(getattr(reason, "name", reason)).lower()
-        if _FILTERED_FINISH.fullmatch(name):
+        name = _name_of(reason)
+        if is_blocked(name):
             raise _filtered(label, f"the reason {name}")
         if name == "error":
             raise Unreachable(
@@ -177,6 +191,10 @@ def outcome_of(raised: Exception, label: str, question: str) -> Response | Crdtm
             hint="check that its server runs, and try again",
         )
     return None
+
+
+def _name_of(reason: object) -> str:
+    return str(getattr(reason, "name", reason)).lower()
 
 
 def _response_in(error: BaseException) -> Response | None:
