@@ -2,8 +2,8 @@
 
 Both store a prefix only at a breakpoint; a read costs 0.1, and a write 1.25. Anthropic looks up to
 20 parts before a breakpoint, and refuses a fifth breakpoint. OpenAI sets a breakpoint at the
-end of a request, and looks only at breakpoints and at the ends of the user's messages. No real
-provider was asked.
+end of a request, and looks only at breakpoints and at the ends of the user's messages. Claude
+thinks before each answer, and refuses a history by ``claude_rules``. No real provider was asked.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from crdtmem import AgentMemory
+from tests.integrations.claude_rules import as_stream, reason_to_refuse, thinking_for
 from tests.support.scripted_model import ScriptedModel
 
 INSTRUCTIONS = "You plan journeys, and are brief. " * 150
@@ -26,16 +27,33 @@ def _parts(body: dict[str, Any]) -> Iterator[dict[str, Any]]:
     for message in (*system, *body.get("messages", ()), *body.get("input", ())):
         content = message["content"]
         for part in [{"text": content}] if isinstance(content, str) else content:
-            assert part["text"].strip()
+            assert part.get("text", "no text part").strip()
+            assert part.get("type") != "thinking" or not part.keys() & _MARKS
             assert part.get("type") != "output_text" or not part.keys() & _MARKS
             yield {**part, "role": message.get("role")}
 
 
-class CachingProvider(ScriptedModel):
-    """Serves Anthropic's Messages API, and OpenAI's Chat Completions and Responses APIs."""
+def _billed_text(part: dict[str, Any]) -> str:
+    fields = "thinking", "name", "function", "tool_use_id"
+    return part.get("text") or json.dumps([*map(part.get, fields)])
 
-    def __init__(self) -> None:
+
+def _day_plan(body: dict[str, Any]) -> tuple[list[dict[str, Any]], str]:
+    day = len(body.get("messages") or body["input"])
+    text = f"Day {day}. " + "See the market, and take the ferry back. " * 35
+    return [{"type": "text", "text": text}], "end_turn"
+
+
+class CachingProvider(ScriptedModel):
+    """Serves Anthropic's Messages API, and OpenAI's Chat Completions and Responses APIs.
+
+    ``says`` returns the parts and the stop reason of an answer, in Anthropic's form.
+    """
+
+    def __init__(self, says: Callable[[Any], tuple[list[Any], str]] = _day_plan) -> None:
         super().__init__(self._answer)
+        self.says = says
+        self.refusals: list[str] = []
         self.bill = 0.0
         self.most_marks = 0
         self._stored: set[str] = set()
@@ -43,33 +61,36 @@ class CachingProvider(ScriptedModel):
     def _answer(self, body: dict[str, Any]) -> Any:
         is_anthropic, prefixes, ends, asked = "/messages" in self.paths[-1], [""], [], []
         for part in _parts(body):
-            prefixes.append(
-                prefixes[-1]
-                + (part.get("text") or json.dumps(part.get("name") or part["function"]))
-            )
+            prefixes.append(prefixes[-1] + _billed_text(part))
             assert _MARKS[is_anthropic] not in part
             ends += [len(prefixes) - 1] * (_MARKS[not is_anthropic] in part)
             asked += prefixes[-1:] * (part.get("role") == "user" and not is_anthropic)
         self.most_marks = max(self.most_marks, len(ends))
         ends += [len(prefixes) - 1] * (not is_anthropic or "cache_control" in body)
-        if is_anthropic and len(ends) > 4:
-            return 400, {"error": {"message": "more than four breakpoints"}}, {}
+        surplus = "more than four breakpoints" if len(ends) > 4 else ""
+        if is_anthropic and (reason := surplus or reason_to_refuse(body)):
+            self.refusals.append(reason)
+            return 400, {"error": {"message": reason}}, {}
         back = 20 if is_anthropic else 1
         found = [one for at in ends for one in prefixes[max(0, at - back + 1) : at + 1]]
         read = max([len(one) for one in (*found, *asked) if one in self._stored], default=0)
         written = len(prefixes[max(ends, default=0)]) - read
         self._stored.update([prefixes[at] for at in ends[-4:]])
         self.bill += 0.1 * read + 1.25 * written + len(prefixes[-1]) - read - written
-        return 200, self._reply(body, is_anthropic), {}
+        reply = self._reply(body, is_anthropic)
+        if is_anthropic and body.get("stream"):
+            return 200, as_stream(reply), {"Content-Type": "text/event-stream"}
+        return 200, reply, {}
 
     def _reply(self, body: dict[str, Any], is_anthropic: bool) -> dict[str, Any]:
-        text = f"Day {len(self.asked)}. " + "See the market, and take the ferry back. " * 35
+        parts, reason = self.says(body)
         named = {"id": f"m{len(self.asked)}", "model": body["model"]}
         message = {**named, "type": "message", "role": "assistant"}
         if is_anthropic:
             usage = {"input_tokens": 1, "output_tokens": 1}
-            content = [{"type": "text", "text": text}]
-            return {**message, "content": content, "stop_reason": "end_turn", "usage": usage}
+            content = [thinking_for(body), *parts]
+            return {**message, "content": content, "stop_reason": reason, "usage": usage}
+        text = parts[0]["text"]
         if "input" in body:
             content = [{"type": "output_text", "text": text, "annotations": []}]
             output = [{**message, "status": "completed", "content": content}]
@@ -88,6 +109,7 @@ def billed(chat: Chat, *, remembers: bool = True, place: Any = "message") -> Cac
     with CachingProvider() as provider, AgentMemory("memory:", place=place) as memory:
         memory.of("alice").remember("The user is allergic to peanuts.", kind="always")
         chat(provider.url, memory if remembers else None)
+    assert provider.refusals == []
     assert len(provider.asked) == len(QUESTIONS)
     assert all(("peanuts" in str(one)) == remembers for one in provider.asked)
     return provider
