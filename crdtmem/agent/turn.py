@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, Literal, Self
 
 from crdtmem.agent.memories import Memories
@@ -131,7 +131,9 @@ class Turn:
         """Return the same turn for another agent, such as after a handoff."""
         return Turn(Participant(self._speaker.parts, self._speaker.scopes, author), self._course)
 
-    async def arecall(self, messages: Iterable[Any] | str | None = None) -> Memories:
+    async def arecall(
+        self, messages: Iterable[Any] | str | None = None, *, thinking: int | None = None
+    ) -> Memories:
         """Return the memories for a call of the model, whose ``messages`` default to the first.
 
         Later calls get the same memories of the user, unless one of them has been deleted or
@@ -153,6 +155,8 @@ class Turn:
             course.opened = recall.turn
         if is_first and course.is_accepted:
             course.pending = []
+        earlier = course.memories.get(speaker.agent)
+        memories = replace(memories, keeps_thinking=earlier is not None and earlier == memories)
         course.withdrawn += memories.withdrawn
         if self.user:
             course.prompt = memories.prompt or kept
@@ -197,6 +201,17 @@ class Turn:
         if self.state == "open":
             self._course.state = "abandoned"
             self._course.drop_pending(logging.WARNING, reason)
+
+    async def areject(self) -> None:
+        """Do the same as ``reject`` on an event loop."""
+        self.reject()
+
+    async def aabandon(self, reason: str = _NEVER_ENDED) -> None:
+        """Do the same as ``abandon`` on an event loop."""
+        self.abandon(reason)
+
+    async def apause(self) -> None:
+        """Note that the turn waits, such as for an approval."""
 
     async def _store(self, answer: Message) -> None:
         course, speaker = self._course, self._speaker
