@@ -7,9 +7,10 @@ work of a turn is in ``turn``. Programs also import the names of ``conversation`
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Any, Literal, Self
+from typing import Any, Final, Literal, Self
 
 from crdtmem.agent.background_work import BackgroundWork
 from crdtmem.agent.conversation import Conversation
@@ -24,6 +25,7 @@ from crdtmem.agent.team_tools import SETTLE, TEAM_TOOLS
 from crdtmem.api.facts.model_calls import CallBudget
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.places import space_name
+from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.space_names import parse_space
 from crdtmem.crdt.text.timestamps import Moment
@@ -36,6 +38,8 @@ from crdtmem.learning.relearning import relearn
 from crdtmem.synchronous.reach import AnyMemory, UsersMemory, sync_method
 from crdtmem.teams.answers import UndoneAgent, undo_agent
 from crdtmem.teams.team import Team, team_of
+
+_INTERRUPTS: Final = (KeyboardInterrupt, asyncio.CancelledError)
 
 
 class AgentMemory:
@@ -139,8 +143,9 @@ class AgentMemory:
         self._memory = UsersMemory(memory, key=key)
         self._spaces = options.groups or [options.space]
         self._work = BackgroundWork(
-            self._memory, options.space, options.groups, extractor, calls_per_hour, in_team
-        )
+            self._memory, options.space, options.groups, extractor, calls_per_hour, in_team,
+            is_on_program_loop=isinstance(memory, Session),
+        )  # fmt: skip
         link = MemoryLink(self._memory, options, self._work)
         self.parts = AgentParts(
             options, link, OpenTurns(), PreferredAuthor(author), in_team, self._work
@@ -277,22 +282,31 @@ class AgentMemory:
         return replace(self._work.counts)
 
     def close(self) -> None:
-        """Stop learning, and close the memory if it was opened here. Idempotent.
+        """Finish learning, and close the memory if it was opened here. Idempotent.
 
-        Turns that are not learned yet wait for the next learner.
+        The turns that were stored here get up to ten seconds to be learned, and none while the
+        model fails or ``calls_per_hour`` is used up. The rest wait for the next learner. So do all
+        turns if Ctrl-C or a cancellation ends a ``with`` block. On an event loop use
+        ``async with``, which waits without blocking.
         """
-        self._work.stop()
-        self._memory.close()
+        try:
+            self._work.close()
+        finally:
+            self._memory.close()
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, _kind: object = None, error: object = None, *_: object) -> None:
+        if isinstance(error, _INTERRUPTS):
+            self._work.stop()
         self.close()
 
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        await self._work.astop()
-        await self._memory.__aexit__()
+    async def __aexit__(self, _kind: object = None, error: object = None, *_: object) -> None:
+        try:
+            await (self._work.astop() if isinstance(error, _INTERRUPTS) else self._work.aclose())
+        finally:
+            await self._memory.__aexit__()

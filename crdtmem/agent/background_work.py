@@ -33,8 +33,9 @@ from crdtmem.errors import (
     ConditionFailed,
     CrdtmemError,
     Forbidden,
+    LocalError,
 )
-from crdtmem.learning.backlog import open_tasks
+from crdtmem.learning.backlog import lane_of, open_tasks
 from crdtmem.learning.counts import Learned
 from crdtmem.learning.extractor import Extractor
 from crdtmem.learning.failed_turns import failed_turns, has_failed
@@ -48,8 +49,11 @@ _log = logging.getLogger("crdtmem.agent")
 
 _AWAITED_TASKS: Final = 1_000
 _STOP_S: Final = 5.0
-_EXIT_S: Final = 10
-"""How long a program that ends without ``close`` waits for the extractor."""
+_FINISH_S: Final = 10
+"""How long ``close``, or the end of a program, waits for the turns that were stored here."""
+
+_LOOK_MS: Final = 50
+"""How often that wait checks whether the learner can still learn a turn."""
 
 _MOST_ALIKE: Final = 4
 _RETIRING_MS: Final = 60_000
@@ -68,15 +72,19 @@ class BackgroundWork:
         extractor: Extractor | None,
         calls_per_hour: int,
         team: TeamState | None,
+        *,
+        is_on_program_loop: bool,
     ) -> None:
         self._memory = memory
+        self._is_on_program_loop = is_on_program_loop
+        """Whether the program runs the memory's loop; any other loop runs when it is called."""
         self._space = space
         self._groups = groups
         self._extractor = extractor
         self._calls_per_hour = calls_per_hour
         self._team = team
         self._kind = (space, bool(groups), extractor is None, team and team.team.space)
-        self._is_closed = False
+        self._is_closed = self._is_stopped = False
         self._may_claim = True
         self.counts = Learned()
         self.tasks: deque[tuple[SpaceName, str]] = deque(maxlen=_AWAITED_TASKS)
@@ -93,6 +101,7 @@ class BackgroundWork:
         self._learner: Learner | None = None
         self._learning: asyncio.Task[None] | None = None
         self._retiring: asyncio.Task[None] | None = None
+        self._closing: asyncio.Task[None] | None = None
         self._ending: set[asyncio.Task[None]] = set()
         self._stop = asyncio.Event()
         self._has_stopped = threading.Event()
@@ -263,24 +272,71 @@ class BackgroundWork:
         _LEARNING.discard(self)
         self._has_stopped.set()
 
-    def _finish_learning(self) -> None:
-        """Give the learner some seconds for the turns that were stored here, and stop it."""
-        if self._learning is not None and self._learning.get_loop().is_running():
+    def close(self) -> None:
+        """Give the learner some seconds for the turns that were stored here, and stop it.
+
+        On the learner's own loop, which nothing may block, both happen after this call returns.
+        """
+        loop = self._loop_with_own_turns()
+        if loop is None or (self._is_on_program_loop and not loop.is_running()):
+            self.stop()
+        elif loop is running_loop():
+            self._is_closed = True
+            self._closing = self._closing or start_task(self.aclose())
+        else:
             try:
-                self._wait_at_exit()
-            except (CrdtmemError, TimeoutError) as error:
-                _log.warning("some turns are left to the next learner: %r", error)
-        self.stop()
+                self._finish()
+            except LocalError as error:
+                _log.warning("some turns are left to the next learner: %s", error)
+            finally:
+                self.stop()
 
-    async def _await_at_exit(self) -> None:
-        waiting = partial(self.wait, _EXIT_S * 1_000)
-        await self._memory.ask(waiting, timeout_s=_EXIT_S + 1)
+    async def aclose(self) -> None:
+        """Do the same as ``close``, on any event loop."""
+        try:
+            if (loop := self._loop_with_own_turns()) is not None and loop.is_running():
+                await self._afinish()
+        finally:
+            await self.astop()
 
-    _wait_at_exit = sync_method(_await_at_exit)
+    def _loop_with_own_turns(self) -> asyncio.AbstractEventLoop | None:
+        """Return the learner's loop, if the learner runs and may have turns of this work."""
+        learning = self._learning
+        if self._is_stopped or not self.tasks or learning is None or learning.done():
+            return None
+        return learning.get_loop()
+
+    async def _afinish(self) -> None:
+        self._is_closed = True
+        try:
+            reason = await self._memory.ask(self._learn_own_turns, timeout_s=_FINISH_S)
+        except TimeoutError:
+            reason = f"they were not learned within {_FINISH_S} s"
+        except CrdtmemError as error:
+            reason = str(error)
+        if reason:
+            _log.warning("some turns are left to the next learner: %s", reason)
+
+    _finish = sync_method(_afinish)
+
+    async def _learn_own_turns(self, memory: Any) -> str:
+        """Wait for each turn of ``tasks`` that can be learned now; return why some cannot."""
+        reasons = [await self._learn_own_turn(memory, *one) for one in [*self.tasks]]
+        return next(filter(None, reasons), "")
+
+    async def _learn_own_turn(self, memory: Any, space: SpaceName, name: str) -> str:
+        tasks = memory.space(*space, LEARNING).tasks
+        with suppress(ConditionFailed):  # The commit of the facts has deleted the task.
+            task = await tasks.get(name)
+            while task is not None and task.state in ("waiting", "claimed") and self._learner:
+                if reason := self._learner.obstacle(space, lane_of(task)):
+                    return reason
+                task = await tasks.wait(name, timeout_ms=_LOOK_MS)
+        return ""
 
     def stop(self) -> None:
         """End the learner and the arbiter for good, from any thread."""
-        self._is_closed = True
+        self._is_closed = self._is_stopped = True
         if self._team is not None:
             self._team.stop_arbiter()
         if self._learning is not None and not self._learning.done():
@@ -318,7 +374,10 @@ def _finish_at_exit() -> None:
 
     def finish() -> None:
         for work in [*_LEARNING]:
-            work._finish_learning()
+            if work._loop is not None and work._loop.is_running():
+                work.close()
+            else:
+                work.stop()  # The end of a program advances no virtual time.
 
     with suppress(RuntimeError):  # The program is ending already.
         getattr(threading, "_register_atexit", atexit.register)(finish)

@@ -151,6 +151,10 @@ class Learner:
         self._held_back: dict[SpaceName, int] = {}
         self._warned_s = float("-inf")
         self._workers: dict[SpaceName, TurnWorker] = {}
+        self._attempts: dict[_Attempt, Lane] = {}
+        """The attempts that are under way, one for each slot at most."""
+        self._breakdown = ""
+        """The failure after which ``keep_running`` pauses."""
 
     @goes_on
     async def run(
@@ -165,7 +169,7 @@ class Learner:
         With ``groups``, it learns in these spaces instead: see ``crdt.user_groups``. They share the
         counts, the budget of calls and ``concurrency``, and each has two tasks at work at most.
         """
-        spaces = groups or [self._space]
+        spaces, self._breakdown = groups or [self._space], ""
         parts = self._extractor, self.counts, self._budget, self._author
         comparers = {one: TurnComparer(self._session, one, *parts) for one in spaces}
         slots = asyncio.Semaphore(concurrency)
@@ -187,7 +191,7 @@ class Learner:
     async def keep_running(self, stop: StopFlag, groups: Sequence[SpaceName] = ()) -> None:
         """Do as ``run`` for a process that nobody watches, and begin again after any failure."""
         job = job_of(self._session, "learner", (groups or [self._space])[0], _log)
-        job.on_failure = self._report
+        job.on_failure = self._report_breakdown
         await job.run(partial(self.run, stop=stop, groups=groups))
 
     @contextmanager
@@ -205,6 +209,19 @@ class Learner:
         """Return the slots that work on turns of this process, by the space and id of the task."""
         workers = self._workers.items()
         return {(space, name): slot for space, one in workers for name, slot in one.own.items()}
+
+    def obstacle(self, space: SpaceName, lane: Lane) -> str:
+        """Return why a lane's turns have to wait; it is empty while they are being learned."""
+        if self._breakdown or self._pacing.allows(lane):
+            return self._breakdown
+        # The call that has used up the budget may still be under way.
+        worker = self._workers.get(space)
+        has_called = all(one.has_called for one, its in self._attempts.items() if its == lane)
+        if worker is not None and worker.works_for(lane.user) and has_called:
+            return ""
+        if self._pacing.is_paused(lane):
+            return self.counts.failure or "the learner pauses after a failure"
+        return "calls_per_hour holds them back"
 
     async def _work(
         self, space: SpaceName, slots: asyncio.Semaphore, concurrency: int, stop: StopFlag | None
@@ -238,7 +255,8 @@ class Learner:
         reader = self._reader(space, task, attempt)
         reader.slot, reader.own_writes = slot, self.own_writes
         try:
-            facts = await reader.learn(turn.id, turn.owner, [*later])
+            with self._under_way(attempt, lane_of(task)):
+                facts = await reader.learn(turn.id, turn.owner, [*later])
         except (ShareUsedUp, ClocksDiffer):
             if was_tried:
                 self._trials[task.id] = trial
@@ -264,6 +282,14 @@ class Learner:
             self._width = min(MOST_TURNS, 2 * (self._width if has_all else len(facts)))
         self._report("")
         return {later.get(name, task.id): {"facts": ids} for name, ids in facts.items()}
+
+    @contextmanager
+    def _under_way(self, attempt: _Attempt, lane: Lane) -> Iterator[None]:
+        self._attempts[attempt] = lane
+        try:
+            yield
+        finally:
+            del self._attempts[attempt]
 
     def _reader(self, space: SpaceName, task: Task, attempt: _Attempt) -> TurnFacts:
         turn = QueuedTurn.of(task.value)
@@ -382,6 +408,10 @@ class Learner:
             self._warned_s = now_s
             _log.warning("%s in %s", self.counts.backlog_text(), space_text(self._space))
 
+    def _report_breakdown(self, failure: str) -> None:
+        self._breakdown = failure
+        self._report(failure)
+
     def _report(self, failure: str) -> None:
         self.counts.failure = failure
         self._progress(self.counts)
@@ -390,7 +420,7 @@ class Learner:
 def _reason(error: Exception) -> str:
     """Return the text of an error; those of other libraries may quote a turn, or a key."""
     if isinstance(error, CrdtmemError):
-        return error.message if isinstance(error, InvalidValue) else str(error)
+        return str(error)
     return f"the extractor raised {type(error).__name__}"
 
 

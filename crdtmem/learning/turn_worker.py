@@ -113,6 +113,10 @@ class TurnWorker(TaskWorker):
         self._claiming.add(user)
         return slot
 
+    def works_for(self, user: str) -> bool:
+        """Return whether a slot works on a turn of a user."""
+        return user in self._working
+
     def start_slot(self, slot: FreeSlot) -> None:
         """Let a kept slot go on, with its turn if that was stored."""
         if slot.task is not None and not slot.ended.is_set():
