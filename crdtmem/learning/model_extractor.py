@@ -166,7 +166,8 @@ class ModelExtractor:
 
     The model answers ``{"facts": […]}``, each with ``quote``, ``text``, ``kind``, ``until``, and
     the numbers of the known facts that it ``replaces``, ``contradicts`` or ``repeats``. Only the
-    first two are required. A rejected request is retried up to three times with less context.
+    first two are required. A request that the server rejects, or cuts to fit its context, is
+    retried up to three times with less context.
 
     ``extract_many`` sends the further turns of a conversation as ``later``. For the calls that a
     learner makes, see ``docs/learning.md#what-is-learned``.
@@ -220,7 +221,9 @@ class ModelExtractor:
     ) -> Self:
         """Return an extractor that asks any model by ``complete(instructions, question)``.
 
-        That returns the model's answer as text. It may be a coroutine function; any other runs in a
+        That returns the model's answer as text, or a pair of that text and the number of input
+        tokens that the server reports. Only with the number is a question noticed that the server
+        has cut, as Ollama does. ``complete`` may be a coroutine function; any other runs in a
         thread. The errors of providers' clients become those of ``ModelJudge``: a content filter
         gives ``InvalidValue``, and a rate limit ``Unreachable``. Other errors pass unchanged.
 
@@ -287,8 +290,8 @@ class ModelExtractor:
     ) -> tuple[str, Sequence[Fact]]:
         """Return the model's answer, and the known facts that it saw.
 
-        A refused question is asked again with less around the turn: the model's context may be too
-        small, or a filter may object to an earlier message or a known fact.
+        A refused or cut question is asked again with less around the turn: the model's context may
+        be too small, or a filter may object to an earlier message or a known fact.
         """
         known, room = _fitting(known), _room_before(new.text)
         known, nearest = _stable_first(known), _stable_first(known[:NEAREST_FIRST])
