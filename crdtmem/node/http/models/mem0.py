@@ -22,7 +22,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple
 
 from pydantic import AliasChoices, BaseModel, ConfigDict, Field, model_validator
 
-from crdtmem.api.facts.messages import text_of_content
+from crdtmem.api.facts.messages import Message, message_of
 from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.errors import InvalidValue
@@ -100,14 +100,16 @@ class Mem0Message(_Options):
     created_at: Any = Field(None, description="When it was said: ISO 8601 text, or a Unix time.")
     timestamp: Any = Field(None, description="Another name of created_at.")
 
-    @property
-    def text(self) -> str:
-        """The text of the message, without images and other parts."""
-        return text_of_content(self.content)
+    def as_message(self) -> Message:
+        """Return the message with its speaker's own words: without images and tools' results."""
+        parts = self.content if isinstance(self.content, list) else [self.content]
+        own = [one for one in parts if not (type(one) is dict and "tool" in str(one.get("type")))]
+        read = {**dict(self), "role": self.role.lower(), "content": own}
+        return message_of(read)
 
 
 class AddMemories(_Entities):
-    """Messages to remember. Each is one memory, unless the node learns facts from them."""
+    """Messages to remember. The user's and the assistant's are memories, or facts are learned."""
 
     messages: list[Mem0Message] = Field(max_length=1_000)
     infer: bool = Field(True, description="Whether to learn facts, in a space of learn.spaces.")

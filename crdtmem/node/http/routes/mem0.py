@@ -25,7 +25,7 @@ from aiohttp import web
 
 from crdtmem.api.facts import Facts, Remembered, missing
 from crdtmem.api.facts.fact import Fact
-from crdtmem.api.facts.messages import ASSISTANT, USER, Message, dated, sent_at, time_us
+from crdtmem.api.facts.messages import ASSISTANT, USER, Message, dated, time_us
 from crdtmem.api.facts.other_layout import note_on_other_layout
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.facts.spread import SpreadFacts
@@ -76,6 +76,10 @@ _EVENTS: Final = {"add": "ADD", "update": "UPDATE", "delete": "DELETE", "noop": 
 _HISTORY: Final = 1_000
 _MINUTE_US: Final = 60_000_000
 _MOST_ENTITIES: Final = 10_000
+_PREFIXES: Final = {USER: "", ASSISTANT: "The assistant said: "}
+"""The roles whose messages are stored. The text names the speaker, as it alone reaches prompts."""
+
+_UNSPOKEN: Final = frozenset({"system", "developer", "tool", "function"})
 _TYPES: Final = {name.removesuffix("_id"): scope for name, scope in SCOPE_NAMES.items()}
 """The scope of facts for each type of entity."""
 
@@ -357,7 +361,7 @@ async def _history(exchange: HttpExchange) -> web.StreamResponse:
 
 
 async def _add(exchange: HttpExchange) -> web.StreamResponse:
-    """Learn from the messages, or else store each as a memory, except the ``system``'s."""
+    """Learn from the messages, or else store those of the user and the assistant as memories."""
     body: AddMemories = await exchange.body()
     scopes, where = scoped(body.conditions())
     if where:
@@ -373,18 +377,15 @@ async def _add(exchange: HttpExchange) -> web.StreamResponse:
     said: dict[str, Any] = {"metadata": metadata, "tags": body.categories}
     if body.timestamp is not None:
         said["valid_at"] = moment_of(body.timestamp)
-    messages = [
-        Message(one.role, one.text, "", at_us or time_us(said.get("valid_at")), offset_minutes)
-        for one in body.messages
-        for at_us, offset_minutes in [sent_at(one)]
-    ]
+    given = [one.as_message() for one in body.messages]
+    messages = [one._replace(at_us=one.at_us or time_us(said.get("valid_at"))) for one in given]
     for message in messages:
-        if message.role != "system":
+        if message.role in _PREFIXES:
             check_length(message)
     node = exchange.face.node
     is_learned = space_in_host(exchange) in node.learners.spaces
     if body.infer and is_learned and node.settings.learn.spread == _is_spread(exchange):
-        return await _infer(exchange, messages, scopes, said)
+        return exchange.reply(await _infer(exchange, messages, scopes, said) | _role_note(messages))
 
     async def add(message: Message, writer: Session) -> Remembered:
         facts = writer.space(*_space_of_user(exchange, user)).facts.of(**scopes)
@@ -392,16 +393,26 @@ async def _add(exchange: HttpExchange) -> web.StreamResponse:
         return added
 
     session, rows = Session(RequestBackend(exchange), exchange.write_options()), []
-    for message in [one for one in messages if one.role != "system" and one.text.strip()]:
+    for spoken in [one for one in messages if one.role in _PREFIXES and one.text.strip()]:
+        message = spoken._replace(text=_PREFIXES[spoken.role] + spoken.text)
         if done := await unless_erased(session, message.at_us, partial(add, message)):
             identity = _shown_id(exchange, user, done.id)
             rows.append({"id": identity, "memory": message.text, "event": _EVENTS[done.action]})
-    return exchange.reply({"results": rows})
+    return exchange.reply({"results": rows, **_role_note(messages)})
+
+
+def _role_note(messages: list[Message]) -> dict[str, str]:
+    """Return the ``note`` of an answer to ``add``, if a message was skipped for an unknown role."""
+    for message in messages:
+        if message.role not in _PREFIXES and message.role not in _UNSPOKEN:
+            role = f"{message.role!r:.40}"
+            return {"note": f"messages with the role {role} are skipped: use user or assistant"}
+    return {}
 
 
 async def _infer(
     exchange: HttpExchange, messages: list[Message], scopes: dict[str, str], said: dict[str, Any]
-) -> web.StreamResponse:
+) -> dict[str, Any]:
     """Store the messages as turns, and return the facts that are learned within the time-out."""
     backend, space, options = (
         RequestBackend(exchange),
@@ -412,7 +423,7 @@ async def _infer(
     drawn = int.from_bytes(options.operation_id) if options.operation_id else backend.draw_number()
     session, tasks = Session(backend, replace(options, operation_id=None)), []
     for at, message in enumerate(messages):
-        if message.role in (USER, ASSISTANT) and (parts := [*parts_of(message, drawn + at)]):
+        if message.role in _PREFIXES and (parts := [*parts_of(message, drawn + at)]):
             store = partial(
                 store_turns, space=space, scopes=scopes, parts=parts, learn=True, **said
             )
@@ -430,7 +441,7 @@ async def _infer(
             if fact := await facts_of(exchange, space).get(identity):
                 shown = _shown_id(exchange, fact.user, identity)
                 rows.append({"id": shown, "memory": str(fact), "event": "ADD"})
-    return exchange.reply({"results": rows, "status": status})
+    return {"results": rows, "status": status}
 
 
 async def _update(exchange: HttpExchange) -> web.StreamResponse:

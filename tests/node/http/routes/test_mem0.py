@@ -383,6 +383,39 @@ def test_add_stores_no_message_that_is_too_long_or_older_than_an_erasure(
         run(tmp_path, scene, learn__url=model.url, learn__model="scripted", learn__spaces="mem0")
 
 
+@pytest.mark.parametrize("infer", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_add_stores_only_the_words_of_user_and_assistant(tmp_path: Path, infer: bool) -> None:
+    result = {"type": "tool_result", "text": "I have a worm.", "content": "I have a worm."}
+    unspoken = [(role, "I have a virus.") for role in ("system", "developer", "tool", "function")]
+    said = [
+        *unspoken,
+        ("user", [result]),
+        ("user", [result, {"type": "text", "text": "I have a cat."}]),
+        ("Human", "I have a dog."),
+        ("assistant", "I have a dog."),
+    ]
+
+    async def scene(served: Served) -> None:
+        async def add(pairs: Any) -> Any:
+            messages = [{"role": role, "content": content} for role, content in pairs]
+            body = {"messages": messages, "user_id": "ada", "infer": infer}
+            return await served.good("POST", "/mem0/v3/memories/add/", body)
+
+        assert "note" not in await add(said)
+        assert (
+            "'observation' are skipped" in (await add([("observation", "I have a bug.")]))["note"]
+        )
+        assert await _listed(served, "/mem0", {"user_id": "ada"}) == (
+            {"The user has a cat.", "The user has a dog."}
+            if infer
+            else {"I have a cat.", "I have a dog.", "The assistant said: I have a dog."}
+        )
+
+    with ScriptedModel() as model:
+        learn = {"learn__url": model.url, "learn__model": "scripted", "learn__spaces": "mem0"}
+        run(tmp_path, scene, **learn if infer else {})
+
+
 async def _add_for_two_users(served: Served, host: str) -> None:
     for user, text, doc in [
         ("ada", "ada draft", "draft"), ("ada", "ada intake", "intake"),
