@@ -17,6 +17,7 @@ RULES_HEADING: Final = (
 )
 
 _MORE: Final = "The team has more findings than fit here."
+_MORE_RULES: Final = "The team has more findings than fit here, including standing rules."
 _LACKS_HANDOVER: Final = (
     "Some of what the colleague who handed this work over knew has not arrived here yet, "
     "so findings may be missing or out of date."
@@ -26,7 +27,8 @@ _MOST_REGIONS: Final = 5
 
 def paragraph_of(found: TeamPrompt, *, lacks_handover: bool = False) -> str:
     """Return the text that a model gets; it is empty if there is nothing to say."""
-    notes = _MORE * bool(found.skipped), _silence(found.silent_ms), _LACKS_HANDOVER * lacks_handover
+    more = _MORE_RULES if found.standing_left_out else _MORE * bool(found.skipped)
+    notes = more, _silence(found.silent_ms), _LACKS_HANDOVER * lacks_handover
     lines = [*filter(None, (found.text, *notes))]
     heading = RULES_HEADING if f"\n{STANDING_RULE}" in f"\n{found.text}" else TEAM_HEADING
     return "\n".join([heading, *lines]) if lines else ""

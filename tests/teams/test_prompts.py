@@ -173,3 +173,13 @@ def test_cached_topic_loses_an_erased_finding_and_an_erased_name(scouts):
     assert re.search(r"(?s)eve.*secret", scouts.told().text)
     scouts.regions.sync("eu").erase("eve", reason="asked", replace=["eve"])
     assert re.findall("eve|secret|open", scouts.told().text) == ["open"]
+
+
+def test_paragraph_says_that_standing_rules_did_not_fit(scouts):
+    scouts.facts.add("Never spend over 500 euros.", kind="always")
+    assert "standing rules." not in scouts.agent("a").before("Hi").text.splitlines()[-1]
+    for number in range(12):
+        scouts.facts.add(f"Never book vessel {number}, {'whatever it costs, ' * 30}", kind="always")
+    memories = scouts.agent("a").before("Hello")
+    assert memories.standing_left_out
+    assert memories.text.endswith("including standing rules.")

@@ -44,7 +44,7 @@ from crdtmem.api.facts.lines import (
 from crdtmem.api.facts.outdated_turns import BY_EVIDENCE, changes_of
 from crdtmem.api.facts.quoting import quoted_name, quoted_text
 from crdtmem.api.facts.repetitions import same_groups
-from crdtmem.api.facts.sections import Form, place_of, text_of
+from crdtmem.api.facts.sections import Form, place_of, text_of, with_note
 from crdtmem.api.facts.tokens import about_tokens, quarters_in, tokens_of
 from crdtmem.api.facts.trusted_answers import trusted_answers
 from crdtmem.api.taken_back import without_undone
@@ -145,7 +145,10 @@ class Assembled:
     degraded: str = ""
     """Why the text may lack answers: see ``Recalled.degraded``."""
     standing_left_out: int = 0
-    """The number of facts of the kind ``always`` that the text of ``Facts.prompt`` lacks."""
+    """The number of facts of the kind ``always`` that the text of ``Facts.prompt`` lacks.
+
+    The last line of the text then tells the model that some are missing.
+    """
 
     def __str__(self) -> str:
         return self.text
@@ -200,12 +203,13 @@ def assembled_from(
 ) -> Assembled:
     """Do as ``assembled`` for some facts in place of the hits, with checked arguments.
 
-    A ``form`` with sections has no events, and its labels come on top of the budget. A marked fact
-    that has ended by ``now_us`` stands among the other facts.
+    A ``form`` with sections has no events. Its labels and its note come on top of the budget. A
+    marked fact that has ended by ``now_us`` stands among the other facts.
     """
     recent = _recent_event_lines(events, budget_tokens // 2, count)
     # Each turn follows its fact, and so finds that line.
-    grouped = facts if form else [facts[at] for one in turn_groups(facts).values() for at in one]
+    groups = None if form.has_sections else turn_groups(facts).values()
+    grouped = facts if groups is None else [facts[at] for one in groups for at in one]
     hits = {fact.id: fact for fact in grouped}
     holders = holders_among(hits)
     order = _in_order_of_lines(hits, holders)
@@ -388,7 +392,7 @@ class _Draft:
         now_us: int,
     ) -> None:
         self._form, self._now_us = form, now_us
-        self._wording: Wording = BRIEF if form else FULL
+        self._wording: Wording = BRIEF if form.has_sections else FULL
         self._order = order
         self._groups = groups
         self._recent = recent
@@ -407,13 +411,15 @@ class _Draft:
     def lines(self) -> list[Line]:
         """Return the lines in their order."""
         lines = [self._lines[name] for name in self._order if name in self._lines]
-        return sorted(lines, key=lambda one: place_of(one, self._now_us)) if self._form else lines
+        if self._form.has_sections:
+            lines.sort(key=lambda one: place_of(one, self._now_us))
+        return lines
 
     def text(self, lines: Sequence[Line]) -> str:
         """Return the text of ``lines``, and of the events."""
-        if self._form:
+        if self._form.has_sections:
             return text_of(lines, self._form, self._now_us)
-        return "\n".join([*[line.text for line in lines], *self._recent])
+        return with_note([*[line.text for line in lines], *self._recent], self._form)
 
     def has(self, name: str) -> bool:
         """Return whether a fact has a line, or is quoted whole."""
@@ -444,7 +450,8 @@ class _Draft:
                 self.quoted.add(fact.id)
 
     def _quote(self, fact: Fact) -> bool:
-        return (not self._form and self._quote_as_turn(fact)) or self._quote_as_rival(fact)
+        is_plain = not self._form.has_sections
+        return (is_plain and self._quote_as_turn(fact)) or self._quote_as_rival(fact)
 
     def _quote_as_turn(self, turn: Fact) -> bool:
         """Quote a turn in the line of a fact that was learned from it; return whether it fits."""

@@ -10,7 +10,7 @@ the time. So the audit words it again from the event of an answer.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from enum import IntEnum
 from typing import Final
 
@@ -24,9 +24,12 @@ STANDING: Final = "Standing facts:"
 FACTS: Final = "Possibly relevant facts:"
 TURNS: Final = "Earlier messages:"
 INCOMPLETE: Final = "This list is incomplete: more memories match than fit. Searches find them."
+LACKS_STANDING: Final = "This list is incomplete: it omits even standing facts. Searches find them."
+PLAIN_LACKS_STANDING: Final = "More standing facts do not fit."
 
 LABEL_TOKENS: Final = about_tokens(f"{STANDING}\n{FACTS}\n{TURNS}\n")
-INCOMPLETE_TOKENS: Final = about_tokens(f"{INCOMPLETE}\n")
+NOTE_TOKENS: Final = max(about_tokens(f"{note}\n") for note in (INCOMPLETE, LACKS_STANDING))
+PLAIN_NOTE_TOKENS: Final = about_tokens(f"{PLAIN_LACKS_STANDING}\n")
 LEAST_BUDGET_TOKENS: Final = 150
 """A smaller budget has no room for labels, and gets the plain list of ``Facts.assemble``."""
 
@@ -38,13 +41,37 @@ class Form(IntEnum):
     SECTIONS = 1
     INCOMPLETE = 2
     """Sections, with the note that matching facts did not fit."""
+    LACKS_STANDING = 3
+    """Sections, with the note that standing facts did not fit."""
+    PLAIN_LACKS_STANDING = 4
+    """The plain list, with a shorter note that standing facts did not fit."""
+
+    @property
+    def has_sections(self) -> bool:
+        """Whether the lines stand below labels."""
+        return self not in (Form.PLAIN, Form.PLAIN_LACKS_STANDING)
+
+
+_NOTES: Final = {
+    Form.INCOMPLETE: INCOMPLETE,
+    Form.LACKS_STANDING: LACKS_STANDING,
+    Form.PLAIN_LACKS_STANDING: PLAIN_LACKS_STANDING,
+}
 
 
 def form_of(text: object) -> Form:
     """Return the form of a prompt's text, whichever version has built it."""
-    if not (isinstance(text, str) and text.startswith((STANDING, FACTS, TURNS))):
+    if not isinstance(text, str):
         return Form.PLAIN
-    return Form.INCOMPLETE if f"\n{INCOMPLETE}" in text else Form.SECTIONS
+    last = text.rpartition("\n")[2]
+    without_note = Form.SECTIONS if text.startswith((STANDING, FACTS, TURNS)) else Form.PLAIN
+    return next((form for form, note in _NOTES.items() if note == last), without_note)
+
+
+def with_note(lines: Sequence[str], form: Form) -> str:
+    """Return the text of some lines, followed by the note of a form if it has one."""
+    has_note = form in _NOTES and (lines or form is not Form.INCOMPLETE)
+    return "\n".join([*lines, _NOTES[form]] if has_note else lines)
 
 
 def place_of(line: Line, now_us: int) -> tuple[int, ...]:
@@ -61,4 +88,4 @@ def text_of(lines: Iterable[Line], form: Form, now_us: int) -> str:
     for line in lines:
         sections[place_of(line, now_us)[0]].append(line.text)
     shown = [text for section in sections if len(section) > 1 for text in section]
-    return "\n".join([*shown, INCOMPLETE] if shown and form is Form.INCOMPLETE else shown)
+    return with_note(shown, form)

@@ -6,13 +6,15 @@ facts. A turn that is on no list stays out even if there is room. A candidate is
 text may fit.
 
 Invariants: ``chosen`` is a pure function. Every candidate is in exactly one of ``facts``,
-``quoted`` and ``left_out``. No replaced fact is chosen without a replacement that exists.
+``quoted`` and ``left_out``. No replaced fact is chosen without a replacement that exists. A text
+that lacks a standing fact says so, unless the whole budget is too small for that note.
 """
 
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 from itertools import chain, zip_longest
 from typing import Final
 
@@ -40,9 +42,10 @@ from crdtmem.api.facts.prompts.phrases import has_cue, topic_words
 from crdtmem.api.facts.prompts.relevance import Searched
 from crdtmem.api.facts.repetitions import same_groups
 from crdtmem.api.facts.sections import (
-    INCOMPLETE_TOKENS,
     LABEL_TOKENS,
     LEAST_BUDGET_TOKENS,
+    NOTE_TOKENS,
+    PLAIN_NOTE_TOKENS,
     Form,
 )
 from crdtmem.api.facts.shared_fact import once_per_fact, own_copy
@@ -86,16 +89,31 @@ def _fit_into_half(facts: Iterable[Fact], budget_tokens: int) -> bool:
 
 def chosen(found: Candidates, budget_tokens: int) -> Assembled:
     """Return the prompt for some candidates. A best hit that finds no room is cut."""
-    selection = _filled(found, budget_tokens)
+    selection = _with_best_hit(found, budget_tokens, note_first=False)
+    prompt = selection.prompt()
+    if prompt.standing_left_out and not selection.has_room_for_note:
+        return _with_best_hit(found, budget_tokens, note_first=True).prompt()
+    return prompt
+
+
+def _with_best_hit(found: Candidates, budget_tokens: int, *, note_first: bool) -> _Selection:
+    selection = _filled(found, budget_tokens, note_first)
     best = selection.best_hit()
     if best is not None and best.kind != ALWAYS and selection.lacks_room_for(best):
-        selection = _filled(found, budget_tokens, too_long=best)
-    return selection.prompt()
+        return _filled(found, budget_tokens, note_first, too_long=best)
+    return selection
 
 
-def _filled(found: Candidates, budget_tokens: int, too_long: Fact | None = None) -> _Selection:
-    """Return a selection in which the hit ``too_long`` is cut to the share of the best hits."""
+def _filled(
+    found: Candidates, budget_tokens: int, note_first: bool, too_long: Fact | None = None
+) -> _Selection:
+    """Return a selection in which the hit ``too_long`` is cut to the share of the best hits.
+
+    With ``note_first``, the note on lacking facts gets its room before any fact does.
+    """
     selection = _Selection(found, budget_tokens)
+    if note_first:
+        selection.keep_room_for_note()
     standing = selection.standing
 
     # So many marks that they exceed half of the budget are partly wrong, and get less room.
@@ -127,7 +145,8 @@ def _fill_searched(selection: _Selection, lists: Searched) -> None:
     turns = [*lists.entries, *lists.turns, *lists.possible_answers, *lists.related_statements]
     best = selection.read(lists.hits[:_BEST_HITS])
     selection.fill([one.id for one in best if _is_relevant(one, turns)], _OF_BEST_HITS)
-    selection.keep_room_for_note()
+    if selection.has_sections:
+        selection.keep_room_for_note()
     selection.fill(lists.matching)
     selection.fill(lists.entries, _OF_ENTRIES)
     selection.fill([*lists.facts[:_BEST_FACTS], *lists.hit_facts[:_BEST_HITS]])
@@ -215,9 +234,10 @@ class _Selection:
 
     def __init__(self, found: Candidates, budget_tokens: int) -> None:
         self._found = found
-        self._form = Form.SECTIONS if budget_tokens >= LEAST_BUDGET_TOKENS else Form.PLAIN
-        self._line_of = (BRIEF if self._form else FULL).whole
-        self._budget = budget_tokens - (LABEL_TOKENS if self._form else 0)
+        self.has_sections = budget_tokens >= LEAST_BUDGET_TOKENS
+        self._form = Form.SECTIONS if self.has_sections else Form.PLAIN
+        self._line_of = (BRIEF if self.has_sections else FULL).whole
+        self._budget = budget_tokens - (LABEL_TOKENS if self.has_sections else 0)
         """The tokens for lines."""
         self._ranks = {name: at for at, name in enumerate(found.ids())}
         self._read: dict[str, Fact | None] = {}
@@ -229,7 +249,7 @@ class _Selection:
         self._texts: dict[Hashable, Fact] = {}
         self._sizes: dict[str, int] = {}
         self._uncut: dict[str, Fact] = {}
-        self._has_room_for_note = False
+        self.has_room_for_note = False
         self.tokens = 0
         marked = [one for one in self.read(found.marked) if one.kind == ALWAYS]
         self.standing = _by_urgency(filter(self.holds, marked))
@@ -314,15 +334,16 @@ class _Selection:
 
     def keep_room_for_note(self) -> None:
         """Set the tokens aside that the note on lacking facts takes, if they are left."""
-        self._has_room_for_note = (
-            bool(self._form) and self.tokens + INCOMPLETE_TOKENS <= self._budget
-        )
-        self._budget -= INCOMPLETE_TOKENS * self._has_room_for_note
+        tokens = NOTE_TOKENS if self.has_sections else PLAIN_NOTE_TOKENS
+        if not self.has_room_for_note and self.tokens + tokens <= self._budget:
+            self.has_room_for_note = True
+            self._budget -= tokens
 
     def note_lacking(self, ids: Sequence[str]) -> None:
         """Let the text say so if some facts did not fit."""
         lacking = (name for name in ids if name not in self._said)
-        if self._has_room_for_note and any(map(self._lacks_only_room, lacking)):
+        has_room = self.has_sections and self.has_room_for_note
+        if has_room and any(map(self._lacks_only_room, lacking)):
             self._form = Form.INCOMPLETE
 
     def _lacks_only_room(self, name: str) -> bool:
@@ -431,12 +452,17 @@ class _Selection:
             best = self.standing[:1] or [*filter(None, [self.best_hit()])]
             facts = [one for one in best if self.holds(one) and not self._needless(one)]
         notes = Recalled([], found.context, 0, "", found.degraded)
-        prompt = assembled_from(facts, notes, self._budget, form=self._form, now_us=found.now_us)
+        worded = partial(assembled_from, facts, notes, self._budget, now_us=found.now_us)
+        prompt = worded(form=self._form)
         offered = {one.id for one in facts}
         left_out = [*prompt.left_out, *self._others(offered)]
         lacking = {one.id for one in left_out if one.reason == BUDGET}
         searched = [one for one in facts if one.kind == ALWAYS and one.id not in self._marked]
         unread = max(found.unread_marked - len(searched), 0)
+        standing_left_out = len([one for one in self.standing if one.id in lacking]) + unread
+        if standing_left_out and self.has_room_for_note:
+            form = Form.LACKS_STANDING if self.has_sections else Form.PLAIN_LACKS_STANDING
+            prompt = worded(form=form)
         return replace(
             prompt,
             facts=self._own(prompt.facts),
@@ -444,7 +470,7 @@ class _Selection:
             left_out=left_out,
             cut=prompt.cut or not offered.isdisjoint(self._uncut),
             skipped=len(lacking),
-            standing_left_out=len([one for one in self.standing if one.id in lacking]) + unread,
+            standing_left_out=standing_left_out,
         )
 
     def _own(self, facts: Iterable[Fact]) -> list[Fact]:

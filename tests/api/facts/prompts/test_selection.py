@@ -9,6 +9,7 @@ from crdtmem.api.facts import orphans, sections
 from crdtmem.api.facts.prompt import reworded
 from crdtmem.api.facts.prompts import requests
 from crdtmem.api.facts.prompts.phrases import has_cue
+from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.api.streams.prompts import rebuilt_prompt
 from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.turns import ASSISTANT_TURN, LEARNED, USER_TURN
@@ -49,7 +50,9 @@ def prompt_of(memory, messages, budget=200, conversation="today"):
     prompt = alice(memory).prompt(messages, conversation=conversation, budget_tokens=budget)
     ids = [one.id for one in (*prompt.facts, *prompt.quoted, *prompt.left_out)]
     assert len(ids) == len({*ids})
-    assert prompt.tokens <= budget
+    assert prompt.tokens == about_tokens(prompt.text) <= budget
+    notes = sections.LACKS_STANDING, sections.PLAIN_LACKS_STANDING
+    assert prompt.text.endswith(notes) == bool(prompt.standing_left_out)
     assert (
         reworded([*prompt.facts, *prompt.quoted], [], sections.form_of(prompt.text), now_us())
         == prompt.text
@@ -85,6 +88,22 @@ def test_flood_of_marks_is_reported_and_spares_higher_trust(memory, monkeypatch,
     assert prompt.text.startswith("Standing facts:\n- Refunds need approval.")
     assert FLYER in prompt.text
     assert prompt.standing_left_out == 21 - sum(one.kind == "always" for one in prompt.facts) > 0
+
+
+@pytest.mark.parametrize("budget", [9, 30, 60, 149, 150, 200, 400])
+def test_prompt_says_within_its_budget_that_standing_facts_did_not_fit(memory, budget):
+    for number in range(100, 140):
+        alice(memory).add(f"The user is allergic to the additive E{number}.", kind="always")
+    prompt = prompt_of(memory, "Order me a cake without an additive.", budget)
+    assert prompt.standing_left_out == 40 - len(prompt.facts) > 0
+    assert "standing facts" in prompt.text.splitlines()[-1]
+    assert len(prompt.facts) >= budget // 40
+
+
+def test_note_takes_no_room_from_standing_facts_that_just_fit(memory):
+    alice(memory).add(ALLERGY, kind="always")
+    whole = prompt_of(memory, HOTEL, 100)
+    assert prompt_of(memory, HOTEL, whole.tokens + 1).text == whole.text
 
 
 def test_all_facts_are_present_while_they_fit_half_of_the_budget(memory):
