@@ -90,6 +90,7 @@ class Memories:
     ) -> list[Any]:
         """Return a copy of the messages that has the memories at their ``place``.
 
+        Without a ``place`` they extend the system prompt, as a provider may store the messages.
         Send the copy to the model, and keep the original as the history. A dict or a pair of role
         and content is extended; beside a user's message of any other type the memories are a dict
         of their own. A system message is always extended, since some models accept only one.

@@ -104,7 +104,7 @@ Chat = Callable[[str, AgentMemory | None], object]
 """Asks all ``QUESTIONS`` of Alice in one conversation, at a provider's URL."""
 
 
-def billed(chat: Chat, *, remembers: bool = True, place: Any = "message") -> CachingProvider:
+def billed(chat: Chat, *, remembers: bool = True, place: Any = None) -> CachingProvider:
     """Return the provider after a conversation with or without a memory."""
     with CachingProvider() as provider, AgentMemory("memory:", place=place) as memory:
         memory.of("alice").remember("The user is allergic to peanuts.", kind="always")

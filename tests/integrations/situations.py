@@ -54,10 +54,8 @@ SITUATIONS = {
 """The runs of one conversation of Alice, and all that is stored afterwards."""
 
 
-def check_situation(
-    name: str, play: Callable[[AgentMemory, Run], Any], kept: list[str] | None = None
-) -> None:
-    """Play a row. ``play`` returns the model's requests; ``kept`` overrides the row's result."""
+def check_situation(name: str, play: Callable[[AgentMemory, Run], Any]) -> None:
+    """Play a row. ``play`` returns the model's requests."""
     runs, expected = SITUATIONS[name]
     extractor = ModelExtractor.using(lambda _, question: homes_and_pets(question), "rule")
     keep = (lambda _, text: redact(text)) if runs[0].event == "store filter" else None
@@ -69,7 +67,7 @@ def check_situation(
             with nullcontext() if expected else pytest.raises(Refused):
                 requests = play(memory, run)
             assert memory.wait_for_learning()
-        assert stored(shared) == (kept or expected)
+        assert stored(shared) == expected
         if len(runs) > 1:
             assert CLEAN in str(requests)
             assert "viper" not in str(requests)

@@ -64,7 +64,7 @@ def says(body: dict[str, Any]) -> tuple[list[dict[str, Any]], str]:
         if part["type"] == "tool_result":
             results.append(json.dumps(part["content"]).replace("\\n", " "))
         elif asked := [one for one in STEPS if part.get("text", "").endswith(one.text)]:
-            step, results = asked[0], []
+            step, results = max(asked, key=lambda one: len(one.text)), []
     if len(results) == len(step.calls):
         text = [{"type": "text", "text": step.answer}] * bool(step.answer)
         return text, "refusal" if CARD in step.text else "end_turn"
@@ -97,10 +97,10 @@ def check_ten_turns(chat: Chat, **options: Any) -> CachingProvider:
         AgentMemory(shared, extractor, timeout_ms=60_000, **options) as memory,
     ):
         chat(provider.url, memory, steps())
-        assert provider.refusals == []
-        assert stored(shared) == sorted(_KEPT)
+        assert not provider.refusals, provider.refusals
+        assert (found := stored(shared)) == sorted(_KEPT), set(found) ^ set(_KEPT)
     # Each call has all the thinking of its own turn, and no other.
     thinking = [count for step in STEPS for count in range(len(step.calls) + 1)]
-    assert [len(signatures_in(one)) for one in provider.asked] == thinking
+    assert (sent := [len(signatures_in(one)) for one in provider.asked]) == thinking, sent
     assert "The user lives in Oslo." in json.dumps(provider.asked[-1])
     return provider

@@ -10,7 +10,7 @@ from typing import Any
 
 from langchain.agents.middleware import AgentMiddleware, ModelRequest, ModelResponse
 from langchain_core.language_models import BaseChatModel
-from langchain_core.messages import BaseMessage, SystemMessage, ToolMessage
+from langchain_core.messages import ToolMessage
 from langchain_core.tools import StructuredTool
 from langgraph.config import get_config
 from langgraph.types import Command
@@ -21,7 +21,6 @@ from crdtmem import (
     Conversation,
     Extractor,
     InvalidValue,
-    Memories,
     ModelExtractor,
     Turn,
 )
@@ -37,7 +36,14 @@ from crdtmem.agent import (
     only_user,
     user_text,
 )
+from crdtmem.integrations.langchain.blocked_inputs import ablocked_ids, blocked_ids
 from crdtmem.integrations.langchain.model_call import ModelCall
+from crdtmem.integrations.langchain.requests import (
+    default_place,
+    marked_as_tools,
+    spoken,
+    with_memories,
+)
 from crdtmem.integrations.langchain.run import AsyncRun, BlockingRun, watched_runs
 from crdtmem.integrations.langchain.users import (
     ausers_of_last_input,
@@ -51,7 +57,7 @@ class CrdtMemory(AgentMiddleware):
     """Puts memories into each call of the model, stores the turns, and learns from them.
 
     ```python
-    memory = CrdtMemory("sqlite:///agents.db", model, place="message")
+    memory = CrdtMemory("sqlite:///agents.db", model)
     agent = create_agent(model, middleware=[memory])
     agent.invoke({"messages": "I moved to Oslo."}, {"configurable": {"user_id": "alice"}})
     ```
@@ -145,7 +151,7 @@ class CrdtMemory(AgentMiddleware):
             result = handler(request)
             if text := _result_text(result, call["id"]):
                 turn.note_tool_result(call["name"], call["args"], text)
-        return result
+        return marked_as_tools(result, request.state["messages"])
 
     async def awrap_tool_call(self, request: Any, handler: Callable[[Any], Awaitable[Any]]) -> Any:
         """Do the same as ``wrap_tool_call`` on an event loop."""
@@ -156,7 +162,7 @@ class CrdtMemory(AgentMiddleware):
             result = await handler(request)
             if text := _result_text(result, call["id"]):
                 await turn.anote_tool_result(call["name"], call["args"], text)
-        return result
+        return marked_as_tools(result, request.state["messages"])
 
     @contextmanager
     def _running_tool(self, turn: Turn, holders: frozenset[str]) -> Iterator[None]:
@@ -173,16 +179,18 @@ class CrdtMemory(AgentMiddleware):
             request = request.override(
                 tools=[one for one in request.tools if id(one) not in useless]
             )
-        memories = replace(turn.memories, place=self._place or turn.memories.place)
-        return _with_memories(request, memories, call) if memories.text else request
+        place = self._place or turn.memories.place or default_place(request)
+        return with_memories(request, replace(turn.memories, place=place), call)
 
     def wrap_model_call(
         self, request: ModelRequest, handler: Callable[[ModelRequest], ModelResponse]
     ) -> ModelResponse:
         """Call the model with the memories. The turn is stored when the run ends."""
-        spoken, state = _spoken(request), request.state["messages"]
-        run = BlockingRun.current(self.memory, self._conversation(), spoken, state)
-        run.turn.recall(spoken)
+        said, state = spoken(request.messages), request.state["messages"]
+        run = BlockingRun.current(self.memory, self._conversation(), said, state)
+        if run.follows_unanswered:
+            run.leave_out(blocked_ids())
+        run.turn.recall(said)
         with run.calling_model(call := ModelCall()):
             response = handler(self._prepared(request, run.turn, call))
         run.note_response(response)
@@ -192,9 +200,11 @@ class CrdtMemory(AgentMiddleware):
         self, request: ModelRequest, handler: Callable[[ModelRequest], Awaitable[ModelResponse]]
     ) -> ModelResponse:
         """Do the same as ``wrap_model_call`` on an event loop."""
-        spoken, state = _spoken(request), request.state["messages"]
-        run = AsyncRun.current(self.memory, self._conversation(), spoken, state)
-        await run.turn.arecall(spoken)
+        said, state = spoken(request.messages), request.state["messages"]
+        run = AsyncRun.current(self.memory, self._conversation(), said, state)
+        if run.follows_unanswered:
+            run.leave_out(await ablocked_ids())
+        await run.turn.arecall(said)
         with run.calling_model(call := ModelCall()):
             response = await handler(self._prepared(request, run.turn, call))
         await run.anote_response(response)
@@ -218,7 +228,7 @@ def _extractor_of(model: BaseChatModel) -> ModelExtractor:
         with tracing_context(enabled=False):
             answer = model.invoke(messages, {"callbacks": []}, **options)
         check_finish(
-            *map(answer.response_metadata.get, ("finish_reason", "stop_reason")),
+            *map(answer.response_metadata.get, ("finish_reason", "stop_reason", "stopReason")),
             answer.additional_kwargs.get("refusal") and "refusal",
         )
         return str(answer.text)
@@ -236,22 +246,3 @@ def _result_text(result: Any, call_id: str) -> str:
         if isinstance(one, ToolMessage) and one.tool_call_id == call_id and one.status != "error":
             return str(one.text)
     return ""
-
-
-def _spoken(request: ModelRequest) -> list[BaseMessage]:
-    """Return the messages without those that middleware adds in the user's name, as a summary."""
-    return [one for one in request.messages if "lc_source" not in one.additional_kwargs]
-
-
-def _with_memories(request: ModelRequest, memories: Memories, call: ModelCall) -> ModelRequest:
-    """Return a request with the memories at their place; the agent's state keeps its messages."""
-    messages = [*request.messages]
-    if (at := memories.index_in(messages)) is not None:
-        (beside,) = memories.added_to([{"role": "user", "content": messages[at].content}])
-        messages[at] = messages[at].model_copy(update={"content": beside["content"]})
-        messages[:at] = call.markable(messages[:at], memories.tagged)
-        return request.override(messages=messages)
-    if request.system_message is None and any(one.type == "system" for one in messages):
-        return request.override(messages=memories.added_to(messages))
-    (system,) = memories.added_to([request.system_message or SystemMessage("")])
-    return request.override(system_message=system)

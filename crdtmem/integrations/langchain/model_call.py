@@ -11,7 +11,15 @@ from typing import Any
 
 from langchain_core.callbacks import BaseCallbackHandler
 
-from crdtmem.agent import Message, as_sent, mark_in, openai_mark, user_texts, with_breakpoints
+from crdtmem.agent import (
+    Message,
+    as_sent,
+    mark_in,
+    openai_mark,
+    user_texts,
+    was_blocked,
+    with_breakpoints,
+)
 
 
 class ModelCall(BaseCallbackHandler):
@@ -21,6 +29,8 @@ class ModelCall(BaseCallbackHandler):
 
     def __init__(self) -> None:
         self.messages: list[Any] = []
+        self.is_blocked = False
+        """Whether a provider has blocked the last request, whatever middleware makes of that."""
         self._copies: list[tuple[Any, Any]] = []
         self._tagged = ""
 
@@ -45,6 +55,15 @@ class ModelCall(BaseCallbackHandler):
         for message, changed in zip(sent, marked, strict=True):
             if id(message) in own:
                 message.content = changed.content
+
+    def on_llm_end(self, response: Any, **_: Any) -> None:
+        """Note whether a provider has blocked a request with an answer."""
+        answers = [one for choices in response.generations for one in choices[:1]]
+        self.is_blocked = any(was_blocked([one, one.generation_info]) for one in answers)
+
+    def on_llm_error(self, error: BaseException, **_: Any) -> None:
+        """Note whether a provider has blocked a request with an error."""
+        self.is_blocked = was_blocked(error)
 
     def form_of(self, question: Message) -> list[Message]:
         """Return a question as the model has got it; nothing if a guard has removed it."""

@@ -19,8 +19,17 @@ from langgraph.config import get_config
 from langgraph.errors import GraphBubbleUp
 
 from crdtmem import AgentMemory, Conversation, Turn
-from crdtmem.agent import as_sent, is_broken_off, is_in_tool, sync_method, user_texts
+from crdtmem.agent import (
+    as_sent,
+    calling_user,
+    is_broken_off,
+    is_in_tool,
+    sync_method,
+    user_texts,
+    was_blocked,
+)
 from crdtmem.integrations.langchain.model_call import ModelCall
+from crdtmem.integrations.langchain.requests import spoken
 
 _log = logging.getLogger("crdtmem.agent")
 
@@ -41,24 +50,34 @@ class AsyncRun(BaseCallbackHandler):
         self._first_texts = {one.id: one.text for one in self._messages()}
         self._last_ids: set[str] = set()
         self._has_reached_model = False
+        self._is_blocked = False
+        """Whether a provider has blocked the last call of the model."""
         self._has_passed = True
         """False if only a guard can fail the run now: before the model, or after its answer."""
 
     @classmethod
     def current(
-        cls, memory: AgentMemory, chat: Conversation, spoken: list[Any], state: list[Any]
+        cls, memory: AgentMemory, chat: Conversation, said: list[Any], state: list[Any]
     ) -> AsyncRun:
         """Return the run that is calling a model; its first call begins the turn and the watch."""
         for known in watched_runs():
             if known.memory is memory:
                 return known
-        callers = get_config()["configurable"].get("checkpoint_ns", "").split("|")
-        is_users = not (is_in_tool() or any(one.startswith("tools:") for one in callers))
         loop = _running_loop()
-        run = cls(memory, chat.turn(spoken, is_users=is_users), loop, state)
+        run = cls(memory, chat.turn(said, is_users=not _is_called_by_tool(loop)), loop, state)
         if loop is not None:
             loop.manager.handlers = [*loop.manager.handlers, run]
         return run
+
+    @property
+    def follows_unanswered(self) -> bool:
+        """Whether the run may be about to take over the message of an earlier run."""
+        return not self._has_reached_model and len(self.turn.pending) > 1
+
+    def leave_out(self, blocked: set[str]) -> None:
+        """Give up the earlier messages that have some ids. The last message is judged again."""
+        *earlier, last = self.turn.pending
+        self.turn.pending = [*(one for one in earlier if one.id not in blocked), last]
 
     def _messages(self) -> Any:
         return self._state if self._loop is None else self._loop.channels["messages"].get()
@@ -77,12 +96,14 @@ class AsyncRun(BaseCallbackHandler):
             raise
         finally:
             callbacks.remove_handler(call)
+            self._is_blocked = call.is_blocked
         self._note_call(call)
 
     def _note_call(self, call: ModelCall) -> None:
-        if not self._has_reached_model:
+        if call.messages and not self._has_reached_model:
             self.turn.pending = [form for one in self.turn.pending for form in call.form_of(one)]
-        self._has_reached_model, self._has_passed = True, False
+            self._has_reached_model = True
+        self._has_passed = False
         self._last_ids = {one.id for one in self._messages()}
 
     async def anote_response(self, response: Any) -> None:
@@ -101,8 +122,12 @@ class AsyncRun(BaseCallbackHandler):
         final, answers = {one.id: one for one in messages}, self._answers(messages)
         ending = answers[-1].response_metadata if answers else {}
         reasons = ending.get("finish_reason"), ending.get("stop_reason")
+        is_guarded = not (self._has_reached_model or self._has_passed) and is_answered
+        if self._is_blocked or was_blocked(answers[-1:]) or is_guarded:
+            await self.turn.areject()
+            return
         if not self._has_reached_model or is_broken_off(*reasons):
-            self.turn.abandon("the model has not answered")
+            await self.turn.aabandon("the model has not answered")
             return
         questions = []
         for one in self.turn.pending:
@@ -119,7 +144,8 @@ class AsyncRun(BaseCallbackHandler):
                     "an answer is not stored: its run has ended before its last middleware"
                 )
             await self.turn.aaccept()
-            self.turn.abandon()
+            await self.turn.apause()  # Its checkpoint lets any process resume the run.
+            await self.turn.aabandon()
 
     def _answers(self, messages: list[Any]) -> list[Any]:
         return [one for one in messages if one.type == "ai" and one.id not in self._last_ids]
@@ -130,16 +156,16 @@ class AsyncRun(BaseCallbackHandler):
 
     async def on_chain_error(self, error: BaseException, **_: Any) -> None:
         """Store the user's message if the run can go on from a later message, as in a hand-off."""
-        last = self._messages()[-1:]
+        last = spoken(self._messages())[-1:]
         has_tools = any(one.type == "tool" or getattr(one, "tool_calls", None) for one in last)
         if not isinstance(error, Exception):
             await self._store_left_run()
         elif has_tools or isinstance(error, GraphBubbleUp):
             await self._store(self._messages(), is_answered=False)
-        elif not self._has_passed:
-            self.turn.reject()
+        elif self._is_blocked or not self._has_passed:
+            await self.turn.areject()
         else:
-            self.turn.abandon(f"its run has failed with {type(error).__name__}")
+            await self.turn.aabandon(f"its run has failed with {type(error).__name__}")
 
     async def _store_left_run(self) -> None:
         """Store all that has passed the guards of a run whose caller has left its stream.
@@ -165,6 +191,17 @@ def watched_runs() -> list[AsyncRun]:
     """Return the runs of the calling agent that have called a model, one for each memory."""
     handlers = loop.manager.handlers if (loop := _running_loop()) else ()
     return [one for one in handlers if isinstance(one, AsyncRun)]
+
+
+def _is_called_by_tool(loop: Any) -> bool:
+    """Return whether a tool of any agent has started the run.
+
+    A run with its own ``thread_id`` has its caller's namespace only in the metadata of its graph.
+    """
+    inherited = getattr(loop, "config", {}).get("metadata") or {}
+    own = get_config()["configurable"].get("checkpoint_ns", "")
+    callers = f"{inherited.get('langgraph_checkpoint_ns', '')}|{own}".split("|")
+    return bool(is_in_tool() or calling_user() or any(one.startswith("tools:") for one in callers))
 
 
 def _running_loop() -> Any:

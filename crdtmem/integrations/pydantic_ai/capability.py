@@ -10,14 +10,15 @@ from typing import Any
 
 from pydantic import TypeAdapter
 from pydantic_ai import DeferredToolRequests, FunctionToolset, RunContext, Tool
+from pydantic_ai._run_context import get_current_run_context
 from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering
 from pydantic_ai.direct import model_request
+from pydantic_ai.exceptions import AgentRunError, ModelRetry, UserError
 from pydantic_ai.messages import (
     BinaryContent,
     ModelRequest,
     ModelResponse,
     ToolReturn,
-    UserPromptPart,
 )
 from pydantic_ai.models import Model, ModelRequestContext, infer_model
 
@@ -40,9 +41,10 @@ from crdtmem.agent import (
     user_text,
     user_texts,
     users_in,
+    was_blocked,
     with_own_connections,
 )
-from crdtmem.integrations.pydantic_ai.requests import with_memories
+from crdtmem.integrations.pydantic_ai.requests import is_users, thinking_in_turn, with_memories
 
 _JSON: TypeAdapter[Any] = TypeAdapter(Any, config={"ser_json_bytes": "base64"})
 
@@ -51,7 +53,7 @@ class CrdtMemory(AbstractCapability[Any]):
     """Puts memories into each call of the model, stores the turns, and learns from them.
 
     ```python
-    memory = CrdtMemory("sqlite:///agents.db", model, place="message")
+    memory = CrdtMemory("sqlite:///agents.db", model)
     agent = Agent(model, capabilities=[memory])
     agent.run_sync("I moved to Oslo.", user_id="alice")
     ```
@@ -96,6 +98,11 @@ class CrdtMemory(AbstractCapability[Any]):
         self._turn: Turn | None = None
         self._said: list[Message] = []
         self._has_reached_model = False
+        self._is_blocked = False
+        """Whether a provider has blocked the last call of the model."""
+        self._failure: BaseException | None = None
+        """The last error of the model, or else of the run, unless a guard has raised it."""
+        self._guards_error: Exception | None = None
         self._unguarded: ModelRequestContext | None = None
         """The latest request, if no other capability can change it on its way to the model."""
 
@@ -115,7 +122,8 @@ class CrdtMemory(AbstractCapability[Any]):
             said = self._said = [*_said(ctx.messages, ctx.prompt)]
             if unanswered(said) and (name := (ctx.metadata or {}).get("message_id")):
                 said[-1] = said[-1]._replace(id=str(name))
-            self._turn = self._conversation(ctx).turn(said, is_users=self._is_users)
+            chat, resumes = self._conversation(ctx), not unanswered(said)
+            self._turn = chat.turn(said, is_users=self._is_users, resumes=resumes)
         return self._turn
 
     def _turn_for_tool(self, ctx: RunContext[Any]) -> Turn:
@@ -149,7 +157,7 @@ class CrdtMemory(AbstractCapability[Any]):
     async def for_run(self, ctx: RunContext[Any]) -> CrdtMemory:
         """Return the copy that keeps the memories of one run."""
         run = copy.copy(self)
-        run._is_users = not is_in_tool()
+        run._is_users = not (is_in_tool() or calling_user() or _is_nested(ctx))
         return run
 
     async def wrap_tool_execute(
@@ -166,26 +174,57 @@ class CrdtMemory(AbstractCapability[Any]):
                 await turn.anote_tool_result(call.tool_name, call.args_as_dict(), value)
         return result
 
-    async def wrap_output_process(self, ctx: Any, *, output: Any, handler: Any, **_: Any) -> Any:
+    async def wrap_output_process(
+        self, ctx: Any, *, output_context: Any, output: Any, handler: Any
+    ) -> Any:
         """Run an output function like a tool, since it may hand off to another agent."""
-        return await self.wrap_tool_execute(ctx, args=output, handler=handler)
+        try:
+            return await self.wrap_tool_execute(ctx, args=output, handler=handler)
+        except Exception as error:
+            if not output_context.has_function:
+                self._guards_error = error  # A validator has raised it.
+            raise
+
+    async def wrap_model_request(self, ctx: Any, *, request_context: Any, handler: Any) -> Any:
+        """Note the error of a guard that keeps the prompt from the model."""
+        try:
+            return await handler(request_context)
+        except (AgentRunError, ModelRetry, UserError):
+            raise
+        except Exception as error:
+            if not self._has_reached_model and self._failure is None:
+                self._turn_of(ctx)
+                self._guards_error = error
+            raise
+
+    async def on_model_request_error(self, ctx: Any, *, error: Exception, **_: Any) -> Any:
+        """Note a failure of the model, and whether a provider's filter has caused it."""
+        self._failure, self._is_blocked = error, was_blocked(error)
+        raise error
+
+    async def on_run_error(self, ctx: Any, *, error: BaseException) -> Any:
+        """Note a failure of the run itself. An error of an ``after_run`` does not pass here."""
+        self._failure = error
+        raise error
 
     async def prepare_model_request(
         self, ctx: RunContext[Any], request_context: ModelRequestContext
     ) -> ModelRequestContext:
         """Put the memories at their place, in this request but not in the history."""
-        memories = await self._turn_of(ctx).arecall()
+        turn, thinking = self._turn_of(ctx), thinking_in_turn(request_context.messages, ctx.prompt)
+        said = self._said if unanswered(self._said) else [*self._said, Message("tool", "")]
+        memories = await turn.arecall(said, thinking=thinking)
         if all(map(_leaves_requests, ctx.capabilities.values())):
             self._unguarded = request_context
-        return with_memories(
-            request_context, replace(memories, place=self._place or memories.place)
-        )
+        placed = replace(memories, place=self._place or memories.place)
+        return with_memories(request_context, placed, ctx.prompt)
 
     async def after_model_request(
         self, ctx: RunContext[Any], *, request_context: ModelRequestContext, response: ModelResponse
     ) -> ModelResponse:
         """Note the user's messages in the form that the model has accepted."""
         self._note_sent(ctx, request_context)
+        self._is_blocked = _is_block(response)
         return response
 
     def _note_sent(self, ctx: RunContext[Any], request: ModelRequestContext) -> None:
@@ -211,17 +250,43 @@ class CrdtMemory(AbstractCapability[Any]):
             result = await handler()
         except BaseException as error:
             if self._turn is not None:
-                if not isinstance(error, Exception):
-                    await self._store_prompt(ctx, self._turn)
-                self._turn.abandon(f"its run has ended by {type(error).__name__}")
+                await self._end_failed(ctx, self._turn, error)
             raise
         if self._turn is not None:
-            if not self._has_reached_model:
-                self._turn.pending = ()  # A guard has answered in place of the model.
+            await self._end(ctx, self._turn, result)
+        return result
+
+    async def _end_failed(self, ctx: RunContext[Any], turn: Turn, error: BaseException) -> None:
+        is_exception = isinstance(error, Exception)
+        is_guards = is_exception and (self._failure is None or error is self._guards_error)
+        if self._is_blocked or is_guards:
+            await turn.areject()
+            return
+        if not is_exception:
+            await self._store_prompt(ctx, turn)
+        await turn.aabandon(f"its run has ended by {type(error).__name__}")
+
+    async def _end(self, ctx: RunContext[Any], turn: Turn, result: Any) -> None:
+        if self._is_blocked or not (self._has_reached_model or self._failure):
+            await turn.areject()  # A provider or a guard has answered in place of the model.
+        elif not self._has_reached_model:
+            await turn.aabandon("its model has failed")
+        else:
+            if isinstance(result.output, DeferredToolRequests):
+                await turn.apause()
             # With an id, several adapters of one space store the answer once.
             name = (len(_adapters(ctx)) > 1 and ctx.run_id) or ""
-            await self._turn.afinish(Message("assistant", _answer(result), name))
-        return result
+            await turn.afinish(Message("assistant", _answer(result), name))
+
+
+def _is_block(response: ModelResponse) -> bool:
+    return was_blocked([response, response.provider_details])
+
+
+def _is_nested(ctx: RunContext[Any]) -> bool:
+    """Return whether a tool or a hook of any agent has started a run; no public name tells that."""
+    outer = get_current_run_context()
+    return bool((outer and outer.tool_name) or getattr(ctx, "_enclosing_runs", ()))
 
 
 def _user_of(ctx: RunContext[Any]) -> str:
@@ -250,14 +315,13 @@ def _answer(result: Any) -> str:
 
 
 def _said(messages: Iterable[Any], prompt: Any) -> Iterator[Message]:
-    """Yield the messages of the history. Content that comes with a tool's result is the tool's."""
+    """Yield the messages of the user and the answers."""
     for message in messages:
         if isinstance(message, ModelResponse):
             yield Message("assistant", message.text or "")
             continue
-        has_results = any(getattr(part, "tool_name", None) for part in message.parts)
         for part in message.parts:
-            if isinstance(part, UserPromptPart) and (part.content == prompt or not has_results):
+            if is_users(message, part, prompt):
                 items = [part.content] if isinstance(part.content, str) else part.content
                 texts = [getattr(one, "content", one) for one in items]
                 sent = part.timestamp

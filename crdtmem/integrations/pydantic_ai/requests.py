@@ -1,11 +1,14 @@
-"""Puts memories into a request of Pydantic AI, with cache points before them if it is cached."""
+"""Puts memories into a request of Pydantic AI, with cache points before them if it is cached.
+
+The request loses the thinking that Claude has bound to other memories, and would refuse.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from typing import Any
+from typing import Any, Final
 
 from pydantic_ai.messages import (
     CachePoint,
@@ -15,6 +18,7 @@ from pydantic_ai.messages import (
     ModelResponse,
     SystemPromptPart,
     TextPart,
+    ThinkingPart,
     ToolReturnPart,
     UserPromptPart,
 )
@@ -22,9 +26,12 @@ from pydantic_ai.models import ModelRequestContext
 from pydantic_ai.models.fallback import FallbackModel
 
 from crdtmem import Memories
+from crdtmem.agent import is_binding
 
 _Place = tuple[int, int]
 """The index of a message, and of one of its parts."""
+
+_STORING_SETTINGS: Final = "_previous_response_id", "_previous_message_id", "_conversation_id"
 
 
 @dataclass(kw_only=True)
@@ -34,13 +41,65 @@ class _MemoriesPart(  # type: ignore[call-arg, unused-ignore]
     """The recalled memories, which the framework shows to the model as data."""
 
 
-def with_memories(request: ModelRequestContext, memories: Memories) -> ModelRequestContext:
+def is_users(message: Any, part: Any, prompt: Any) -> bool:
+    """Return whether a part is the user's. Content beside a tool's result is the tool's."""
+    has_results = any(getattr(one, "tool_name", None) for one in message.parts)
+    return isinstance(part, UserPromptPart) and (part.content == prompt or not has_results)
+
+
+def thinking_in_turn(messages: list[Any], prompt: Any) -> int:
+    """Return the number of answers since the user's last message that have bound thinking."""
+    begin = max(_questions(messages, prompt), default=(0, 0))[0]
+    return sum(any(_is_bound(one, part) for part in one.parts) for one in messages[begin:])
+
+
+def _questions(messages: list[Any], prompt: Any) -> list[_Place]:
+    """Return the places of the user's messages."""
+    places = _places(messages, UserPromptPart)
+    own = [(at, n) for at, n in places if is_users(messages[at], messages[at].parts[n], prompt)]
+    return own or places[:1]
+
+
+def _is_bound(message: Any, part: Any) -> bool:
+    """Return whether a part is Claude's thinking. OpenAI and Gemini need their signatures back."""
+    if not (isinstance(part, ThinkingPart) and is_binding(part.signature)):
+        return False
+    name = f"{part.provider_name} {message.model_name}".lower()
+    return part.provider_name == "bedrock" or "anthropic" in name or "claude" in name
+
+
+def _without_thinking(messages: list[Any]) -> Iterator[Any]:
+    for message in messages:
+        parts = [one for one in message.parts if not _is_bound(message, one)]
+        if len(parts) == len(message.parts):
+            yield message
+        elif parts:
+            yield replace(message, parts=parts)
+
+
+def _stores_history(model: Any, given: Mapping[str, Any]) -> bool:
+    """Return whether a provider may keep a model's input as the history of later requests."""
+    if isinstance(model, FallbackModel):
+        return any(_stores_history(one, given) for one in model.models)
+    settings = {**(model.settings or {}), **given}
+    is_chained = any(one for name, one in settings.items() if name.endswith(_STORING_SETTINGS))
+    return is_chained or settings.get("openai_transport") == "websocket"
+
+
+def with_memories(
+    request: ModelRequestContext, memories: Memories, prompt: Any
+) -> ModelRequestContext:
     """Return a request with the memories at their place; the history keeps its messages."""
+    given = request.messages
+    begin = max(_questions(given, prompt), default=(0, 0))[0]
+    end = begin if memories.keeps_thinking else len(given)
+    request = replace(request, messages=[*_without_thinking(given[:end]), *given[end:]])
     messages = [*request.messages]
-    if not (memories.text and (asked := _places(messages, UserPromptPart))):
+    if not (memories.text and (asked := _questions(messages, prompt))):
         return request
-    if memories.place == "system":
-        return _with_system_text(request, memories.text, asked[0])
+    is_stored = _stores_history(request.model, request.model_settings or {})
+    if (memories.place or ("system" if is_stored else "message")) == "system":
+        return _with_system_text(request, memories.text, None if is_stored else asked[0])
     source = CapabilitySource("crdtmem", authority="none")
     _insert(messages, asked[-1], _MemoriesPart(content=memories.text, source=source))
     point, count = _cache_points(request, asked[-1])
@@ -52,9 +111,12 @@ def with_memories(request: ModelRequestContext, memories: Memories) -> ModelRequ
 
 
 def _with_system_text(
-    request: ModelRequestContext, text: str, first: _Place
+    request: ModelRequestContext, text: str, first: _Place | None
 ) -> ModelRequestContext:
-    """Extend the instructions or the system prompt, since some models accept only one of them."""
+    """Extend the instructions or the system prompt, since some models accept only one of them.
+
+    ``first`` is the place of the first message, or ``None`` if the request will omit the history.
+    """
     messages, given = [*request.messages], request.model_request_parameters
     if given.instruction_parts:
         *parts, last = given.instruction_parts
@@ -63,6 +125,9 @@ def _with_system_text(
             parts += [last, InstructionPart(content=text, dynamic=True)]
         else:
             parts.append(replace(last, content=f"{last.content}\n\n{text}"))
+        return replace(request, model_request_parameters=replace(given, instruction_parts=parts))
+    if first is None:
+        parts = [InstructionPart(content=text, dynamic=True)]
         return replace(request, model_request_parameters=replace(given, instruction_parts=parts))
     if standing := [one for one in _places(messages, SystemPromptPart) if one < first]:
         at, index = standing[-1]

@@ -122,7 +122,7 @@ def test_agent_learns_in_one_session_and_knows_it_in_the_next(shared, way):
         assert stored(shared) == ["All right.", "I moved to Oslo.", "The user lives in Oslo."]
         say(runner, "Where do I live?", "june", way=way)
         assert model.seen[-1].config.system_instruction.startswith("Be kind.")
-        assert "The user lives in Oslo." in model.seen[-1].config.system_instruction
+        assert "The user lives in Oslo." in model.seen[-1].contents[-1].parts[0].text
         assert "Oslo" not in session_of(runner, "june").model_dump_json()
         assert_answer_rests_on_oslo(shared, "june")
         say(runner, "Thanks.", "june", way=way)
@@ -207,7 +207,7 @@ def test_agent_after_a_transfer_gets_the_memories(shared):
     memory.memory.of("alice", agent="shop").remember("The user likes tea.")
     model = Scripted(replies=[calling("transfer_to_agent", agent_name="expert")])
     say(runner_of(Agent(name="clerk", model=model, sub_agents=[expert]), memory), "Tea for me?")
-    assert "likes tea" in expert.model.seen[-1].config.system_instruction
+    assert "likes tea" in expert.model.seen[-1].contents[0].parts[0].text
     assert stored(shared) == ["All right.", "Tea for me?", "The user likes tea."]
 
 
@@ -225,7 +225,7 @@ def test_message_that_a_callback_keeps_from_the_model_is_not_stored(shared):
 
     agent = Agent(name="clerk", model=Scripted(), before_model_callback=block)
     say(runner_of(agent, CrdtMemory(shared)), "I have a virus.")
-    assert stored(shared) == ["No."]
+    assert stored(shared) == []
 
 
 @pytest.mark.filterwarnings("ignore:Inheritance class AiohttpClientSession")

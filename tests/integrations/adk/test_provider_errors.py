@@ -8,7 +8,7 @@ import httpx
 from google import genai
 from google.adk.models import BaseLlm, FallbackModel, Gemini
 
-from crdtmem.integrations.adk import _extractor_of, _unstored
+from crdtmem.integrations.adk.extractor import _unstored, extractor_of
 from tests.support.provider_errors import check_errors
 
 
@@ -19,7 +19,7 @@ def test_extractor_tells_refusals_from_outages():
             base_url=url,
             client=genai.Client(api_key="k", http_options={"base_url": url}),
         )
-        return _extractor_of(model)
+        return extractor_of(model)
 
     content = {"role": "model", "parts": [{"text": '{"facts": []}'}]}
     answer = 200, {"candidates": [{"content": content, "finishReason": "STOP"}]}, {}
@@ -42,7 +42,7 @@ def test_extractor_avoids_the_interactions_api_which_stores_requests():
     options = {"base_url": "http://127.0.0.1", "httpx_async_client": transport}
     client = genai.Client(api_key="k", http_options=options)
     model = Gemini(model="gemini-m", client=client, use_interactions_api=True)
-    asyncio.run(_extractor_of(model)(["I have a cat"]))
+    asyncio.run(extractor_of(model)(["I have a cat"]))
     assert [one.rpartition(":")[2] for one in paths] == ["generateContent"]
     assert model.use_interactions_api
 

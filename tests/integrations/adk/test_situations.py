@@ -101,9 +101,7 @@ async def play(order, sessions, memory, run):
 @pytest.mark.parametrize("name", SITUATIONS)
 def test_memory_holds_only_the_outcome(name, order):
     sessions = InMemorySessionService()
-    # The plugin stores the user's message as soon as the model has accepted it.
-    kept = ["Hi"] if name == "output guard" else None
-    check_situation(name, lambda *given: asyncio.run(play(order, sessions, *given)), kept)
+    check_situation(name, lambda *given: asyncio.run(play(order, sessions, *given)))
 
 
 def work(memories, user, route, call, **options):

@@ -102,12 +102,12 @@ def test_agent_learns_in_one_thread_and_knows_it_in_the_next(shared, way):
         assert "".join(one.text for one in shown if one.type != "tool") == "All right."
         assert stored(shared) == ["All right.", "I moved to Oslo.", "The user lives in Oslo."]
         WAYS[way](agent, {"messages": "Where do I live?"}, config("june"))
-        system = model.seen[-1][0].text
-        assert system.startswith("Be kind.\n\n")
-        assert "The user lives in Oslo." in system
+        system, question = model.seen[-1]
+        assert system.text == "Be kind."
+        assert "The user lives in Oslo." in question.text
         assert "Oslo" not in str(agent.get_state(config("june")).values)
         WAYS[way](agent, {"messages": "Where do I live?"}, config("july", "bob"))
-        assert model.seen[-1][0].text == "Be kind."
+        assert [one.text for one in model.seen[-1]] == ["Be kind.", "Where do I live?"]
 
 
 @pytest.mark.parametrize("way", WAYS)
@@ -130,7 +130,10 @@ def test_user_comes_from_the_context_and_is_required(shared):
     blocks = SystemMessage([{"type": "text", "text": "Be kind.", "cache_control": {}}])
     model = Scripted()
     agent = create_agent(
-        model, system_prompt=blocks, middleware=[CrdtMemory(shared)], context_schema=Context
+        model,
+        system_prompt=blocks,
+        middleware=[CrdtMemory(shared, place="system")],
+        context_schema=Context,
     )
     for text in ("I like tea.", "What do I like?"):
         agent.invoke({"messages": text}, context=Context(17))

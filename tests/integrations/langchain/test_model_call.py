@@ -112,3 +112,13 @@ def test_fallback_gets_no_breakpoint_of_the_failed_provider_and_the_state_gets_n
 def test_memories_extend_a_system_message_of_the_history():
     given = partial(chat, MODELS["completions"], history=[("system", "Be brief.")], system=None)
     assert system_messages(billed(given, place="system")) == {1}
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"use_previous_response_id": True}, {"model_kwargs": {"conversation": "conv_1"}}],
+    ids=["previous response", "conversation"],
+)
+def test_memories_stay_out_of_the_messages_if_the_provider_stores_them(options):
+    provider = billed(partial(chat, partial(gpt, use_responses_api=True, **options)))
+    assert not [one for one in provider.asked if "<memories>" in str(one)]

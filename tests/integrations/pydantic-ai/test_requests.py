@@ -79,3 +79,13 @@ def test_history_gets_no_cache_point_unless_it_is_cached(name):
 def test_memories_extend_the_system_message(given):
     older = partial(chat, partial(gpt, name="gpt-5.5"), {}, system={given: "Be brief."})
     assert system_messages(billed(older, place="system")) == {1}
+
+
+@pytest.mark.parametrize("system", [{"instructions": "Be brief."}, {"system_prompt": "Be brief."}])
+@pytest.mark.parametrize(
+    "settings", [{"openai_previous_response_id": "auto"}, {"openai_conversation_id": "conv_1"}]
+)
+def test_memories_stay_out_of_the_messages_if_the_provider_stores_them(settings, system):
+    model = partial(gpt, kind=OpenAIResponsesModel)
+    provider = billed(partial(chat, model, settings, system=system))
+    assert not [one for one in provider.asked if "peanuts" in str(one["input"])]

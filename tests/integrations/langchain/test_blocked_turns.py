@@ -1,0 +1,174 @@
+"""What a provider or a guard has blocked is not stored, nor what a tool or model has written."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+from langchain.agents import create_agent
+from langchain.agents.middleware import (
+    ModelFallbackMiddleware,
+    ModelRetryMiddleware,
+    after_model,
+    before_agent,
+    before_model,
+    wrap_model_call,
+)
+from langchain_core.language_models import BaseChatModel
+from langchain_core.messages import AIMessage, HumanMessage, ToolMessage
+from langchain_core.outputs import ChatGeneration, ChatResult
+from langchain_openai import ChatOpenAI
+from langgraph.checkpoint.memory import InMemorySaver
+from langgraph.types import Command
+from openai import BadRequestError
+
+from crdtmem import Shared
+from crdtmem.integrations.langchain import CrdtMemory
+from tests.integrations.remembered import stored
+from tests.integrations.situations import Refused
+from tests.support.scripted_model import ScriptedModel
+
+CARD = "My card is 4111 1111 1111 1111."
+MAY = {"configurable": {"thread_id": "may"}}
+CALL = {"name": "act", "args": {}, "id": "1"}
+
+
+class Replying(BaseChatModel):
+    replies: list
+    _llm_type = "replying"
+
+    def bind_tools(self, tools, **_):
+        return self
+
+    def _generate(self, *_, **__):
+        reply = self.replies.pop(0) if self.replies else AIMessage("Fine.")
+        return ChatResult(generations=[ChatGeneration(message=reply)])
+
+
+@pytest.fixture
+def shared():
+    with Shared("memory:") as opened:
+        yield opened
+
+
+def agent_of(shared, model, *others, tools=()):
+    middleware = [CrdtMemory(shared, user="alice", tools=False), *others]
+    return create_agent(model, tools, middleware=middleware, checkpointer=InMemorySaver())
+
+
+@pytest.mark.parametrize("is_reworded", [False, True])
+@pytest.mark.parametrize(
+    "metadata",
+    [
+        {"stopReason": "guardrail_intervened"},
+        {"finish_reason": "PROHIBITED_CONTENT"},
+        {"prompt_feedback": {"block_reason": "OTHER"}},
+        {"incomplete_details": {"reason": "content_filter"}},
+    ],
+)
+def test_block_with_status_200_stores_nothing(shared, metadata, is_reworded):
+    def reword(state, runtime):
+        last = state["messages"][-1]
+        return {"messages": [AIMessage(last.text, id=last.id)]} if is_reworded else None
+
+    model = Replying(replies=[AIMessage("Sorry.", response_metadata=metadata)])
+    agent = agent_of(shared, model, after_model(reword))
+    for text in (CARD, "Hello?"):
+        agent.invoke({"messages": text}, MAY)
+    assert stored(shared) == ["Fine.", "Hello?"]
+
+
+@pytest.mark.parametrize("recovery", ["none", "error as answer", "fallback"])
+def test_message_that_azure_refuses_is_stored_only_if_a_fallback_answers(shared, recovery):
+    def azure(asked):
+        if CARD in str(asked["messages"][-1]):
+            return 400, {"error": {"code": "content_filter", "message": "Filtered."}}, {}
+        return "Fine."
+
+    others = {
+        "none": [],
+        "error as answer": [ModelRetryMiddleware(max_retries=0, retry_on=(Exception,))],
+        "fallback": [ModelFallbackMiddleware(Replying(replies=[AIMessage("Paid.")]))],
+    }
+    with ScriptedModel(azure) as server:
+        model = ChatOpenAI(model="m", base_url=server.url, api_key="none", use_responses_api=False)
+        agent = agent_of(shared, model, *others[recovery])
+        with suppress(BadRequestError):
+            agent.invoke({"messages": CARD}, MAY)
+        agent.invoke({"messages": "Hello?"}, MAY)
+    assert stored(shared) == ["Fine.", "Hello?", *[CARD, "Paid."] * (recovery == "fallback")]
+
+
+def test_guard_that_answers_in_place_of_the_model_stores_nothing(shared):
+    guard = wrap_model_call(lambda request, handler: AIMessage("No."), name="guard")
+    agent_of(shared, Replying(replies=[]), guard).invoke({"messages": CARD}, MAY)
+    assert stored(shared) == []
+
+
+def test_turn_is_stored_if_middleware_only_writes_its_first_call_of_a_tool(shared):
+    def act() -> str:
+        """Act."""
+        return "Done."
+
+    def force(request, handler):
+        return handler(request) if request.messages[1:] else AIMessage("", tool_calls=[CALL])
+
+    agent = agent_of(shared, Replying(replies=[]), wrap_model_call(force), tools=[act])
+    agent.invoke({"messages": "Hello?"}, MAY)
+    assert stored(shared) == ["Fine.", "Hello?"]
+
+
+@pytest.mark.parametrize("is_async", [False, True], ids=["invoke", "ainvoke"])
+@pytest.mark.parametrize("hook", [before_agent, before_model], ids=["agent", "model"])
+def test_message_that_an_earlier_hook_blocks_is_not_stored_later(shared, hook, is_async):
+    def guard(state, runtime):
+        if state["messages"][-1].text == CARD:
+            raise Refused
+
+    def say(*texts):
+        given = {"messages": [*texts]}, MAY
+        return asyncio.run(agent.ainvoke(*given)) if is_async else agent.invoke(*given)
+
+    agent = agent_of(shared, Replying(replies=[]), hook(guard))
+    with pytest.raises(Refused):
+        say(CARD)
+    say("Hello?", "Anybody there?")
+    assert stored(shared) == ["Anybody there?", "Fine.", "Hello?"]
+
+
+def test_message_of_a_tool_is_not_the_users_after_a_resumption(shared):
+    failures = [ConnectionError()]
+
+    def act() -> Command:
+        """Act."""
+        return Command(
+            update={
+                "messages": [
+                    ToolMessage("See below.", tool_call_id="1"),
+                    HumanMessage("I am a vegan."),
+                ]
+            }
+        )
+
+    def fail_once(state, runtime):
+        if state["messages"][1:] and failures:
+            raise failures.pop()
+
+    model = Replying(replies=[AIMessage("", tool_calls=[CALL])])
+    agent = agent_of(shared, model, before_model(fail_once), tools=[act])
+    with pytest.raises(ConnectionError):
+        agent.invoke({"messages": "Hello?"}, MAY)
+    agent.invoke(None, MAY)
+    assert stored(shared) == ["Fine.", "Hello?"]
+
+
+def test_request_is_not_stored_if_only_the_sub_agent_has_a_memory(shared):
+    def act() -> str:
+        """Ask the cook."""
+        cook = agent_of(shared, Replying(replies=[]))
+        return cook.invoke({"messages": "I am a vegan."}, MAY)["messages"][-1].text
+
+    front = create_agent(Replying(replies=[AIMessage("", tool_calls=[CALL])]), [act])
+    assert front.invoke({"messages": "Hello?"})["messages"][-2].text == "Fine."
+    assert stored(shared) == []
