@@ -856,6 +856,9 @@ class Memory(MemoryBase):
     async def _member_ids(self, space: SpaceName) -> frozenset[int]:
         return self.engine.epoch.members
 
+    async def _is_upgraded(self, space: SpaceName) -> bool:
+        return self.engine.epoch.is_upgraded
+
     @cached_property
     def _team_reads(self) -> TeamReads:
         from crdtmem.local.team_reads import TeamReads

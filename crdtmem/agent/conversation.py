@@ -11,14 +11,16 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any, Protocol
 
+from crdtmem.agent.course import Course
 from crdtmem.agent.memories import Memories
 from crdtmem.agent.memory_tools import ToolSpec
-from crdtmem.agent.message_lists import TURN_GOES_ON, said_in, unanswered
+from crdtmem.agent.message_lists import TURN_GOES_ON, said_in, unanswered, without_blocked
 from crdtmem.agent.message_store import MessageStore
 from crdtmem.agent.open_turns import OpenTurn, is_in_tool, turn_of_running_tool
 from crdtmem.agent.participant import AgentParts, Participant
 from crdtmem.agent.team_member import TeamMember
-from crdtmem.agent.turn import Course, Turn
+from crdtmem.agent.thinking import thinking_in_turn
+from crdtmem.agent.turn import Turn
 from crdtmem.agent.user_tools import FACT, NO_USER, UserTools
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
@@ -75,22 +77,35 @@ class Conversation:
         gets memories, but stores no message. It is the default within ``Turn.running_tool``.
 
         With ``resumes``, or if the messages end with the result of a tool, the user's last message
-        is not new. The turn goes on with the first context that this process knows for that
-        message, such as after a pause for an approval.
+        is not new. The turn goes on with its first context, which another process finds if the
+        message was stored or the turn was paused. Otherwise any erasure of the user applies.
         """
-        said = [*said_in(messages), *([TURN_GOES_ON] if resumes else [])]
-        course = self._course_of(said, is_users=not is_in_tool() if is_users is None else is_users)
+        is_users = not is_in_tool() if is_users is None else is_users
+        course = self._course_of(messages, [TURN_GOES_ON] if resumes else [], is_users=is_users)
         turn = Turn(self._speaker, course)
         # A message that is sent again is judged again. One that only stays in the history is not.
-        asked, scopes = unanswered(said), self._speaker.scopes
+        asked, scopes = unanswered(course.said), self._speaker.scopes
         earlier = [one for one in asked[:-1] if not self._turns.is_rejected(scopes, one)]
         turn.pending = [*earlier, *asked[-1:]]
         return turn
 
-    def _course_of(self, said: list[Message], *, is_users: bool) -> Course:
+    def _course_of(
+        self, messages: Iterable[Any] | str, ending: list[Message], *, is_users: bool
+    ) -> Course:
+        given = [messages] if isinstance(messages, str) else [*messages]
+        said = [*said_in(given), *ending]
         opened = self._turns.continued(self._speaker.scopes, said, self._own_turn())
-        prompt = None if opened is None else self._turns.prompt_of(opened)
-        return Course(said, opened, is_users, prompt=prompt)
+        course = Course(said, opened, is_users, calls=self._turns.calls_of(opened))
+        course.thinking, course.may_be_retry = thinking_in_turn(given), self._may_be_retry(said)
+        return course
+
+    def _may_be_retry(self, said: list[Message]) -> bool:
+        """Return false if the history or this process shows that the user has repeated a text."""
+        asked = [one.text for one in said if one.role == USER]
+        if not asked or not self._speaker.conversation or asked[-2:-1] == asked[-1:]:
+            return False
+        last = self._turns.latest(self._speaker.scopes)
+        return not (last and last.is_begun_by(asked[-1]) and self._turns.is_answered(last.number))
 
     def _own_turn(self) -> OpenTurn | None:
         """Return the turn whose tool is the caller, or the unanswered turn of our last ``before``.
@@ -116,12 +131,13 @@ class Conversation:
         Call it before each call of the model: after the result of a tool it stores nothing. The
         question is the user's last message. Turns that are among the messages are not recalled.
 
-        After the result of a tool the memories are those of the turn's first call, unless one of
-        them has been deleted or rewritten since. If the list ends with the conversation's last
-        message, by its id, the stored answer is being regenerated: it is deleted, but may be stored
-        again. ``withdrawn`` of the result names all that was deleted.
+        After the result of a tool the memories are those of the turn's first call: see
+        ``Turn.recall``. If the list ends with the conversation's last message, by its id, the
+        stored answer is being regenerated: it is deleted, but may be stored again. ``withdrawn`` of
+        the result names all that was deleted. A message without an id is taken for a retry if the
+        last stored turn has its text, has no answer, and is under ten minutes old.
         """
-        course = self._course_of(said_in(messages), is_users=store)
+        course = self._course_of(messages, [], is_users=store)
         course.is_accepted = store
         try:
             return await Turn(self._speaker, course).arecall()
@@ -134,7 +150,8 @@ class Conversation:
 
         ``crdtmem audit CONVERSATION`` then shows what the agent knew. An answer without text, such
         as the call of a tool, is not stored. Nor is it if the user was erased during the turn, or
-        if it confirms a request to forget.
+        if it confirms a request to forget. A provider's response that tells of a block deletes the
+        message that ``before`` has stored.
         """
         turn = self._current()
         if memories is not None:
@@ -145,7 +162,8 @@ class Conversation:
     async def astore(self, messages: Iterable[Any]) -> None:
         """Store all messages of the user and of the assistant, such as those of an earlier talk.
 
-        If the messages have ids, a whole conversation can be passed after each turn.
+        A whole conversation can be passed after each turn. In a named conversation, messages
+        without ids are matched by their overlap with the stored ones; in doubt they are new.
 
         A message's time is read from ``created_at``, ``timestamp``, ``createdAt``, ``create_time``
         or ``created``, in the message or in its ``metadata``, ``additional_kwargs`` or
@@ -159,7 +177,7 @@ class Conversation:
         A message over 4,000 characters is split into several turns and stored atomically. More than
         1,000,000 characters, after filtering, raise ``LimitExceeded``.
         """
-        said = [one for one in said_in(messages) if one.role in (USER, ASSISTANT)]
+        said = [one for one in said_in(without_blocked(messages)) if one.role in (USER, ASSISTANT)]
         await MessageStore(self._speaker).store_transcript(said, self._open_turn())
 
     async def awithdraw(self, message_ids: Iterable[str]) -> None:

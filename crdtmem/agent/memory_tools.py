@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.fact import has_ended
 from crdtmem.api.facts.hits import unfolded
+from crdtmem.api.facts.holds import about_to_go
 from crdtmem.api.facts.lines import line_of
 from crdtmem.api.facts.linked import LINKED
 from crdtmem.api.facts.long_messages import with_beginnings
@@ -25,8 +26,15 @@ from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.crdt.datatypes.fact import ALWAYS, WISH
 from crdtmem.crdt.turns import SPEAKERS
-from crdtmem.learning.forgetting import TEXT_ONLY, Forgotten, forget, question_on_unlearned
+from crdtmem.learning.forgetting import (
+    TEXT_ONLY,
+    Forgotten,
+    carry_out,
+    plan_forgetting,
+    question_on_unlearned,
+)
 from crdtmem.learning.remembering import remember, with_text
+from crdtmem.learning.tentative_facts import TentativeFact
 
 TOOLS: Final = {
     "remember": (
@@ -90,10 +98,25 @@ def user_tool_specs() -> dict[str, ToolSpec]:
     return {name: ToolSpec(about, parameters_of(name)) for name, (_, about) in TOOLS.items()}
 
 
-async def call_remember(facts: Facts, argument: str, conversation: str = "") -> str:
-    """Carry out the tool ``remember``, and return its answer."""
+async def call_remember(
+    facts: Facts,
+    argument: str,
+    conversation: str = "",
+    tentative: list[TentativeFact] | None = None,
+) -> str:
+    """Carry out the tool ``remember``, and return its answer.
+
+    With a list ``tentative``, the write can be taken back, and is added to that list.
+    """
+
+    async def store(text: str, kind: str | None) -> str:
+        if tentative is None:
+            return await remember(facts, text, kind, conversation)
+        tentative.append(await TentativeFact.remember(facts, text, kind, conversation))
+        return tentative[-1].id
+
     if (mark := _MARK.match(argument)) is None:
-        return f"Remembered as {await remember(facts, argument, None, conversation)}."
+        return f"Remembered as {await store(argument, None)}."
     kind, text = _KINDS[mark[1].lower()], argument[mark.end() :].strip()
     if _ID.fullmatch(text):
         if (fact := await facts.get(text)) is None:
@@ -102,9 +125,13 @@ async def call_remember(facts: Facts, argument: str, conversation: str = "") -> 
             return "That memory is a message, which has no mark; pass its fact as a sentence."
         if kind == ALWAYS and has_ended(fact, facts._backend.now_us()):
             return "That fact has ended. If it holds again, pass it as a sentence."
-        name = (await facts.update(fact.id, kind=kind)).id
+        if tentative is None:
+            await facts.update(fact.id, kind=kind)
+        else:
+            tentative.append(await TentativeFact.mark(facts, fact, kind))
+        name = fact.id
     elif kind or await with_text(facts, text):
-        name = await remember(facts, text, kind, conversation)
+        name = await store(text, kind)
     else:
         return "There is no memory with this id or text; recall shows the ids."
     return f"Remembered as {name}."
@@ -113,14 +140,13 @@ async def call_remember(facts: Facts, argument: str, conversation: str = "") -> 
 async def call_forget(
     facts: Facts,
     memory_id: str,
-    take_request: Callable[[Forgotten], Awaitable[Sequence[Fact]]] | None = None,
+    delete: Callable[[Facts, Forgotten], Awaitable[Forgotten]] = carry_out,
     *,
     learns: bool = False,
 ) -> str:
     """Carry out the tool ``forget``, and return its answer.
 
-    ``take_request`` deletes the user's request to forget, and returns the deleted memories.
-    ``learns`` says that a learner reads the turns.
+    ``delete`` carries the plan out. ``learns`` says that a learner reads the turns.
     """
     name = memory_id.strip().removesuffix(TEXT_ONLY)
     if not name or (fact := await facts.get(name)) is None:
@@ -129,18 +155,17 @@ async def call_forget(
     text_only = name != memory_id.strip()
     if learns and not text_only and (question := question_on_unlearned(fact)):
         return question
-    done = await forget(facts, fact, text_only=text_only)
-    if take_request is not None and done.gone:
-        taken = {one.id: one for one in await take_request(done)}
-        mentions = [one for one in done.mentions if one.id not in taken]
-        done = done._replace(gone=[*done.gone, *taken.values()], mentions=mentions)
-    return done.describe()
+    plan = await plan_forgetting(facts, fact, text_only=text_only)
+    return (plan if plan.choices else await delete(facts, plan)).describe()
 
 
-async def find(facts: Facts, question: str, rerank: Reranker | None) -> list[Fact]:
+async def find(
+    facts: Facts, question: str, rerank: Reranker | None, withdrawn: Sequence[str] = ()
+) -> list[Fact]:
     """Return the facts and turns that answer a question, the best first.
 
     These are ten, or all that match about equally, so that a model sums no list that was cut.
+    Memories on hold are left out, and so are those that a pending edit will have ``withdrawn``.
     """
     asked = as_question(question)
     found = (await facts.recall(asked, count=_HITS, min_score=WITHOUT_FLOOR, rerank=rerank)).hits
@@ -149,7 +174,8 @@ async def find(facts: Facts, question: str, rerank: Reranker | None) -> list[Fac
             more = await facts.recall(asked, count=_MOST_HITS, min_score=least)
             found = max(found, more.hits, key=len)
     hits = [hit.fact for hit in unfolded(found)]
-    kept = without_orphans(hits, await orphans_among(facts, hits, {fact.id for fact in hits}))
+    orphans = await orphans_among(facts, hits, {fact.id for fact in hits})
+    kept = without_orphans(hits, orphans | await about_to_go(facts, withdrawn))
     return await with_beginnings(kept, facts.get)
 
 

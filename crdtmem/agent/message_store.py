@@ -1,29 +1,39 @@
 """``MessageStore``: writes the messages of one conversation, and applies their edits.
 
 Invariants: only what the user and the assistant say is stored, so no system prompt, no output of a
-tool and no recalled memory. A message with an id is stored once. The caller passes a session that
-is fenced by its turn, so a turn that began before its user's erasure stores nothing after it.
+tool and no recalled memory. A message with an id is stored once. An edit deletes the old text in
+the transaction of the new one. The caller passes a session that is fenced by its turn, so a turn
+that began before its user's erasure stores nothing after it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+import logging
+from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
 from functools import partial
 from typing import Any
 
+from crdtmem.agent.blocked_messages import BlockedMessages
+from crdtmem.agent.course import Course
 from crdtmem.agent.open_turns import OpenTurn, mark_of
 from crdtmem.agent.participant import Participant
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
 from crdtmem.api.facts.turn_step import Step
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import concerning
-from crdtmem.crdt.turns import ASKED, MESSAGE
+from crdtmem.crdt.turns import ASKED, CARRIED, MESSAGE
+from crdtmem.errors import ConditionFailed, LimitExceeded, UnknownName
 from crdtmem.learning.dated_writes import unless_erased
 from crdtmem.learning.edits import Edits, identified, is_held, may_return
 from crdtmem.learning.forget_requests import ForgetRequests, is_request
+from crdtmem.learning.holding import carrying
 from crdtmem.learning.message_steps import MessageSteps
+from crdtmem.learning.overlap import stored_in_transcript, stored_questions
 from crdtmem.learning.own_turns import FreeSlot
 from crdtmem.learning.turns import StoredTurn, parts_of, store_turns, turn_id
+from crdtmem.replica.transaction import Operation
+
+_log = logging.getLogger("crdtmem.agent")
 
 
 class MessageStore:
@@ -38,12 +48,79 @@ class MessageStore:
         self._speaker = speaker
         self._scopes = speaker.scopes
         self._turns = speaker.parts.turns
+        self._edits: Edits | None = None
+        """The planned edits that no commit has taken along yet."""
+        self._edited: set[str] = set()
+        self._carried: dict[Message, str] = {}
+        self._retried: Message | None = None
+        self._new: list[str] = []
+
+    def note_turn(self, turn: OpenTurn) -> None:
+        """Let the later calls of a turn know under which ids its messages are stored."""
+        self._turns.note_asked(self._scopes, turn, self.asked or "")
+        self._turns.note_new(self._scopes, turn, self._new)
 
     async def begin_turn(self, session: Session, said: Sequence[Message]) -> OpenTurn:
         """Let the last message of the user begin a turn at the present context."""
         with concerning(self._speaker.spaces):
             context = await session._backend.joined()
         return self._turns.begin(self._scopes, said, context)
+
+    async def prepare(
+        self, session: Session, course: Course, pending: Sequence[Message], *answer: Message
+    ) -> list[Message]:
+        """Return those of a turn's pending messages that are to be stored, and plan their edits."""
+        speaker = self._speaker
+        passed = await BlockedMessages(speaker, course.said).passed(session, pending)
+        new = speaker.as_stored([*(one.message for one in passed), *pending[-1:]])
+        self._carried = {kept: one.place for kept, one in zip(new, passed, strict=False)}
+        await self._plan_edits(
+            session, course, [o for o in new if o not in course.known_new], answer
+        )
+        if len(new := [one for one in new if one.text.strip()]) > 1:
+            stored = await stored_questions(speaker.own_facts(session), new)
+            stored = stored if course.may_be_retry else stored[: len(new) - 1]
+            self.asked = stored[-1] if stored else self.asked
+            return new[len(stored) :]
+        self._retried = new[0] if new and course.may_be_retry and not new[0].id else None
+        return new
+
+    async def _plan_edits(
+        self,
+        session: Session,
+        course: Course,
+        questions: Sequence[Message],
+        answer: Sequence[Message] = (),
+    ) -> None:
+        """Plan the room for those of a turn's questions that have the id of a stored message."""
+        if (
+            not (questions := [one for one in questions if one.id])
+            or not self._speaker.conversation
+        ):
+            return
+        spoken = [one for one in course.said if one.role in (USER, ASSISTANT)]
+        # The history has the questions as guards have left them.
+        guarded = {one.id: one for one in questions}
+        history = [
+            guarded.get(one.id, one) if one.role == USER else one
+            for one in self._speaker.as_stored(spoken)
+        ]
+        history += [one for one in questions if one not in history]
+        edits = Edits(self._speaker.own_facts(session), [*history, *answer])
+        await edits.resend([one for one in identified(history) if one.id in guarded])
+        self._edits, self._edited = edits, edits.edited
+
+    @property
+    def edits(self) -> Edits | None:
+        """The plan of ``prepare``, until it is carried out."""
+        return self._edits
+
+    async def finish_edits(self, session: Session) -> None:
+        """Carry out the edits that no message has taken along, as that of a regeneration."""
+        edits, self._edits = self._edits, None
+        if edits is not None:
+            speaker = self._speaker
+            await speaker.parts.author.write(session, lambda by: edits.apply(speaker.own_facts(by)))
 
     async def store(
         self,
@@ -64,17 +141,21 @@ class MessageStore:
                 self.store_message, session, message, mark_of([message]) if is_users else mark,
                 basis=None if is_users else basis,
             )  # fmt: skip
-            steps = MessageSteps(self._speaker.space, Step(self._scopes))
+            retried = [message] if message is self._retried else ()
+            steps = MessageSteps(self._speaker.space, Step(self._scopes, resent=retried))
             await store(steps)
             is_erased = is_users and steps.is_erased
             if steps.outcome is not None and not steps.outcome.is_new:
+                if retried and (stored := await stored_questions(facts, retried)):
+                    self.asked = stored[-1]
+                    continue
                 if is_users:
-                    again = self._turns.take_edit(self._scopes, message)
+                    again = retried or message.id in self._edited
                     is_gone = not (again or await is_held(facts, message))
                     self._turns.note_deleted(self._scopes, mark_of([message]), is_gone)
                 else:
                     again = await may_return(facts, message, question)
-                await store(None, again=again)
+                await store(None, again=bool(again))
 
     async def store_message(
         self,
@@ -89,7 +170,7 @@ class MessageStore:
         With ``steps`` only a new message is stored, by one request.
         """
         speaker, agent = self._speaker, self._speaker.parts
-        message = speaker.in_zone(message, session._backend.now_us())
+        given, message = message, speaker.in_zone(message, session._backend.now_us())
         if not (parts := [*parts_of(message, session._backend.draw_number())]):
             return
         metadata = {MESSAGE: mark} if mark and speaker.conversation else {}
@@ -97,6 +178,9 @@ class MessageStore:
             self.asked = turn_id(speaker.own_facts(session), parts[-1][0])
         elif self.asked:
             metadata[ASKED] = self.asked
+        dormant: list[Operation] = []
+        if place := self._carried.get(given) if message.role == USER else "":
+            metadata[CARRIED], dormant = place, await carrying(speaker.facts(session), place)
         if metadata:
             options["metadata"] = metadata
         options |= {"learn": agent.options.learns, "note_turn": agent.work.note_turn}
@@ -105,41 +189,69 @@ class MessageStore:
         # Undoing an agent must leave the user's own words.
         author = agent.author if message.role == USER else speaker.author
 
-        async def store_for(slot: FreeSlot | None) -> list[StoredTurn]:
-            attempt = partial(author.write, call=partial(store, slot=slot))
+        async def store_for(along: Sequence[Operation], slot: FreeSlot | None) -> list[StoredTurn]:
+            attempt = partial(author.write, call=partial(store, slot=slot, along=along))
             stored = await unless_erased(session, message.at_us, attempt)
-            if stored is None and steps and message.role == USER and message.at_us is not None:
-                steps.note_erased()
+            if stored is None:
+                self._edits = None
+                if steps and message.role == USER and message.at_us is not None:
+                    steps.note_erased()
             return stored or []
 
-        if message.role == USER and len(parts) == 1:
-            stored = await agent.work.store(session, speaker.space, speaker.user, store_for)
-        else:
-            stored = await store_for(None)
+        async def store_with(edit: Sequence[Operation]) -> Sequence[StoredTurn]:
+            commit = partial(store_for, [*dormant, *edit])
+            if message.role == USER and len(parts) == 1:
+                return await agent.work.store(session, speaker.space, speaker.user, commit)
+            return await commit(None)
+
+        stored = await self._with_edits(message, store_with)
         if stored and message.role == USER:
-            self._turns.take_edit(self._scopes, message)
+            self._new += [one.id for one in stored]
             self._turns.note_deleted(self._scopes, mark, False)
         for task in [one.task for one in stored if one.task is not None]:
             agent.tasks.append((speaker.space, task.id))
+
+    async def _with_edits(
+        self,
+        message: Message,
+        store: Callable[[Sequence[Operation]], Awaitable[Sequence[StoredTurn]]],
+    ) -> Sequence[StoredTurn]:
+        """Store an edited message, or a regenerated answer, together with the planned edits."""
+        edits = self._edits
+        if edits is None or (message.role == USER and message.id not in edits.edited):
+            return await store(())
+        try:
+            stored = await store(await edits.steps())
+        except (ConditionFailed, LimitExceeded, UnknownName) as error:
+            # A planned memory has changed, or the deletions exceed a transaction.
+            _log.debug("an edit is applied after its message: %s", error)
+            return await store(())
+        if stored:
+            self._edits = None
+            edits.log()
+        return stored
 
     async def store_transcript(self, said: list[Message], turn: OpenTurn | None) -> None:
         """Store a whole conversation, of which some messages may be those of a running ``turn``."""
         speaker = self._speaker
         own, number = (range(0), -1) if turn is None else (turn.span_in(said), turn.number)
         running = range(0) if self._turns.is_answered(number) else own
-        said = speaker.storable(said)
+        blocked, said = BlockedMessages(speaker, said), speaker.storable(said)
+        is_begun = turn is not None
 
         async def prepare(session: Session) -> list[Message]:
-            writer = speaker.fenced(session, turn.began if turn else None)
-            kept = await self.without_requests(writer, said, number, running)
+            writer, facts = speaker.in_turn(session, turn), speaker.own_facts(session)
+            kept = _without(said, await blocked.in_transcript(session))
+            kept = await self.without_requests(writer, kept, number, running)
             if identified(kept):
-                await self._edit(session, kept, Edits.apply_transcript)
-            return kept
+                self._edits = Edits(facts, kept)
+                await self._edits.compare_transcript()
+            return _without(kept, await stored_in_transcript(facts, kept))
 
         async def store(index: int, session: Session) -> None:
-            nonlocal turn
-            if turn is None or index == own.stop:
-                turn = await self.begin_turn(session, ())
+            nonlocal turn, is_begun
+            if turn is None or (is_begun and index >= own.stop):
+                turn, is_begun = await self.begin_turn(session, ()), False
             if await is_held(speaker.own_facts(session), said[index]):
                 self._turns.note_deleted(self._scopes, mark_of([said[index]]), False)
             else:
@@ -148,8 +260,10 @@ class MessageStore:
                 await self.store(writer, [said[index]], None, mark_of(said[:index]), asked)
 
         said = await speaker.ask(prepare, said) if said else said
-        for index in range(len(said)):
+        for index in [at for at, one in enumerate(said) if one.text.strip()]:
             await speaker.ask(partial(store, index), None)
+        if self._edits is not None and self._edits.outdated:
+            await speaker.ask(self.finish_edits, None)
         if any(one.role == ASSISTANT for one in said[own.start : own.stop]):
             self._turns.note_answer(number)
 
@@ -168,29 +282,13 @@ class MessageStore:
             ),
         )
 
-    async def make_room(
-        self, session: Session, said: Sequence[Message], resent: Sequence[Message]
-    ) -> list[str]:
-        """Make room for messages with known ids; return the ids of the deleted memories."""
-        if not resent:
-            return []
-        spoken = self._speaker.as_stored([one for one in said if one.role in (USER, ASSISTANT)])
-        edits = await self._edit(session, spoken, lambda edits: edits.resend(resent))
-        for message in edits.edited:
-            if message.text:
-                self._turns.note_edit(self._scopes, message)
-        return [one.id for one in edits.deleted]
-
     async def withdraw(self, session: Session, ids: Iterable[str]) -> None:
         """Delete some messages of the user with their facts and answers."""
-        emptied = [Message(USER, "", name) for name in ids]
-        await self._edit(session, (), partial(Edits.rewind, questions=emptied))
+        self._edits = Edits(self._speaker.own_facts(session), ())
+        await self._edits.rewind([Message(USER, "", name) for name in ids])
+        await self.finish_edits(session)
 
-    async def _edit(
-        self, session: Session, said: Sequence[Message], apply: Callable[[Edits], Awaitable[None]]
-    ) -> Edits:
-        async def write(writer: Session) -> Edits:
-            await apply(edits := Edits(self._speaker.own_facts(writer), said))
-            return edits
 
-        return await self._speaker.parts.author.write(session, write)
+def _without(said: Sequence[Message], indexes: Container[int]) -> list[Message]:
+    """Return a transcript in which some messages have no text, so that they are not stored."""
+    return [one._replace(text="") if at in indexes else one for at, one in enumerate(said)]

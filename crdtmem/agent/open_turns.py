@@ -10,13 +10,15 @@ from __future__ import annotations
 
 import hashlib
 import itertools
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final, NamedTuple, Protocol
+from weakref import WeakValueDictionary
 
 from crdtmem.agent.memories import Memories
-from crdtmem.api.facts import Assembled
+from crdtmem.agent.model_calls import ModelCalls
+from crdtmem.agent.tool_writes import ToolWrites
 from crdtmem.api.facts.messages import USER, Message
 from crdtmem.crdt.turns import text_digest
 from crdtmem.crdt.version_vector import Context
@@ -72,13 +74,14 @@ class OpenTurns:
     def __init__(self) -> None:
         self._by_question = SharedCache[bytes, OpenTurn](_MOST_TURNS)
         self._by_conversation = SharedCache[bytes, OpenTurn](_MOST_TURNS)
-        self._prompts = SharedCache[int, Assembled](_MOST_PROMPTS)
-        self._edited = SharedCache[bytes, bool](_MOST_TURNS)
+        self._calls = SharedCache[int, ModelCalls](_MOST_PROMPTS)
         self._forgetting = SharedCache[bytes, Forgetting](_MOST_PROMPTS)
         self._deleted = SharedCache[bytes, bool](_MOST_TURNS)
         self._rejected = SharedCache[bytes, bool](_MOST_TURNS)
         self._answered = SharedCache[int, bool](_MOST_TURNS)
         self._asked = SharedCache[bytes, str](_MOST_TURNS)
+        self._new = SharedCache[bytes, tuple[str, ...]](_MOST_TURNS)
+        self._writes = WeakValueDictionary[int | str, ToolWrites]()
         self._numbers = itertools.count()
 
     def begin(self, scopes: Mapping[str, str], said: Sequence[Message], at: Context) -> OpenTurn:
@@ -94,7 +97,7 @@ class OpenTurns:
         self._by_question[_digest((scopes, asked[-1:]))] = turn
         conversation = _digest(scopes)
         if (last := self._by_conversation.get(conversation)) and self.is_answered(last.number):
-            self._prompts.pop(last.number, None)  # That turn calls no model again.
+            self._calls.pop(last.number, None)  # That turn calls no model again.
         self._by_conversation[conversation] = turn
         return turn
 
@@ -124,14 +127,40 @@ class OpenTurns:
         """Let a turn be found by its message as a guard has redacted it, too."""
         self._by_question[_digest((scopes, [message]))] = turn
 
-    def note_rejected(self, scopes: Mapping[str, str], messages: Iterable[Message]) -> None:
-        """Note messages that a guard has blocked, which may stay in the program's history."""
-        for one in messages:
-            self._rejected[_digest((scopes, one.id, one.text))] = True
+    def note_rejected(self, scopes: Mapping[str, str], message: Message, place: str) -> None:
+        """Note a message that a guard has blocked, which may stay in the program's history."""
+        for known in ("", place):
+            self._rejected[_digest((scopes, message.id, message.text, known))] = True
 
-    def is_rejected(self, scopes: Mapping[str, str], message: Message) -> bool:
-        """Return whether a guard has blocked a message."""
-        return _digest((scopes, message.id, message.text)) in self._rejected
+    def is_rejected(self, scopes: Mapping[str, str], message: Message, place: str = "") -> bool:
+        """Return whether a guard has blocked a message, at a ``place`` or at any."""
+        return _digest((scopes, message.id, message.text, place)) in self._rejected
+
+    def note_new(self, scopes: Mapping[str, str], turn: OpenTurn, ids: Sequence[str]) -> None:
+        """Note the ids of the user's turns that a turn has stored before its answer."""
+        if ids:
+            self._new[_digest((scopes, turn.number, turn.mark))] = tuple(ids)
+
+    def new_in(self, scopes: Mapping[str, str], turn: OpenTurn) -> tuple[str, ...]:
+        """Return what ``note_new`` has noted."""
+        return self._new.get(_digest((scopes, turn.number, turn.mark)), ())
+
+    def note_writes(self, turn: OpenTurn, writes: ToolWrites) -> None:
+        """Let the tools of a turn be found by calls that name no turn, while the turn exists."""
+        self._writes[turn.number] = writes
+
+    def writes_of(self, turn: OpenTurn | None) -> ToolWrites | None:
+        """Return the tools' writes of a turn whose message is pending."""
+        found = None if turn is None else self._writes.get(turn.number)
+        return found if found is not None and found.state == "tentative" else None
+
+    def note_holding(self, writes: ToolWrites) -> None:
+        """Note that a turn has holds, under the ``name`` of its writes."""
+        self._writes[writes.name] = writes
+
+    def is_holding(self, name: str) -> bool:
+        """Return whether this process has yet to end the holds of the turn with a name."""
+        return (found := self._writes.get(name)) is not None and found.state != "final"
 
     def note_asked(self, scopes: Mapping[str, str], turn: OpenTurn, turn_id: str) -> None:
         """Note the id under which the message of a turn is stored."""
@@ -181,21 +210,13 @@ class OpenTurns:
         """Return what ``note_deleted`` has noted."""
         return bool(self._deleted) and _digest((scopes, mark)) in self._deleted
 
-    def note_edit(self, scopes: Mapping[str, str], message: Message) -> None:
-        """Note that a message was edited, perhaps back to a text that an earlier edit deleted."""
-        self._edited[_digest((scopes, message.id))] = True
+    def keep_calls(self, turn: OpenTurn, calls: ModelCalls) -> None:
+        """Keep the memories of a turn for its further calls of the model."""
+        self._calls[turn.number] = calls
 
-    def take_edit(self, scopes: Mapping[str, str], message: Message) -> bool:
-        """Return whether an edit of a message waits to be stored, and drop the note."""
-        return self._edited.pop(_digest((scopes, message.id)), False)
-
-    def keep_prompt(self, turn: OpenTurn, prompt: Assembled) -> None:
-        """Keep a prompt for the further calls of a turn."""
-        self._prompts[turn.number] = prompt
-
-    def prompt_of(self, turn: OpenTurn) -> Assembled | None:
-        """Return the prompt of a turn's previous call, if it is still kept."""
-        return self._prompts.get(turn.number)
+    def calls_of(self, turn: OpenTurn | None) -> ModelCalls:
+        """Return the earlier calls of a turn; none if they are no longer kept."""
+        return (turn and self._calls.get(turn.number)) or ModelCalls()
 
 
 class HasBegun(Protocol):
@@ -217,7 +238,7 @@ NO_TURN: Final[UsersTurn] = "", None
 
 _FINDERS: Final[list[Callable[[], HasBegun | None]]] = []
 
-_Tool = tuple[OpenTurns, Mapping[str, str], OpenTurn | None]
+_Tool = tuple[OpenTurns, Mapping[str, str], OpenTurn | None, ToolWrites]
 _running_tools: ContextVar[tuple[_Tool, ...]] = ContextVar("crdtmem_tools", default=())
 _enclosing: ContextVar[UsersTurn] = ContextVar("crdtmem_turn", default=NO_TURN)
 
@@ -244,10 +265,10 @@ def enclosing_turn() -> UsersTurn:
 
 @contextmanager
 def in_tool_of(
-    turns: OpenTurns, scopes: Mapping[str, str], turn: OpenTurn | None
+    turns: OpenTurns, scopes: Mapping[str, str], turn: OpenTurn | None, writes: ToolWrites
 ) -> Iterator[None]:
     """Mark a block as a tool of a conversation's turn: see ``Turn.running_tool``."""
-    token = _running_tools.set((*_running_tools.get(), (turns, scopes, turn)))
+    token = _running_tools.set((*_running_tools.get(), (turns, scopes, turn, writes)))
     try:
         with part_of_turn(scopes["user"], None if turn is None else turn.began):
             yield
@@ -262,8 +283,13 @@ def is_in_tool() -> bool:
 
 def turn_of_running_tool(turns: OpenTurns, scopes: Mapping[str, str]) -> OpenTurn | None:
     """Return the outermost turn of a conversation among those whose tools run the caller."""
-    found = (one for owner, its, one in _running_tools.get() if owner is turns and its == scopes)
+    found = (one for owner, its, one, _ in _running_tools.get() if owner is turns and its == scopes)
     return next(filter(None, found), None)
+
+
+def writes_of_running_tool() -> ToolWrites | None:
+    """Return the writes of the outermost turn that may yet be rejected, or has been."""
+    return next((writes for *_, writes in _running_tools.get() if writes.state != "final"), None)
 
 
 def find_turns_by(finder: Callable[[], HasBegun | None]) -> None:

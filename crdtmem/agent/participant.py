@@ -12,7 +12,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from crdtmem.agent.background_work import BackgroundWork
 from crdtmem.agent.link import MemoryLink
-from crdtmem.agent.open_turns import OpenTurns, earliest
+from crdtmem.agent.open_turns import OpenTurn, OpenTurns, earliest
 from crdtmem.agent.options import AgentOptions
 from crdtmem.agent.team_state import TeamState
 from crdtmem.api.facts import Facts
@@ -20,6 +20,7 @@ from crdtmem.api.facts.messages import ASSISTANT, USER, Message, dated
 from crdtmem.api.facts.prompts.dialogue import as_question
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.fact_ids import fact_id
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
 from crdtmem.learning.authors import PreferredAuthor
@@ -66,6 +67,11 @@ class Participant:
         if parts.team is not None:
             self.spaces.append(parts.team.team.space)
 
+    @property
+    def conversation_digest(self) -> str:
+        """The name of the conversation in a hold; empty if it is unnamed."""
+        return fact_id(self.scopes) if self.conversation else ""
+
     async def ask(self, call: Callable[[Session], Awaitable[T]], instead: T) -> T:
         """Call a function with a session: see ``MemoryLink.ask``."""
         return await self.parts.link.ask(call, instead, self.user, self.spaces[0])
@@ -85,6 +91,10 @@ class Participant:
     def fenced(self, session: Session, began: Context | None) -> Session:
         """Return a session whose writes fail if the user was erased after a turn ``began``."""
         return session if began is None else session.made_from(earliest(self.user, began))
+
+    def in_turn(self, session: Session, turn: OpenTurn | None) -> Session:
+        """Return a session that is ``fenced`` by a turn, if that has begun."""
+        return self.fenced(session, None if turn is None else turn.began)
 
     def filtered(self, role: str, text: str) -> str:
         """Return a text as the program's ``store_filter`` leaves it; empty to store nothing."""

@@ -1,7 +1,8 @@
 """``Recall``: builds the memories for one call of a model, and may store the user's messages.
 
 The first recall of a turn fixes the context at which the turn began. It does so even if the memory
-does not answer, since the model is called all the same. No recall waits for the extractor.
+does not answer, since the model is called all the same. No recall waits for the extractor. The edit
+of a pending message is only planned here: the prompt omits the memories that it will withdraw.
 """
 
 from __future__ import annotations
@@ -9,12 +10,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
+from crdtmem.agent.course import Course
 from crdtmem.agent.memories import HEADING, Memories
 from crdtmem.agent.message_store import MessageStore
 from crdtmem.agent.open_turns import OpenTurn, enclosing_turn, mark_of
+from crdtmem.agent.outcome import Outcome
 from crdtmem.agent.participant import Participant
 from crdtmem.agent.team_member import TeamMember
 from crdtmem.api.facts import Assembled
+from crdtmem.api.facts.holds import hidden_by_holds
 from crdtmem.api.facts.long_messages import BEGINNING
 from crdtmem.api.facts.messages import USER, Message, dated, day_of
 from crdtmem.api.facts.turn_step import PromptRequest, Step
@@ -22,6 +26,7 @@ from crdtmem.api.session import Session
 from crdtmem.client.client import Client
 from crdtmem.crdt.version_vector import Context
 from crdtmem.learning.edits import identified
+from crdtmem.learning.holding import is_left_over
 from crdtmem.learning.message_steps import MessageSteps
 from crdtmem.learning.steps import prompt_unless_kept, statements_of
 from crdtmem.teams.handover import without_tokens
@@ -31,38 +36,33 @@ class Recall:
     """One recall for the messages ``said``. ``kept`` is the turn's prompt so far, if it suits."""
 
     def __init__(
-        self,
-        speaker: Participant,
-        said: list[Message],
-        turn: OpenTurn | None,
-        kept: Assembled | None,
+        self, speaker: Participant, course: Course, said: list[Message], kept: Assembled | None
     ) -> None:
-        self.turn = turn
-        """The turn; with a user it is never ``None`` after ``run``, even after an error."""
         self._speaker = speaker
+        self._course = course
         self._turns = speaker.parts.turns
         self._said = said
         self._sent: list[Message] = []
         self._kept = kept
+        self._withdrawn: tuple[str, ...] = ()
         latest = self._turns.latest(speaker.scopes)
         self._known = Context() if latest is None else latest.began
 
-    async def run(self, asked: Sequence[Message], *, store: bool) -> Memories:
-        """Return the memories. ``asked`` are the user's new messages, which may replace turns."""
-        speaker, said = self._speaker, self._said
-        asked, ids = speaker.storable(asked), {one.id for one in identified(said)}
-        resent = [one for one in asked if one.id in ids]
+    async def run(self, asked: Sequence[Message]) -> Memories:
+        """Return the memories. ``asked`` are the user's new messages, which may replace turns.
+
+        With a user, the course has its first context afterwards, even after an error.
+        """
+        speaker, course, said = self._speaker, self._course, self._said
+        new = speaker.storable(asked)
 
         async def of_user(session: Session) -> Memories:
             if not speaker.user:
                 return Memories(place=speaker.parts.options.place)
             if isinstance(session._backend, Client):
                 self._known = session._backend.seen
-            if store:
-                return await self._recall_and_store(session, resent, asked)
-            with speaker.parts.link.unless_read_only():
-                return await self._recall_and_store(session, resent, [])
-            return await self._recall_and_store(session, [], [])
+            course.began_us = course.began_us or session._backend.now_us()
+            return await self._recall_and_store(session, asked, new)
 
         async def recall(session: Session) -> Memories:
             self._sent = await speaker.searchable(session, said)
@@ -76,52 +76,88 @@ class Recall:
         try:
             memories = await speaker.ask(recall, unreached)
         finally:
-            if speaker.user and self.turn is None:
+            if speaker.user and course.opened is None:
                 # The memory has not answered. An older context lets no erasure of the turn pass.
-                self.turn = self._turns.begin(speaker.scopes, said, self._known)
-        if (turn := self.turn) is None:
+                course.opened = self._turns.begin(speaker.scopes, said, self._known)
+        if (turn := course.opened) is None:
             return memories
         return replace(memories, began=turn.began, _mark=turn.mark, _number=turn.number)
 
     async def _recall_and_store(
-        self, session: Session, resent: Sequence[Message], new: Sequence[Message]
+        self, session: Session, asked: Sequence[Message], new: Sequence[Message]
     ) -> Memories:
         """Do the work in one step, unless a message replaces or repeats a turn."""
-        speaker, said, messages = self._speaker, self._said, MessageStore(self._speaker, "")
+        speaker, course, messages = self._speaker, self._course, MessageStore(self._speaker, "")
+        ids, stores = {one.id for one in identified(self._said)}, course.is_accepted and bool(new)
+        resent = [one for one in new if one.id in ids]
         # A step knows neither the context of the team's shard nor that of an enclosing turn.
-        is_apart = speaker.parts.team or enclosing_turn()[1] is not None or len(new) > 1
-        if self.turn is None and is_apart:
-            self.turn = await messages.begin_turn(session, said)
-        writer = speaker.fenced(session, self.turn.began if self.turn else None)
-        withdrawn: list[str] = []
-        if len(new) > 1:
-            withdrawn += await messages.make_room(session, said, resent)
-            await messages.store(writer, new[:-1])
-            resent = ()
+        is_apart = speaker.parts.team or enclosing_turn()[1] is not None
+        if course.opened is None and (is_apart or (stores and len(new) > 1)):
+            course.opened = await messages.begin_turn(session, self._said)
+        if stores and len(new) > 1:
+            await self._store(session, messages, asked)
+            resent, stores = [], False
+        elif stores and course.may_be_retry and not new[0].id:
+            resent = [*new]
         wanted = self._request()
-        sent = wanted if wanted.is_for_node else None
-        step = Step(speaker.scopes, sent, self.turn is None, resent or ())
+        step = Step(
+            speaker.scopes, wanted if wanted.is_for_node else None, course.opened is None, resent
+        )
         steps = MessageSteps(speaker.space, step)
         try:
-            if new:
-                await messages.store_message(writer, new[-1], mark_of(new), steps)
+            if stores:
+                await messages.store_message(
+                    speaker.in_turn(session, course.opened), new[0], mark_of(new), steps
+                )
             outcome = steps.outcome or await steps.take(session)
         finally:
             if steps.began is not None:
-                self.turn = self._turns.begin(speaker.scopes, said, steps.began)
-        assert self.turn is not None
-        if not outcome.is_new:
-            withdrawn += await messages.make_room(session, said, resent)
-            await messages.store(speaker.fenced(session, self.turn.began), new[-1:])
-        self._turns.note_asked(speaker.scopes, self.turn, messages.asked or "")
+                course.opened = self._turns.begin(speaker.scopes, self._said, steps.began)
+        assert course.opened is not None
+        if outcome.is_new:
+            course.known_new = resent or course.known_new
+        elif stores:
+            await self._store(session, messages, asked)
+        else:
+            await messages.prepare(session, course, asked)
+            self._note_edits(messages)
+        messages.note_turn(course.opened)
         built = outcome.prompt
         if built is None and not outcome.is_kept:
-            built = await prompt_unless_kept(session.space(*speaker.space).facts, wanted)
-        prompt = self._kept if built is None else await self._checked(session, built, self.turn)
+            built = await prompt_unless_kept(session.space(*speaker.space).facts, self._request())
+        if not course.memories and (outcome.has_holds or (built and outcome.prompt is None)):
+            await self._find_left_over(session)
+        prompt = self._kept if built is None else await self._checked(session, built, course.opened)
         assert prompt is not None
-        self._turns.keep_prompt(self.turn, prompt)
         text = prompt.text and f"{HEADING}\n{prompt.text}\n{self._date_line(session)}"
-        return Memories(text, prompt, place=speaker.parts.options.place, withdrawn=(*withdrawn,))
+        return Memories(text, prompt, place=speaker.parts.options.place, withdrawn=self._withdrawn)
+
+    async def _store(
+        self, session: Session, messages: MessageStore, asked: Sequence[Message]
+    ) -> None:
+        """Store the user's messages by further requests, with their edits."""
+        new = await messages.prepare(session, self._course, asked)
+        self._note_edits(messages)
+        await messages.store(self._speaker.in_turn(session, self._course.opened), new)
+        await messages.finish_edits(session)
+
+    def _note_edits(self, messages: MessageStore) -> None:
+        if (edits := messages.edits) is not None:
+            self._withdrawn = tuple([one.id for one in edits.deleted])
+            if not self._course.is_accepted:
+                self._course.writes.outdated = tuple(edits.outdated)
+
+    async def _find_left_over(self, session: Session) -> None:
+        """Note the holds that no running turn will end. A turn that stores at once ends them."""
+        speaker, course, facts = self._speaker, self._course, self._speaker.facts(session)
+        course.left_over = [
+            hold
+            for hold, _ in await hidden_by_holds(facts)
+            if is_left_over(facts, hold, speaker.conversation_digest)
+            and not self._turns.is_holding(hold.turn)
+        ]
+        if course.is_accepted:
+            await Outcome(speaker, course).carry_out_left_over(session)
 
     def _date_line(self, session: Session) -> str:
         """Return the line by which the model counts "last week" among the memories' dates."""
@@ -143,6 +179,7 @@ class Recall:
             options.budget_tokens - team.shared_tokens if team else options.budget_tokens,
             None if kept is None else statements_of([*kept.facts, *kept.quoted]),
             options.rerank,
+            without=self._course.writes.outdated,
         )
 
     async def _checked(self, session: Session, built: Assembled, turn: OpenTurn) -> Assembled:

@@ -7,66 +7,35 @@ message is stored, or its loss is logged.
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
-from typing import Any, Final, Literal, Self
+from typing import Any, Final, Self
 
+from crdtmem.agent.blocked_answers import was_blocked
+from crdtmem.agent.blocked_messages import BlockedMessages
+from crdtmem.agent.course import NEVER_ENDED, Course
 from crdtmem.agent.memories import Memories
 from crdtmem.agent.memory_tools import READ_ONLY, TOOLS, ToolSpec, user_tool_specs
 from crdtmem.agent.message_lists import TURN_GOES_ON, said_in, unanswered
-from crdtmem.agent.message_store import MessageStore
-from crdtmem.agent.open_turns import OpenTurn, in_tool_of
+from crdtmem.agent.open_turns import in_tool_of, writes_of_running_tool
+from crdtmem.agent.outcome import Outcome
 from crdtmem.agent.participant import Participant
 from crdtmem.agent.recalling import Recall
 from crdtmem.agent.team_member import TeamMember
 from crdtmem.agent.team_tools import TEAM_TOOLS
+from crdtmem.agent.thinking import thinking_in_turn
 from crdtmem.agent.user_tools import UserTools
-from crdtmem.api.facts import Assembled
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, message_of
-from crdtmem.api.session import Session
-from crdtmem.crdt.text.counted import counted
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
 from crdtmem.synchronous.reach import sync_method
 
 _log = logging.getLogger("crdtmem.agent")
 
-_NEVER_ENDED: Final = "its run has ended without an answer"
-
-
-@dataclass(slots=True)
-class Course:
-    """The state of a turn, which all of its agents share."""
-
-    said: list[Message]
-    opened: OpenTurn | None
-    """The first context; ``None`` before the first recall, and without a user."""
-    is_users: bool = True
-    is_accepted: bool = False
-    """Whether the first recall stores the pending messages."""
-    pending: list[Message] = field(default_factory=list)
-    prompt: Assembled | None = None
-    """The user's part of the latest memories."""
-    memories: dict[str, Memories] = field(default_factory=dict)
-    """The latest memories of each agent, in the order of their recalls."""
-    withdrawn: tuple[str, ...] = ()
-    """The memories that the first recall has deleted, for an edit or a regeneration."""
-    state: Literal["open", "finished", "rejected", "abandoned"] = "open"
-
-    def drop_pending(self, level: int, reason: str) -> None:
-        """Give the pending messages up, and log that."""
-        dropped, self.pending = [one for one in self.pending if one.text.strip()], []
-        if dropped and self.withdrawn:
-            level, reason = logging.WARNING, f"{reason}; it has already replaced an earlier message"
-        if dropped:
-            _log.log(level, "a turn drops %s: %s", counted(len(dropped), "message"), reason)
-
-    def __del__(self) -> None:
-        # Some frameworks have no hook for a run that fails. Only a model has read a recalled turn.
-        if self.memories:
-            self.drop_pending(logging.WARNING, _NEVER_ENDED)
+_ENDINGS: Final[set[asyncio.Task[None]]] = set()
+"""Keeps the tasks that store the ends of turns, to which a loop refers only weakly."""
 
 
 class Turn:
@@ -126,6 +95,7 @@ class Turn:
             if len(kept) < len(self._course.pending):
                 _log.info("a turn gives up a pending message, such as one that a guard removed")
             self._course.pending = kept
+            self._course.writes.state = "tentative" if kept and self.state == "open" else "final"
 
     def for_agent(self, author: str) -> Turn:
         """Return the same turn for another agent, such as after a handoff."""
@@ -136,33 +106,57 @@ class Turn:
     ) -> Memories:
         """Return the memories for a call of the model, whose ``messages`` default to the first.
 
-        Later calls get the same memories of the user, unless one of them has been deleted or
-        rewritten since, or the messages end with an answer or with another question.
+        A later call gets the same memories of the user, unless one of them has been deleted or
+        rewritten since, or the messages end with an answer or with another question. If its
+        ``messages`` go on after the model's thinking or after the tool ``forget``, only the user's
+        erasure changes any memory. ``thinking`` counts the turn's answers with thinking, for
+        messages that do not show it.
         """
         course, speaker = self._course, self._speaker
+        if messages is not None and not isinstance(messages, str):
+            messages = [*messages]
+        if thinking is None and messages is not None:
+            thinking = thinking_in_turn(messages)
         said, is_first = course.said if messages is None else said_in(messages), not course.memories
-        kept, last = course.prompt, said[-1] if said else TURN_GOES_ON
+        thinking = course.thinking if thinking is None and is_first else thinking
+        await self._outcome.resume()
+        kept, last = course.calls.prompt, said[-1] if said else TURN_GOES_ON
         is_other = course.opened and last.role == USER and not course.opened.is_begun_by(last.text)
-        if last.role == ASSISTANT or is_other:
-            kept = None
-        elif last.role == USER and not is_first:
+        goes_on = not (last.role == ASSISTANT or is_other)
+        if goes_on and last.role == USER and not is_first:
             said = [*said, TURN_GOES_ON]
-        recall = Recall(speaker, said, course.opened, kept)
-        asked = unanswered(said) if is_first and course.is_users else []
-        try:
-            memories = await recall.run(asked, store=course.is_accepted)
-        finally:
-            course.opened = recall.turn
-        if is_first and course.is_accepted:
-            course.pending = []
-        earlier = course.memories.get(speaker.agent)
-        memories = replace(memories, keeps_thinking=earlier is not None and earlier == memories)
-        course.withdrawn += memories.withdrawn
+        is_shown = messages is not None or is_first
+        is_bound = bool(thinking) or (goes_on and is_shown and self._has_forgotten)
+        if not is_bound or (memories := await self._fixed_memories()) is None:
+            asked = unanswered(said) if is_first and course.is_users else []
+            memories = await Recall(speaker, course, said, kept if goes_on else None).run(asked)
         if self.user:
-            course.prompt = memories.prompt or kept
+            course.calls.prompt = memories.prompt or (kept if goes_on else None)
+        memories = course.calls.note(speaker.agent, memories, thinking)
+        if course.opened is not None:
+            speaker.parts.turns.keep_calls(course.opened, course.calls)
+            if course.writes.state == "tentative":
+                speaker.parts.turns.note_writes(course.opened, course.writes)
         course.memories.pop(speaker.agent, None)
         course.memories[speaker.agent] = memories
         return memories
+
+    @property
+    def _outcome(self) -> Outcome:
+        return Outcome(self._speaker, self._course)
+
+    @property
+    def _has_forgotten(self) -> bool:
+        turns, opened = self._speaker.parts.turns, self._course.opened
+        return bool(opened and turns.forgetting(self._speaker.scopes, opened.number).matters)
+
+    async def _fixed_memories(self) -> Memories | None:
+        """Return the memories of this agent's last call, unless the user has been erased since."""
+        speaker, calls = self._speaker, self._course.calls
+        if (memories := calls.memories_of(speaker.agent)) is None or not self.user:
+            return memories
+        is_erased = await speaker.ask(lambda one: calls.has_erased_fact(speaker.facts(one)), False)
+        return None if is_erased else memories
 
     async def aaccept(self) -> None:
         """Store the pending messages, once they have passed all guards. The turn stays open."""
@@ -172,8 +166,12 @@ class Turn:
         """Store the pending messages and the answer, a text or a message, with its memories.
 
         An answer without text is not stored, nor is the confirmation of a request to forget. If
-        several agents answer, each of them finishes the turn.
+        several agents answer, each of them finishes the turn. A provider's response that tells of
+        a block rejects the turn instead, and deletes the message if this turn has stored it.
         """
+        if was_blocked(answer) and self._begin_rejection():
+            await self._outcome.reject(withdraws=True)
+            return
         answer, speaker = message_of(answer)._replace(role=ASSISTANT), self._speaker
         is_spoken = self._course.is_users
         await self._store(answer if is_spoken else Message(ASSISTANT, ""))
@@ -183,63 +181,73 @@ class Turn:
                 await TeamMember(speaker, self.began).note_answer(text, self.memories.findings)
         self._course.state = "finished"
 
-    def reject(self) -> None:
-        """End an open turn without storing its pending messages, because a guard has blocked it.
+    async def apause(self) -> None:
+        """Let another process go on with the turn, such as after an approval: see ``resumes``.
 
-        Its tools write nothing more. If the messages stay in the history before a later message,
-        this process does not store them then either.
+        That process then stores nothing if the user has been erased since this turn began. The
+        tools' writes so far are final. Call ``accept`` too, if the messages have passed all guards.
         """
         if self.state == "open":
-            self._course.state = "rejected"
-            self._speaker.parts.turns.note_rejected(
-                self._speaker.scopes, unanswered(self._course.said)
-            )
-            self._course.drop_pending(logging.INFO, "a guard has rejected it")
-
-    def abandon(self, reason: str = _NEVER_ENDED) -> None:
-        """End an open turn that has failed. Its pending messages are dropped with a warning."""
-        if self.state == "open":
-            self._course.state = "abandoned"
-            self._course.drop_pending(logging.WARNING, reason)
+            await self._outcome.pause()
 
     async def areject(self) -> None:
-        """Do the same as ``reject`` on an event loop."""
-        self.reject()
+        """End an open turn that a guard has blocked, and leave the memory as it was.
 
-    async def aabandon(self, reason: str = _NEVER_ENDED) -> None:
-        """Do the same as ``abandon`` on an event loop."""
-        self.abandon(reason)
+        The pending messages are dropped, and no worker stores them if they stay in the history.
+        While they were pending, ``remember`` and ``forget`` are taken back. If the memory fails,
+        that is logged and not raised, so it hides no error of the guard.
+        """
+        if self._begin_rejection():
+            await self._outcome.reject()
 
-    async def apause(self) -> None:
-        """Note that the turn waits, such as for an approval."""
+    def reject(self) -> None:
+        """Do the same as ``areject``, and block. On the memory's own loop a task does it."""
+        if self._begin_rejection():
+            self._end_by(Outcome.reject)
+
+    def _begin_rejection(self) -> bool:
+        course = self._course
+        if course.state != "open":
+            return False
+        course.state = course.writes.state = "rejected"
+        if course.is_users:
+            BlockedMessages(self._speaker, course.said).note_here()
+        course.drop_pending(logging.INFO, "a guard has rejected it")
+        return True
+
+    async def aabandon(self, reason: str = NEVER_ENDED) -> None:
+        """End an open turn that has failed. Its pending messages are dropped with a warning.
+
+        It applies no edit. What its tools have reported as done stays done.
+        """
+        if self._begin_abandoning(reason):
+            await self._outcome.abandon()
+
+    def abandon(self, reason: str = NEVER_ENDED) -> None:
+        """Do the same as ``aabandon``, and block. On the memory's own loop a task does it."""
+        if self._begin_abandoning(reason) and self._course.writes.are_open:
+            self._end_by(Outcome.abandon)
+
+    def _begin_abandoning(self, reason: str) -> bool:
+        course = self._course
+        if course.state != "open":
+            return False
+        course.state, course.writes.state = "abandoned", "final"
+        course.drop_pending(logging.WARNING, reason)
+        return True
+
+    def _end_by(self, end: Callable[[Outcome], Coroutine[Any, Any, None]]) -> None:
+        if self._speaker.parts.link.may_block:
+            sync_method(end)(self._outcome)
+        else:
+            self._course.ending = ending = asyncio.create_task(end(self._outcome))
+            _ENDINGS.add(ending)
+            ending.add_done_callback(_ENDINGS.discard)
 
     async def _store(self, answer: Message) -> None:
-        course, speaker = self._course, self._speaker
-        if course.state in ("rejected", "abandoned"):
-            raise InvalidValue(f"this turn was {course.state}", hint="begin another turn")
-        said = speaker.storable([*course.pending, answer])
-        turns = speaker.parts.turns
-        messages = MessageStore(speaker, turns.asked(speaker.scopes, course.opened))
-
-        async def store(session: Session) -> None:
-            if course.opened is None and course.said:
-                course.opened = await messages.begin_turn(session, course.said)
-            number, mark = (course.opened.number, course.opened.mark) if course.opened else (-1, "")
-            if course.opened and course.pending:
-                turns.note_wording(speaker.scopes, course.pending[-1], course.opened)
-            writer, kept = speaker.fenced(session, self.began), said
-            if turns.forgetting(speaker.scopes, number).matters:
-                kept = await messages.without_requests(writer, said, number, range(len(said)))
-            await messages.store(writer, kept, self.memories.prompt, mark)
-            if course.opened:
-                turns.note_asked(speaker.scopes, course.opened, messages.asked or "")
-            if said[-1].text.strip():
-                turns.note_answer(number)
-
-        if any(one.text.strip() for one in said):
-            with speaker.parts.link.unless_read_only():
-                await speaker.ask(store, None)
-        course.pending = []
+        if self.state in ("rejected", "abandoned"):
+            raise InvalidValue(f"this turn was {self.state}", hint="begin another turn")
+        await self._outcome.store(answer, self.memories.prompt)
 
     @property
     def tool_specs(self) -> dict[str, ToolSpec]:
@@ -257,14 +265,17 @@ class Turn:
 
     async def acall_tool(self, name: str, argument: object) -> str:
         """Carry out a tool with its first argument or a dict of all; return text for the model."""
-        speaker = self._speaker
-        if self.state == "rejected":
+        speaker, course = self._speaker, self._course
+        own = course.writes if course.writes.state != "final" else None
+        writes = own or speaker.parts.turns.writes_of(course.opened) or writes_of_running_tool()
+        if writes is not None and writes.state == "rejected":
             return "That failed: a guard has rejected this turn."
+        await self._outcome.resume()
         with speaker.parts.link.unless_read_only():
             if speaker.parts.team is not None and name in TEAM_TOOLS:
                 return await TeamMember(speaker, self.began).call_tool(name, argument)
             if name in TOOLS:
-                return await UserTools(speaker, self._course.opened).call(name, argument)
+                return await UserTools(speaker, course.opened, writes).call(name, argument)
             raise InvalidValue(
                 f"there is no tool {name!r:.40}", hint=f"use {', '.join(self.tool_specs)}"
             )
@@ -284,7 +295,8 @@ class Turn:
         findings unless the team has ``from_users``. A turn that begins there stores no message,
         since a model has written its request.
         """
-        with in_tool_of(self._speaker.parts.turns, self._speaker.scopes, self._course.opened):
+        speaker, course = self._speaker, self._course
+        with in_tool_of(speaker.parts.turns, speaker.scopes, course.opened, course.writes):
             yield
 
     recall = sync_method(arecall)
@@ -293,6 +305,8 @@ class Turn:
     """Do the same as ``aaccept``, and block."""
     finish = sync_method(afinish)
     """Do the same as ``afinish``, and block."""
+    pause = sync_method(apause)
+    """Do the same as ``apause``, and block."""
     call_tool = sync_method(acall_tool)
     """Do the same as ``acall_tool``, and block."""
     note_tool_result = sync_method(anote_tool_result)
@@ -303,11 +317,13 @@ class Turn:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        self.abandon(f"it has ended by {kind.__name__}" if kind else _NEVER_ENDED)
+        self.abandon(f"it has ended by {kind.__name__}" if kind else NEVER_ENDED)
 
     async def __aenter__(self) -> Self:
         await self.arecall()
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        self.__exit__(kind)
+        await self.aabandon(f"it has ended by {kind.__name__}" if kind else NEVER_ENDED)
+        if self._course.ending is not None:
+            await self._course.ending

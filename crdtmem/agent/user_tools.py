@@ -1,11 +1,13 @@
 """``UserTools``: carries out ``remember``, ``recall`` and ``forget`` as part of a turn.
 
-Invariant: the user is an argument of the program, never of a tool.
+Invariants: the user is an argument of the program, never of a tool. A tool's answer is true of the
+stored state, even if its turn never ends. Only a rejection takes it back: see ``tool_writes``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -21,15 +23,20 @@ from crdtmem.agent.memory_tools import (
 from crdtmem.agent.message_store import MessageStore
 from crdtmem.agent.open_turns import OpenTurn
 from crdtmem.agent.participant import Participant
-from crdtmem.api.facts import Fact
+from crdtmem.agent.tool_writes import TentativeWrite, ToolWrites
+from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.linked import telling
 from crdtmem.api.facts.messages import USER, Message
 from crdtmem.api.session import Session
 from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.crdt.turns import SPEAKERS, USER_TURN
-from crdtmem.errors import ConditionFailed, InvalidValue
+from crdtmem.errors import ConditionFailed, InvalidValue, QuotaExceeded
+from crdtmem.learning.dated_writes import unless_erased
 from crdtmem.learning.forget_requests import ForgetRequests, is_request
-from crdtmem.learning.forgetting import Forgotten
+from crdtmem.learning.forgetting import Forgotten, carry_out
+from crdtmem.learning.holding import carry_out_turn, lift_holds, put_on_hold
 from crdtmem.learning.matters import Matter, without_request
+from crdtmem.learning.tentative_facts import TentativeFact
 
 FACT: Final = "fact"
 """The role with which ``store_filter`` gets the text of ``remember``."""
@@ -40,10 +47,14 @@ NO_USER: Final = "this conversation has no user"
 class UserTools:
     """The three tools of one user. ``turn`` is ``None`` if this process has begun no turn."""
 
-    def __init__(self, speaker: Participant, turn: OpenTurn | None) -> None:
+    def __init__(
+        self, speaker: Participant, turn: OpenTurn | None, writes: ToolWrites | None = None
+    ) -> None:
         self._speaker = speaker
         self._options = speaker.parts.options
         self._turn = turn
+        self._writes = writes if writes is not None and writes.state == "tentative" else None
+        self._made: list[TentativeWrite] = []
 
     async def call(self, name: str, argument: object) -> str:
         """Carry out one of ``TOOLS``, and return its answer for the model."""
@@ -61,18 +72,39 @@ class UserTools:
             return await self._speaker.ask(lambda session: tool(session, text), UNREACHED)
         except InvalidValue as error:
             return f"That failed: {error}"
+        finally:
+            while self._writes is not None and self._made:
+                await self._writes.add(self._made.pop(0))
 
     def _fenced(self, session: Session) -> Session:
-        return self._speaker.fenced(session, self._turn.began if self._turn else None)
+        return self._speaker.in_turn(session, self._turn)
+
+    def _later(self, change: Callable[[Facts], Awaitable[None]]) -> Callable[[], Awaitable[None]]:
+        """Return a function that changes the user's facts at the turn's end, unless erased."""
+        speaker = self._speaker
+
+        async def write(session: Session) -> None:
+            await unless_erased(
+                self._fenced(session), None, lambda by: speaker.change_facts(by, change)
+            )
+
+        return partial(speaker.ask, write, None)
 
     async def _remember(self, session: Session, text: str) -> str:
-        write = partial(call_remember, argument=text, conversation=self._speaker.conversation)
+        speaker, made = self._speaker, list[TentativeFact]()
+        tentative = None if self._writes is None else made
         try:
-            return await self._speaker.change_facts(self._fenced(session), write)
+            return await speaker.change_facts(
+                self._fenced(session),
+                lambda facts: call_remember(facts, text, speaker.conversation, tentative),
+            )
         except ConditionFailed as error:
             if not is_refused_as_erased(error):
                 return f"That failed: {error.message}."
             return "That was not stored: the user's data has been erased during this turn."
+        finally:
+            for fact in made:
+                self._made += [TentativeWrite(*map(self._later, (fact.confirm, fact.take_back)))]
 
     async def _recall(self, session: Session, question: str) -> str:
         return recall_answer(await self.find(session, question), self._options.budget_tokens)
@@ -80,25 +112,60 @@ class UserTools:
     async def find(self, session: Session, question: str) -> list[Fact]:
         """Return the facts and turns that the tool ``recall`` lists, the best first."""
         asked = await self._speaker.as_searched(session, question)
-        return (
-            await find(self._speaker.facts(session), asked, self._options.rerank) if asked else []
+        facts, outdated = (
+            self._speaker.facts(session),
+            self._writes.outdated if self._writes else (),
         )
+        return await find(facts, asked, self._options.rerank, outdated) if asked else []
 
     async def _forget(self, session: Session, memory_id: str) -> str:
         speaker = self._speaker
         last = await ForgetRequests(session, speaker.space, speaker.scopes).last_question()
-        take = partial(self._take_request, self._fenced(session), last)
+
+        async def delete(facts: Facts, plan: Forgotten) -> Forgotten:
+            if not plan.gone:
+                return plan if self._writes is not None else await carry_out(facts, plan)
+            matters, requests = self._note_matters(plan, last)
+            # A node of the previous release would put a memory on hold into its prompts.
+            if self._writes is not None and await facts._backend._is_upgraded(speaker.space):
+                with suppress(QuotaExceeded):  # A full space still lets its users delete.
+                    return await self._hold(facts, plan, matters, requests, self._writes)
+            done = await carry_out(facts, plan)
+            return done.with_gone(await self._delete_requests(session, plan, matters, requests))
+
         return await speaker.change_facts(
-            session, lambda own: call_forget(own, memory_id, take, learns=self._options.learns)
+            session, lambda own: call_forget(own, memory_id, delete, learns=self._options.learns)
         )
 
-    async def _take_request(
-        self, session: Session, last: Fact | None, done: Forgotten
-    ) -> list[Fact]:
-        """Note a forgotten matter, and delete the turns, such as the ``last``, that asked so."""
-        speaker, turn = self._speaker, self._turn
-        turns, scopes = speaker.parts.turns, speaker.scopes
-        told = {str(one) for one in done.gone if one.source not in SPEAKERS} or {str(done.named)}
+    async def _hold(
+        self,
+        facts: Facts,
+        plan: Forgotten,
+        matters: Sequence[Matter],
+        requests: Sequence[Fact],
+        writes: ToolWrites,
+    ) -> Forgotten:
+        """Hide the memories of a plan, and leave their deletion to the turn's end."""
+        speaker = self._speaker
+        name = writes.name = writes.name or f"{facts._backend.draw_number():016x}"
+        speaker.parts.turns.note_holding(writes)
+        # A request that says more stays until its rest is stored, which a crash would prevent.
+        bare = [one for one in requests if not without_request(str(one), matters)]
+        held = plan.with_gone(await telling(facts, bare))
+
+        async def confirm(session: Session) -> None:
+            await self._delete_requests(session, plan, matters, requests)
+            await speaker.change_facts(session, partial(carry_out_turn, turn=name))
+
+        lift = self._later(partial(lift_holds, turn=name))
+        self._made.append(TentativeWrite(partial(speaker.ask, confirm, None), lift))
+        await put_on_hold(facts, held, name, speaker.conversation_digest)
+        return held.with_gone(requests)
+
+    def _note_matters(self, plan: Forgotten, last: Fact | None) -> tuple[list[Matter], list[Fact]]:
+        """Note the matters of a plan; return them with the requests, such as the ``last``."""
+        turn, turns, scopes = self._turn, self._speaker.parts.turns, self._speaker.scopes
+        told = {str(one) for one in plan.gone if one.source not in SPEAKERS} or {str(plan.named)}
         matters = [*map(Matter.of, sorted(told))]
 
         def has_begun_turn(text: str) -> bool:
@@ -106,21 +173,27 @@ class UserTools:
 
         turns.note_forgetting(scopes, matters)
         # The agent may have asked "Are you sure?" after the request, or another turn has begun.
-        earlier = [one for one in done.mentions if (one.source, one.scopes) == (USER_TURN, scopes)]
+        earlier = [one for one in plan.mentions if (one.source, one.scopes) == (USER_TURN, scopes)]
         asking = {
             one.id: one
             for one in (*earlier, *filter(None, [last]))
             if is_request(str(one), matters, has_begun_turn=has_begun_turn(str(one)))
         }
-        if not asking:
-            return []
-        turns.note_request(scopes, turn.number if turn else -1)
-        for request in [one for one in asking.values() if one.id != done.named.id]:
+        if asking:
+            turns.note_request(scopes, turn.number if turn else -1)
+        return matters, [*asking.values()]
+
+    async def _delete_requests(
+        self, session: Session, plan: Forgotten, matters: Sequence[Matter], asking: Sequence[Fact]
+    ) -> list[Fact]:
+        """Replace the stored requests to forget by their other clauses; return what has gone."""
+        speaker, fenced = self._speaker, self._fenced(session)
+        for request in [one for one in asking if one.id != plan.named.id]:
             rest = Message(USER, without_request(str(request), matters), "", request.valid_at_us)
-            await MessageStore(speaker).store(session, [rest])
+            await MessageStore(speaker).store(fenced, [rest])
 
         async def delete(writer: Session) -> list[Fact]:
-            requests = ForgetRequests(writer, speaker.space, scopes)
-            return [gone for one in asking.values() for gone in await requests.delete(one, matters)]
+            requests = ForgetRequests(writer, speaker.space, speaker.scopes)
+            return [gone for one in asking for gone in await requests.delete(one, matters)]
 
-        return await speaker.author.write(session, delete)
+        return await speaker.author.write(fenced, delete) if asking else []

@@ -473,6 +473,10 @@ class InternalBackend(Backend, Protocol):
         """Return the replica ids of the members that hold a space."""
 
     @abstractmethod
+    async def _is_upgraded(self, space: SpaceName) -> bool:
+        """Return whether all members that hold a space run this release: see ``crdt.features``."""
+
+    @abstractmethod
     async def _team_survey(self, space: SpaceName, question: str) -> Survey:
         """Return the topics of a team for a question."""
 

@@ -31,6 +31,9 @@ MESSAGE: Final = "_message"
 ASKED: Final = "_asked"
 """The metadata of an assistant's turn with the id of the user's turn that it answers."""
 
+CARRIED: Final = "_carried"
+"""The metadata of a user's turn that was stored with a later message, with its place."""
+
 PART: Final = "_part"
 """The metadata of each part of a long message, with the id of the first part."""
 

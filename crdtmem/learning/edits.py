@@ -6,7 +6,8 @@ message, or of a message whose neighbour is the same in the passed history. An e
 recent. In doubt an ending (``crdt.verdicts``) takes the old text out of prompts.
 
 Invariants: a turn that the passed history has is never touched. A turn that it merely lacks may
-have been trimmed, so it stays too.
+have been trimmed, so it stays too. ``Edits`` plans by reads. The plan is committed with the new
+message, so a turn that stores nothing deletes nothing.
 """
 
 from __future__ import annotations
@@ -14,7 +15,6 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 from crdtmem.api.facts import Fact, Facts
@@ -28,6 +28,7 @@ from crdtmem.crdt.datatypes.fact import SCOPES
 from crdtmem.crdt.turns import MESSAGE, RESENT, SPEAKERS, TURNS, USER_TURN, text_digest
 from crdtmem.errors import ConditionFailed, UnknownName
 from crdtmem.learning.turns import is_in_history, parts_of, turn_id
+from crdtmem.replica.transaction import Operation
 
 _log = logging.getLogger("crdtmem.agent")
 
@@ -80,25 +81,79 @@ async def _was_forgotten(facts: Facts, question: Message) -> bool:
     return False
 
 
-class Edits:
-    """Compares a passed history with a conversation's ``facts``.
+class _Withdrawal(NamedTuple):
+    """The arguments of ``Deleter.withdraw``."""
 
-    ``deleted`` collects the deleted memories, and ``edited`` the messages that have a new text.
+    turns: list[Fact]
+    linked: list[Fact]
+    spared_replies: list[str]
+
+
+class Edits:
+    """Compares a passed history with a conversation's ``facts``, and plans the changes.
+
+    ``edited`` collects the ids of the messages that have a new text.
     """
 
     def __init__(self, facts: Facts, said: Sequence[Message]) -> None:
-        self.deleted: list[Fact] = []
-        self.edited: list[Message] = []
+        self.edited: set[str] = set()
         self._facts = facts
         self._said = said
         self._passed_ids = _ids(facts, said)
         self._passed_texts = {part.text for one in self._asked() for _, part in parts_of(one, 0)}
+        self._withdrawals: list[_Withdrawal] = []
+        self._revivals: list[Operation] = []
+        self._endings: dict[str, Operation] = {}
+
+    @property
+    def deleted(self) -> list[Fact]:
+        """The memories that the plan deletes."""
+        planned = [one for turns, linked, _ in self._withdrawals for one in (*linked, *turns)]
+        return [one for one in planned if highest_trust(one) <= self._facts._trust]
+
+    @property
+    def outdated(self) -> list[str]:
+        """The ids of the memories that the plan deletes, or takes out of prompts."""
+        return [*(one.id for one in self.deleted), *self._endings]
+
+    async def steps(self) -> list[Operation]:
+        """Return the writes of the plan, for the transaction of the new message."""
+        deleter, steps = self._facts._deleter(), [*self._revivals, *self._endings.values()]
+        for turns, linked, spared in self._withdrawals:
+            steps += await deleter.revivals(linked)
+            steps += deleter.steps(turns, linked, spared, **{WITHDRAWN: True})
+        return steps
+
+    async def apply(self, facts: Facts) -> None:
+        """Carry the plan out in transactions of its own, which skip what has changed since."""
+        for step in (*self._revivals, *self._endings.values()):
+            try:
+                await facts._apply(step)
+            except (ConditionFailed, UnknownName) as error:
+                _log.warning(
+                    "a message that was sent again leaves %s as it is: %s", step.key, error
+                )
+        for planned in self._withdrawals:
+            await facts._deleter().withdraw(*planned)
+        self.log()
+
+    def log(self) -> None:
+        """Say what the plan has changed."""
+        if gone := self.deleted:
+            level = logging.WARNING if any(one.kind for one in gone) else logging.INFO
+            _log.log(level, "a message that was sent again has deleted %s", [o.id for o in gone])
+        if self._endings:
+            _log.warning(
+                "a message has the id of an earlier one, but is not evidently an edit. Nothing was "
+                "deleted, and prompts now leave out %s. Give each new message an id of its own",
+                [*self._endings],
+            )
 
     def _asked(self) -> list[Message]:
         return [one for one in self._said if one.role == USER]
 
     async def resend(self, questions: Sequence[Message]) -> None:
-        """Make room for the messages that a model is about to answer."""
+        """Plan the room for the messages that a model is about to answer."""
         for question, turns in await _marked_turns(self._facts, questions):
             if await _was_forgotten(self._facts, question):
                 continue  # Neither it nor its answer is stored again, so neither replaces a turn.
@@ -109,8 +164,8 @@ class Edits:
             elif last.answers and await self._is_in_place(question, last):
                 await self._withdraw(last.answers)
 
-    async def apply_transcript(self) -> None:
-        """Apply the edits in a transcript. An outdated transcript changes nothing."""
+    async def compare_transcript(self) -> None:
+        """Plan the edits in a transcript. An outdated transcript changes nothing."""
         for question, turns in await _marked_turns(self._facts, identified(self._said)):
             last, first = _last_exchange(turns), next(parts_of(question, 0), None)
             if first and any(one.id not in self._passed_ids for one in last.asked):
@@ -118,7 +173,7 @@ class Edits:
                     await self._replace(question, last)
 
     async def rewind(self, questions: Sequence[Message]) -> None:
-        """Delete the messages with some ids, which a framework has taken back."""
+        """Plan the deletion of the messages with some ids, which a framework has taken back."""
         for _, turns in await _marked_turns(self._facts, questions):
             last = _last_exchange(turns)
             await self._withdraw(last.asked + last.answers)
@@ -126,7 +181,7 @@ class Edits:
     async def _replace(self, question: Message, old: _Exchange) -> None:
         if all(one.text in self._passed_texts for one in old.asked):
             return
-        self.edited.append(question)
+        self.edited.add(question.id)
         sent_us = question.at_us or self._facts._backend.now_us()
         is_recent = abs(sent_us - began_us(old.asked[0])) <= _EDIT_US
         if is_recent and await self._is_in_place(question, old):
@@ -167,9 +222,7 @@ class Edits:
         linked = await linked_to(facts, named, facts._trust)
         linked = [one for one in linked if one.id not in self._passed_ids]
         spared = [one.id for one in turns if one.id in self._passed_ids and one.source != USER_TURN]
-        self.deleted += (gone := await facts._deleter().withdraw(named, linked, spared))
-        level = logging.WARNING if any(one.kind for one in gone) else logging.INFO
-        _log.log(level, "a message that was sent again has deleted %s", [one.id for one in gone])
+        self._withdrawals.append(_Withdrawal(named, linked, spared))
 
     async def _set_aside(self, old: _Exchange, *, with_facts: bool) -> None:
         """End an exchange, and perhaps its facts that have neither a mark nor a verdict."""
@@ -177,32 +230,18 @@ class Edits:
         if with_facts:
             ended += [one for one in await self._learned(old.asked) if not one.kind]
         unused_id = turn_id(facts, RESENT)
-        steps = [
-            ending(facts._space, one, unused_id, RESENT)
+        self._endings |= {
+            one.id: ending(facts._space, one, unused_id, RESENT)
             for one in ended
             if not (one.verdicts or one.id in self._passed_ids or highest_trust(one) > facts._trust)
-        ]
-        if not steps:
-            return
-        try:
-            await facts._apply_all(steps)
-            outcome = f"prompts now leave out {[one.key for one in steps]}"
-        except (ConditionFailed, UnknownName) as error:
-            outcome = f"the earlier text stays in prompts, since {error.message}"
-        _log.warning(
-            "a message has the id of an earlier one, but is not evidently an edit. Nothing was "
-            "deleted, and %s. Give each new message an id of its own",
-            outcome,
-        )
+        }
 
     async def _revive(self, turns: Sequence[Fact]) -> None:
         """Remove the endings of turns that the user has sent again, and those of their facts."""
         ended = [one for one in turns if one.verdicts]
         for fact in (*await self._learned(ended), *ended):
             for verdict in [one for one in fact.verdicts if one.judge == RESENT]:
-                with suppress(UnknownName):  # The fact has just been deleted.
-                    step = withdrawal(self._facts._space, fact.id, verdict.fact_id)
-                    await self._facts._apply(step)
+                self._revivals.append(withdrawal(self._facts._space, fact.id, verdict.fact_id))
 
     async def _learned(self, turns: Sequence[Fact]) -> list[Fact]:
         """Return the facts of some turns, with their verdicts across all conversations."""

@@ -22,6 +22,7 @@ from crdtmem.crdt.fact_ids import fact_id
 from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.crdt.turns import LEARNING, MESSAGE, USER_TURN, text_digest
 from crdtmem.errors import ConditionFailed
+from crdtmem.learning.forgetting import delete_forgotten
 from crdtmem.learning.matters import (
     Matter,
     asks_only_to_forget,
@@ -83,7 +84,7 @@ class ForgetRequests:
             return []
         learned = await learned_facts(facts, turn.id, learned_ids(turn))
         going = [one for one in learned if _is_fact_of_request(str(one), matters)]
-        return await facts._deleter().delete([], [*going, *await telling(facts, [turn])])
+        return await delete_forgotten(facts, [], [*going, *await telling(facts, [turn])])
 
     async def screened(
         self,

@@ -49,6 +49,14 @@ class Forgotten(NamedTuple):
     """Other memories with its words, and its repetitions that a program has stored."""
     choices: Sequence[Fact] = ()
     """The facts of a named message, if the caller has to choose. Nothing is deleted then."""
+    spares_facts: bool = False
+    """Whether a message was named without its facts."""
+
+    def with_gone(self, further: Sequence[Fact]) -> Forgotten:
+        """Return the outcome with further deleted memories."""
+        gone = {one.id: one for one in (*self.gone, *further)}
+        left = [one for one in self.mentions if one.id not in gone]
+        return self._replace(gone=[*gone.values()], mentions=left)
 
     @property
     def along(self) -> list[Fact]:
@@ -111,9 +119,30 @@ async def is_from_conversation(facts: Facts, fact: Fact) -> bool:
 
 async def forget(facts: Facts, named: Fact, *, text_only: bool = False) -> Forgotten:
     """Delete a fact or message with the repetitions, turns and replies that tell its matter."""
+    return await carry_out(facts, await plan_forgetting(facts, named, text_only=text_only))
+
+
+async def carry_out(facts: Facts, plan: Forgotten) -> Forgotten:
+    """Delete the memories of a plan, and return what has become of them."""
+    going = [*plan.trusted, *plan.gone[::-1]]
+    # The record of a linked turn spares its facts.
+    last = [] if plan.spares_facts else [one for one in going if one.id == plan.named.id]
+    gone = await delete_forgotten(facts, last, [one for one in going if one not in last])
+    return plan._replace(gone=gone[::-1], trusted=await held(facts, [one.id for one in going]))
+
+
+async def delete_forgotten(
+    facts: Facts, named: Sequence[Fact], linked: Sequence[Fact]
+) -> list[Fact]:
+    """Delete memories with their replies, leaving holes; return those that have no claim left."""
+    await facts._deleter().leave_holes([*linked, *named])
+    return await facts._deleter().delete(named, linked, spared_replies=())
+
+
+async def plan_forgetting(facts: Facts, named: Fact, *, text_only: bool = False) -> Forgotten:
+    """Return the outcome that ``forget`` would have, and change nothing."""
     if highest_trust(named) > facts._trust:
-        await facts._deleter().delete([named], [])
-        return Forgotten(named, trusted=await held(facts, [named.id]))
+        return Forgotten(named, trusted=[named])
     told = [named]
     if named.source in SPEAKERS:
         told = [] if text_only else await learned_facts(facts, named.id, learned_ids(named))
@@ -122,16 +151,14 @@ async def forget(facts: Facts, named: Fact, *, text_only: bool = False) -> Forgo
     equal, stored = await repetitions_of(facts, told[0]) if told else ([], [])
     turns = await telling(facts, [named, *equal])
     # A large deletion takes several transactions. In this order, a second call finds the rest.
-    going = [one for one in (*turns, *equal[::-1]) if one.id != named.id]
-    # The record of a linked turn spares its facts.
-    last, going = ([], [*going, named]) if text_only else ([named], going)
-    gone = await facts._deleter().delete(last, going, spared_replies=())
-    trusted = await held(facts, [named.id, *[one.id for one in going]])
+    going = {one.id: one for one in (*turns, *equal[::-1]) if one.id != named.id}
+    going[named.id] = named
     mentions = {one.id: one for one in stored}
     mentions |= {one.id: one for fact in told for one in await _mentions(facts, fact, turns)}
-    for fact in trusted:
-        mentions.pop(fact.id, None)
-    return Forgotten(named, gone[::-1], trusted, [*mentions.values()])
+    gone = [one for one in going.values() if highest_trust(one) <= facts._trust]
+    trusted = [one for one in going.values() if highest_trust(one) > facts._trust]
+    left = [one for one in mentions.values() if one.id not in going]
+    return Forgotten(named, gone[::-1], trusted, left, spares_facts=text_only)
 
 
 async def _mentions(facts: Facts, fact: Fact, turns: Sequence[Fact]) -> list[Fact]:

@@ -10,12 +10,14 @@ from __future__ import annotations
 import logging
 
 from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.claim_input import CheckedStatement
 from crdtmem.api.facts.kinds import KINDS, stored_kind, without_kind
 from crdtmem.api.facts.linked import highest_trust, is_learned
 from crdtmem.crdt.fact_ids import is_id_of_statement, normalised
 from crdtmem.crdt.turns import NO_TURNS
 from crdtmem.crdt.verdicts import SAME
 from crdtmem.errors import ConditionFailed, LimitExceeded, UnknownName
+from crdtmem.learning.holding import lift_holds
 from crdtmem.learning.turn_writes import linked_repetitions
 
 _log = logging.getLogger("crdtmem.agent")
@@ -32,28 +34,51 @@ async def with_text(facts: Facts, text: str) -> list[Fact]:
 
 async def remember(facts: Facts, text: str, kind: str | None, conversation: str = "") -> str:
     """Store a fact of a user, and give its ``kind`` to all facts with this text; return its id."""
-    equal = await with_text(facts, text)
-    for fact in equal if kind is not None else ():
-        await facts.update(fact.id, kind=kind)
-    plain = [one for one in equal if _is_plain(one, facts)]
-    others = [one for one in equal if one not in plain]
-    stored = [one for one in others if not is_learned(one)]
-    if (kind == "" and equal) or (kind and stored and not plain):
-        return (plain or stored or equal)[0].id
-    is_shared = not conversation or any(one.session != conversation for one in plain)
-    copies = [one for one in plain if is_shared and one.session]
-    if kind is None:
-        kinds = {stored_kind(one.metadata) for one in plain if copies}
-        kind = next((one for one in KINDS if one in kinds), None)
-    own = facts if is_shared else facts.of(session=conversation)
-    name = (await own.add(text, kind=kind)).id
-    if all(one.id != name for one in equal):
-        lasting = [one for one in others if one.invalid_at_us is None]
-        relations = {one.id: SAME for one in linked_repetitions(lasting)}
-        relations |= {one.fact_id: one.relation for copy in copies for one in copy.verdicts}
-        await _relate(facts, name, relations)
-    await facts._deleter().delete([one for one in copies if _is_bare(one, facts)], None)
+    name = await Sentence(facts, text, kind, conversation, await with_text(facts, text)).store()
+    await lift_holds(facts, name)
     return name
+
+
+class Sentence:
+    """A sentence to remember, beside the user's ``equal`` facts."""
+
+    def __init__(
+        self, facts: Facts, text: str, kind: str | None, conversation: str, equal: list[Fact]
+    ) -> None:
+        self._facts, self._text, self._kind, self.equal = facts, text, kind, equal
+        plain = [one for one in equal if _is_plain(one, facts)]
+        self._others = [one for one in equal if one not in plain]
+        stored = [one for one in self._others if not is_learned(one)]
+        is_only_mark = (kind == "" and equal) or (kind and stored and not plain)
+        self.marked_id = (plain or stored or equal)[0].id if is_only_mark else ""
+        """The id of the fact that states the sentence, if only its mark is to be written."""
+        is_shared = not conversation or any(one.session != conversation for one in plain)
+        self._copies = [one for one in plain if is_shared and one.session]
+        self.own = facts if is_shared else facts.of(session=conversation)
+        """The scope in which the sentence is a fact."""
+        kinds = {stored_kind(one.metadata) for one in plain if self._copies}
+        self.new_kind = next((o for o in KINDS if o in kinds), None) if kind is None else kind
+
+    @property
+    def own_id(self) -> str:
+        """The id of the sentence's fact in its scope."""
+        return CheckedStatement({"text": self._text}, self.own.scopes).identities(None)[0]
+
+    async def store(self) -> str:
+        """Write the fact and its mark, and merge the copies of other conversations into it."""
+        facts, copies = self._facts, self._copies
+        for fact in self.equal if self._kind is not None else ():
+            await facts.update(fact.id, kind=self._kind)
+        if self.marked_id:
+            return self.marked_id
+        name = (await self.own.add(self._text, kind=self.new_kind)).id
+        if all(one.id != name for one in self.equal):
+            lasting = [one for one in self._others if one.invalid_at_us is None]
+            relations = {one.id: SAME for one in linked_repetitions(lasting)}
+            relations |= {one.fact_id: one.relation for copy in copies for one in copy.verdicts}
+            await _relate(facts, name, relations)
+        await facts._deleter().delete([one for one in copies if _is_bare(one, facts)], None)
+        return name
 
 
 def _is_plain(fact: Fact, facts: Facts) -> bool:

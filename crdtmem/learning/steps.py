@@ -2,8 +2,8 @@
 
 ``run_step`` has the rules. A node runs it for its clients. An embedded memory runs it itself, and
 so does a client whose step is too large for one request. The caller builds the transaction, so it
-has one operation id at every node, and passes the checks of any other commit. A step never deletes:
-the caller handles an edited or repeated message by further requests.
+has one operation id at every node, and passes the checks of any other commit. A step plans no
+deletion: the caller handles an edited or repeated message by further requests.
 
 A reranker or a team also needs further requests.
 """
@@ -16,6 +16,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
 from crdtmem.api.facts import Assembled, Fact, Facts
+from crdtmem.api.facts.holds import about_to_go, hidden_by_holds
 from crdtmem.api.facts.turn_step import PromptRequest, Statements, Step, StepOutcome
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import joined_at
@@ -23,6 +24,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError
 from crdtmem.learning.edits import replaces_turns
+from crdtmem.learning.overlap import stored_questions
 from crdtmem.learning.turns import is_in_history
 from crdtmem.replica.transaction import Committed, Transaction
 
@@ -64,10 +66,13 @@ async def run_step(facts: Facts, step: Step, commit: Commit | None) -> StepOutco
             return StepOutcome(False, began)
         if step.prompt is None:
             return StepOutcome(True, began, await commit(began) if commit else None)
+        own = facts.of(**step.scopes)
+        has_holds = step.prompt.kept is None and bool(await hidden_by_holds(own))
         if commit is None:
             prompt = await prompt_unless_kept(facts, step.prompt)
-            return StepOutcome(True, began, None, prompt, prompt is None)
-        return await _commit_and_prompt(facts, step.prompt, commit, began)
+            return StepOutcome(True, began, None, prompt, prompt is None, has_holds)
+        outcome = await _commit_and_prompt(facts, step.prompt, commit, began)
+        return outcome._replace(has_holds=has_holds)
     except CrdtmemError as error:
         if began is not None:
             error.details[BEGAN] = str(began)
@@ -81,7 +86,9 @@ async def _is_new(facts: Facts, step: Step) -> bool:
     for key in step.unseen:
         if await is_in_history(facts, key):
             return False
-    return not await replaces_turns(facts, step.resent)
+    if await stored_questions(facts, step.resent):
+        return False
+    return not await replaces_turns(facts, [one for one in step.resent if one.id])
 
 
 async def _commit_and_prompt(
@@ -109,7 +116,8 @@ async def prompt_unless_kept(facts: Facts, wanted: PromptRequest) -> Assembled |
     facts = facts.of(**wanted.scopes)
     if wanted.kept is not None:
         held = await asyncio.gather(*map(facts.get, {name for name, _, _ in wanted.kept}))
-        if wanted.kept <= statements_of(filter(None, held)):
+        going = await about_to_go(facts)
+        if wanted.kept <= statements_of([one for one in held if one and one.id not in going]):
             return None
     return await facts._prompt(wanted)
 

@@ -26,6 +26,7 @@ from crdtmem.crdt.datatypes.fact import ALWAYS
 from crdtmem.crdt.fact_ids import citation, normalised
 from crdtmem.crdt.text.timestamps import microseconds
 from crdtmem.crdt.turns import (
+    CARRIED,
     LEARNED,
     MESSAGE,
     PART,
@@ -167,7 +168,9 @@ class TurnWrites:
             "valid_at": began_us(turn),
             "tags": turn.tags,
             "metadata": {
-                name: one for name, one in labels.items() if name not in (MESSAGE, LEARNED, PART)
+                name: one
+                for name, one in labels.items()
+                if name not in (CARRIED, MESSAGE, LEARNED, PART)
             },
         }
         if new.until is not None:

@@ -22,7 +22,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.turns import ANSWER, ASSISTANT_TURN, LEARNING, OFFSET, PART, USER_TURN
 from crdtmem.errors import LimitExceeded, UnknownName
 from crdtmem.learning.own_turns import MOST_CLAIMS, FreeSlot
-from crdtmem.replica.transaction import Committed, Transaction
+from crdtmem.replica.transaction import Committed, Operation, Transaction
 
 ANSWERS: Final = "answers"
 """The stream with an event for each answer of an agent, under the key of its conversation."""
@@ -93,6 +93,7 @@ async def store_turns(
     learn: bool,
     basis: Any = None,
     again: bool = False,
+    along: Sequence[Operation] = (),
     commit_if_new: Callable[[Transaction], Awaitable[Committed | None]] | None = None,
     slot: FreeSlot | None = None,
     note_turn: Callable[[str], object] = lambda _: None,
@@ -103,7 +104,7 @@ async def store_turns(
     With a ``basis``, an event says what the agent knew when it gave this answer. Any other message
     with an id is left out if it was stored before, also if it has been deleted since, unless
     ``again`` is set. ``said`` are further fields of the facts; the message's own time comes before
-    their ``valid_at``.
+    their ``valid_at``. The writes ``along``, such as the deletions of an edit, share the commit.
 
     With ``commit_if_new`` nothing is read here: that function makes the checks and the commit.
     A ``slot`` gets the claim of the task; the message must then be one turn. ``note_turn`` gets
@@ -144,6 +145,8 @@ async def store_turns(
                     queue = together.space(*space, LEARNING, about=about).tasks
                     task = await _add_task(queue, {"turn": name, "scopes": dict(scopes)}, slot)
                 stored.append(StoredTurn(name, task))
+            for step in along:
+                await turns._apply(step)
             if basis is not None and stored:
                 # The text stays in the fact alone, so that deleting the conversation removes it.
                 place.stream(ANSWERS).publish(

@@ -11,6 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.api.facts.fact import Fact
+from crdtmem.api.facts.holes import leaving_holes
 from crdtmem.api.facts.linked import (
     WITHDRAWN,
     cited_ids,
@@ -27,7 +28,7 @@ from crdtmem.api.facts.verdicts import ending, withdrawals
 from crdtmem.crdt.datatypes.fact import SCOPES, FactType
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.verdicts import REPLACED_BY, SAME
-from crdtmem.errors import ConditionFailed, LimitExceeded, UnknownName
+from crdtmem.errors import ConditionFailed, LimitExceeded, QuotaExceeded, UnknownName
 from crdtmem.replica.facts.index import FactQuery, look_up
 from crdtmem.replica.facts.views import Position
 from crdtmem.replica.transaction import Committed, Operation, Options
@@ -223,8 +224,24 @@ class Deleter:
         await self._withdraw_verdicts([one.fact for one in orphans if one.is_withdrawn])
         await self.delete([], [one.fact for one in orphans])
 
+    async def leave_holes(self, going: Iterable[Fact]) -> None:
+        """Note the places of the messages that are about to be deleted by id: see ``holes``."""
+        steps = leaving_holes(self._facts, [o for o in going if highest_trust(o) <= self._trust])
+        try:
+            for part in sliced(steps, _PER_PAGE):
+                if self._commit is not None:
+                    await self._commit(part)
+        except (ConditionFailed, QuotaExceeded) as error:  # The deletion itself must succeed.
+            _log.warning("a transcript without ids may store a deleted message again: %s", error)
+
     async def _withdraw_verdicts(self, mistaken: Iterable[Fact]) -> None:
         """Remove the replacements that some facts make. After a crash, both facts hold."""
+        for step in await self.revivals(mistaken):
+            with suppress(UnknownName):  # The older fact has just been deleted.
+                await self._apply(step)
+
+    async def revivals(self, mistaken: Iterable[Fact]) -> list[Operation]:
+        """Return the writes that remove the replacements which some facts make."""
         ids = [one.id for one in mistaken if one.evidence and highest_trust(one) <= self._trust]
         # A repetition or a further change shows that the older fact has ended all the same.
         unconfirmed = [
@@ -232,6 +249,4 @@ class Deleter:
             for fact in await held(self._everywhere(), ids)
             if not any(one.relation in (SAME, REPLACED_BY) for one in fact.verdicts)
         ]
-        for step in withdrawals(self._facts._space, unconfirmed):
-            with suppress(UnknownName):  # The older fact has just been deleted.
-                await self._apply(step)
+        return withdrawals(self._facts._space, unconfirmed)

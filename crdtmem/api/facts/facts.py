@@ -850,6 +850,7 @@ class Facts(FactsRead):
             options = Options(observed=_own_claims(expect, fact).dots, conditional=True)
             steps[-1] = self._operation(fact.id, "delete", *steps[-1].arguments, options=options)
         reason = f"linked memories of higher trust stay: {', '.join(staying)}" if staying else ""
+        await self._deleter().leave_holes([*along, fact])
         committed = await self._deleter().commit_with_outdated_turns(
             [] if linked else [fact], steps
         )

@@ -34,6 +34,8 @@ class PromptRequest(NamedTuple):
     rerank: Reranker | None = None
     reranked: Sequence[str] = ()
     """The ids of the hits for the weightiest question, in the order of a reranker."""
+    without: Sequence[str] = ()
+    """The ids of the memories that a pending edit will withdraw. A node does not get them."""
 
     @classmethod
     def of(
@@ -60,7 +62,7 @@ class PromptRequest(NamedTuple):
     @property
     def is_for_node(self) -> bool:
         """Whether the fields that a node gets are all that the request says."""
-        return self.rerank is None
+        return self.rerank is None and not self.without
 
 
 class Step(NamedTuple):
@@ -71,7 +73,10 @@ class Step(NamedTuple):
     begins: bool = False
     """Whether the step begins a turn, so that its commit is made from the present context."""
     resent: Sequence[Message] = ()
-    """Messages of the user that must have neither an answer nor another text."""
+    """Messages of the user that must have neither an answer nor another text.
+
+    One without an id must not be the conversation's last turn.
+    """
     absent: Sequence[str] = ()
     """The keys of turns that must not be stored."""
     unseen: Sequence[str] = ()
@@ -88,3 +93,5 @@ class StepOutcome(NamedTuple):
     prompt: Assembled | None = None
     is_kept: bool = False
     """Whether the earlier prompt still holds."""
+    has_holds: bool = False
+    """Whether the step has built a first prompt, and found holds in force."""

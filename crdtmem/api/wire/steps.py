@@ -187,12 +187,12 @@ _PROMPT: Final = _Record(
 def encode_outcome(outcome: StepOutcome) -> tuple[Any, ...]:
     """Return the outcome of a step as plain values, without that of its commit."""
     prompt = None if outcome.prompt is None else _PROMPT.encode(outcome.prompt)
-    return outcome.is_new, _flat(outcome.began), prompt, outcome.is_kept
+    return outcome.is_new, _flat(outcome.began), prompt, outcome.is_kept, outcome.has_holds
 
 
 @checked
 def decode_outcome(body: Any) -> StepOutcome:
     """Rebuild the outcome of a step. Raises ``MalformedFrame``."""
-    is_new, began, prompt, is_kept, *_ = body
+    is_new, began, prompt, is_kept, *later = body
     made = None if prompt is None else _PROMPT.decode(prompt)
-    return StepOutcome(is_new, decode_context(began), None, made, is_kept)
+    return StepOutcome(is_new, decode_context(began), None, made, is_kept, any(later[:1]))

@@ -26,6 +26,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.text.timestamps import Moment
 from crdtmem.crdt.version_vector import AnyContext, Context
+from crdtmem.errors import UnknownName
 from crdtmem.replica.read_results import Conflict, Reading
 
 # Imported by the methods that need them, so that programs which only read and write start faster.
@@ -308,6 +309,12 @@ class VerbReads(InternalBackend):
 
     async def _member_ids(self, space: SpaceName) -> frozenset[int]:
         return frozenset(await self._answer("member_ids", space))
+
+    async def _is_upgraded(self, space: SpaceName) -> bool:
+        try:
+            return bool(await self._answer("is_upgraded", space))
+        except UnknownName:
+            return False  # The node runs the previous release, which lacks the verb.
 
     async def _team_survey(self, space: SpaceName, question: str) -> Survey:
         from crdtmem.api.wire.surveys import decode_survey

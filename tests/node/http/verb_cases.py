@@ -212,6 +212,11 @@ async def _names_only_member(http: HttpMemory) -> Answer:
     return [], [http.replica_id]
 
 
+async def _tells_upgrade(http: HttpMemory) -> Answer:
+    await http.joined()
+    return [], True
+
+
 async def _tells_no_erasure(http: HttpMemory) -> Answer:
     await http.joined()
     return [], NO_ERASURES
@@ -498,6 +503,7 @@ def _cases_of_subjects() -> list[Case]:
         Case("written_keys", (_TEAM, "ann", 0, (), 10), _finds_keys_of_ann, _lists),
         Case("streams_with_key", (_TEAM, "run"), _finds_streams_of_run, _result),
         Case("member_ids", (_TEAM,), _names_only_member, _result),
+        Case("is_upgraded", (_TEAM,), _tells_upgrade, _result),
         Case("erasures_digest", (), _tells_no_erasure, _result),
         Case("shards", (0,), None),
         Case("hand_over", (_TWO_SHARDS, 1, "heir"), None, refused="not_covered"),

@@ -95,6 +95,8 @@ def inspect_node(step: Step) -> None:
             MEMORY.call("member_ids", (step.labels,))
         )
         assert {one.memory.replica_id for one in cluster.nodes.values()} <= set(ids), ids
+        asked = MEMORY.call("is_upgraded", (step.labels,))
+        assert step.product.door(Socket, step.region).perform(asked) is True
     _check_history(step)
     step.write(MEMORY.call("checkpoint", ()))
     status = step.read(MEMORY.call("status", ()), view=outline)

@@ -7,6 +7,7 @@ from dataclasses import replace
 from functools import partial
 
 from crdtmem.api.facts.fact import Fact
+from crdtmem.api.facts.holds import about_to_go
 from crdtmem.api.facts.orphans import Orphan, orphans_among, without_orphans
 from crdtmem.api.facts.prompt import Assembled
 from crdtmem.api.facts.prompts.candidates import Candidates
@@ -17,8 +18,9 @@ from crdtmem.api.facts.turn_step import PromptRequest
 
 
 async def built_prompt(facts: FactsRead, wanted: PromptRequest) -> Assembled:
-    """Return the prompt for a request to some facts, without the facts of deleted turns."""
-    local, orphans, checked = facts._backend._local_prompts, dict[str, Orphan](), set[str]()
+    """Return the prompt for a request to some facts, without those that are about to go."""
+    local, checked = facts._backend._local_prompts, set[str]()
+    orphans = await about_to_go(facts, wanted.without)
     choose = partial(_chosen_without, orphans, wanted.budget_tokens)
     requested: Candidates | None = None
     while True:

@@ -1,0 +1,134 @@
+"""``BlockedMessages``: keeps the messages that a guard has blocked out of a conversation's memory.
+
+A history often keeps such a message before the user's next one, and any worker may get that. So a
+rejection is stored: see ``api.facts.rejections``. This process also remembers the text's digest,
+which serves when the memory could not be reached.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import takewhile
+from typing import Final
+
+from crdtmem.agent.participant import Participant
+from crdtmem.api.facts import Facts
+from crdtmem.api.facts.holds import DORMANT, hidden_by_holds, holds_of
+from crdtmem.api.facts.linked import held, learned_facts, learned_ids
+from crdtmem.api.facts.messages import USER, Message
+from crdtmem.api.facts.rejections import Placed, Rejection, placed, rejected_among, rejections_of
+from crdtmem.api.session import Session
+from crdtmem.learning.edits import is_held
+from crdtmem.learning.holding import carry_out, withdraw_blocked
+
+_MOST_REJECTIONS: Final = 1_000
+"""The rejections that are kept for a user. A further one replaces the oldest."""
+
+_VAGUE_US: Final = 30 * 86_400_000_000
+"""The lifetime of a rejection that knows nothing but the length of its message."""
+
+
+class BlockedMessages:
+    """The blocked messages of one conversation, among the messages ``said`` of a request."""
+
+    def __init__(self, speaker: Participant, said: Sequence[Message]) -> None:
+        self._speaker = speaker
+        self._turns = speaker.parts.turns
+        self._said = said
+
+    def _last_questions(self) -> dict[int, Placed]:
+        """Return the user's last messages in a row, which the results of tools may follow."""
+        asked = placed(self._speaker.scopes, self._said)
+        row = takewhile(asked.__contains__, range(max(asked, default=-1), -1, -1))
+        return {at: asked[at] for at in sorted(row)}
+
+    def note_here(self) -> None:
+        """Let this process know that the request's last messages are blocked."""
+        for one in self._last_questions().values():
+            self._turns.note_rejected(self._speaker.scopes, one.message, one.place)
+
+    async def store_rejection(self, session: Session, began_us: int) -> None:
+        """Let all workers know that the request's last messages are blocked.
+
+        A message that an earlier turn has carried is not this turn's to reject. If a turn has
+        carried it since this turn began, it is deleted.
+        """
+        speaker = self._speaker
+
+        async def write(facts: Facts) -> None:
+            notes, now_us = rejections_of(facts), facts._backend.now_us()
+            holds = [one for one in await holds_of(facts).read() if one.reason == DORMANT]
+            earlier = {one.target for one in holds if one.at_us <= began_us}
+            known = sorted(await notes.read())
+            noted = {(one.place, one.rank) for one in known}
+            steps = notes.removing(known[: 1 - _MOST_REJECTIONS])
+            for one in self._last_questions().values():
+                if one.place not in earlier and (one.place, one.rank) not in noted:
+                    rejection = Rejection(now_us, one.place, one.rank)
+                    steps += notes.adding([rejection], _VAGUE_US if one.is_vague else None)
+            if steps:
+                await facts._apply_all(steps)
+            if holds:
+                hidden = await hidden_by_holds(facts)
+                await carry_out(facts, [one for one in hidden if one.hold.reason == DORMANT])
+
+        if self._last_questions():
+            await speaker.change_facts(session, write)
+
+    async def withdraw(self, session: Session, turn_ids: Sequence[str]) -> None:
+        """Delete the turns of a message that was stored before its provider blocked it."""
+
+        async def write(facts: Facts) -> None:
+            turns = await held(facts, turn_ids)
+            learned = [await learned_facts(facts, one.id, learned_ids(one)) for one in turns]
+            await withdraw_blocked(facts, [*turns, *(one for some in learned for one in some)])
+
+        await self._speaker.change_facts(session, write)
+
+    async def passed(self, session: Session, pending: Sequence[Message]) -> list[Placed]:
+        """Return the pending messages before the last one that no guard has blocked.
+
+        The last message is judged by the present turn, even if it was blocked before.
+        """
+        if len(pending) < 2:
+            return []
+        scopes, asked = self._speaker.scopes, self._last_questions()
+        earlier = dict([*asked.items()][:-1])
+        rejected = rejected_among(earlier, await rejections_of(self._speaker.facts(session)).read())
+        rejected |= {at for at, one in earlier.items() if self._turns.is_rejected(scopes, one[0])}
+        kept = []
+        for number, message in enumerate(pending[:-1]):
+            # A guard may have redacted a message, or removed others.
+            same = [at for at, one in earlier.items() if _is_same(one.message, message)]
+            origins = same or ([*earlier][number:] if len(asked) == len(pending) else [])
+            if not origins:
+                if not rejected:
+                    kept.append(Placed(message, "", 0, False))
+            elif origins[0] in rejected:
+                del earlier[origins[0]]
+            else:
+                kept.append(earlier.pop(origins[0])._replace(message=message))
+        return kept
+
+    async def in_transcript(self, session: Session) -> set[int]:
+        """Return the indexes of a transcript's blocked messages, and of the answers to them."""
+        speaker, asked = self._speaker, placed(self._speaker.scopes, self._said)
+        # A program may pass one exchange at a time, and then a length is all that a place has.
+        telling = {at: one for at, one in asked.items() if not one.is_vague or at < max(asked)}
+        found = rejected_among(telling, await rejections_of(speaker.facts(session)).read())
+        found |= {
+            at
+            for at, one in asked.items()
+            if self._turns.is_rejected(speaker.scopes, one.message, one.place)
+        }
+        blocked = set[int]()
+        for at in found:
+            # The message stays if only its regeneration was blocked, or it has passed since.
+            if not await is_held(speaker.own_facts(session), *speaker.as_stored([self._said[at]])):
+                following = range(at + 1, len(self._said))
+                blocked |= {at, *takewhile(lambda n: self._said[n].role != USER, following)}
+        return blocked
+
+
+def _is_same(said: Message, pending: Message) -> bool:
+    return said.id == pending.id if said.id and pending.id else said.text == pending.text

@@ -1,0 +1,62 @@
+"""``Course``: the state of a turn, which all of its agents share."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Final, Literal
+
+from crdtmem.agent.memories import Memories
+from crdtmem.agent.model_calls import ModelCalls
+from crdtmem.agent.open_turns import OpenTurn
+from crdtmem.agent.tool_writes import ToolWrites
+from crdtmem.api.facts.holds import Hold
+from crdtmem.api.facts.messages import Message
+from crdtmem.crdt.text.counted import counted
+
+_log = logging.getLogger("crdtmem.agent")
+
+NEVER_ENDED: Final = "its run has ended without an answer"
+
+
+@dataclass(slots=True)
+class Course:
+    """A turn that answers the messages ``said``."""
+
+    said: list[Message]
+    opened: OpenTurn | None
+    """The first context; ``None`` before the first recall, and without a user."""
+    is_users: bool = True
+    is_accepted: bool = False
+    """Whether the first recall stores the pending messages."""
+    may_be_retry: bool = False
+    """Whether a last message without an id may be stored already, by a call that has failed."""
+    thinking: int = 0
+    """The number of the turn's answers in ``said`` that have thinking."""
+    pending: list[Message] = field(default_factory=list)
+    calls: ModelCalls = field(default_factory=ModelCalls)
+    memories: dict[str, Memories] = field(default_factory=dict)
+    """The latest memories of each agent, in the order of their recalls."""
+    writes: ToolWrites = field(default_factory=ToolWrites)
+    known_new: Sequence[Message] = ()
+    """The messages with ids that the first recall has found to replace nothing."""
+    left_over: Sequence[Hold] = ()
+    """The holds of ended turns that the first recall has found, and this turn carries out."""
+    began_us: int | None = None
+    """The time of the first recall."""
+    ending: asyncio.Task[None] | None = None
+    """Stores the end of a turn that a blocking method has ended on the memory's own loop."""
+    state: Literal["open", "finished", "rejected", "abandoned"] = "open"
+
+    def drop_pending(self, level: int, reason: str) -> None:
+        """Give the pending messages up, and log that."""
+        dropped, self.pending = [one for one in self.pending if one.text.strip()], []
+        if dropped:
+            _log.log(level, "a turn drops %s: %s", counted(len(dropped), "message"), reason)
+
+    def __del__(self) -> None:
+        # Some frameworks have no hook for a run that fails. Only a model has read a recalled turn.
+        if self.memories:
+            self.drop_pending(logging.WARNING, NEVER_ENDED)

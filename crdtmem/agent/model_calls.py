@@ -1,0 +1,63 @@
+"""``ModelCalls``: keeps the memories of a turn fixed across its calls of the model.
+
+Claude binds its thinking to all that precedes it, and other providers cache that prefix. So a call
+that goes on with the model's thinking gets the same memories as the call before it, and so does a
+call after the turn's own ``forget``. Only the user's erasure overrides that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from typing import NamedTuple
+
+from crdtmem.agent.memories import Memories
+from crdtmem.api.facts import Assembled, Facts
+from crdtmem.api.facts.orphans import versions_of
+
+
+class _Call(NamedTuple):
+    memories: Memories
+    thinking: int
+    """The number of the turn's answers with thinking that the request had."""
+
+
+class ModelCalls:
+    """The latest call of each agent in one turn."""
+
+    def __init__(self) -> None:
+        self.prompt: Assembled | None = None
+        """The user's part of the latest memories."""
+        self._latest: dict[str, _Call] = {}
+
+    def memories_of(self, agent: str) -> Memories | None:
+        """Return the memories of an agent's latest call."""
+        return None if (call := self._latest.get(agent)) is None else call.memories
+
+    def note(self, agent: str, memories: Memories, thinking: int | None) -> Memories:
+        """Note a call; return its memories, which say whether the turn's thinking may be sent.
+
+        ``thinking`` is ``None`` if the caller has not shown its messages. More than one further
+        answer means that another process has made a call, perhaps with other memories.
+        """
+        last = self._latest.get(agent)
+        if thinking is None:
+            thinking = 0 if last is None else last.thinking + 1
+        is_steady = not thinking or (
+            last is not None
+            and last.memories.keeps_thinking
+            and last.memories.text == memories.text
+            and thinking <= last.thinking + 1
+        )
+        memories = replace(memories, keeps_thinking=is_steady)
+        self._latest[agent] = _Call(memories, thinking)
+        return memories
+
+    async def has_erased_fact(self, facts: Facts) -> bool:
+        """Return whether a fact of the user's prompt has gone together with its history."""
+        shown = [*self.prompt.facts, *self.prompt.quoted] if self.prompt else []
+        stored = await asyncio.gather(*[facts.get(one.id) for one in shown])
+        for fact, present in zip(shown, stored, strict=True):
+            if present is None and not await versions_of(facts, fact.id):
+                return True
+        return False

@@ -1,0 +1,138 @@
+"""``Outcome``: stores what has become of a turn: its messages, its rejection, or its pause.
+
+Invariants: a rejected turn leaves only the note of its rejection. A failed turn stores no message
+and applies no edit, but what its tools have reported as done stays done.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+
+from crdtmem.agent.blocked_messages import BlockedMessages
+from crdtmem.agent.course import Course
+from crdtmem.agent.message_store import MessageStore
+from crdtmem.agent.participant import Participant
+from crdtmem.agent.pauses import question_of, resumed_context, store_pause
+from crdtmem.api.facts import Assembled
+from crdtmem.api.facts.holds import hidden_by_holds
+from crdtmem.api.facts.messages import ASSISTANT, USER, Message
+from crdtmem.api.session import Session
+from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import CrdtmemError
+from crdtmem.learning.dated_writes import unless_erased
+from crdtmem.learning.holding import carry_out
+
+_log = logging.getLogger("crdtmem.agent")
+
+
+class Outcome:
+    """The writes of one agent for the end of a turn."""
+
+    def __init__(self, speaker: Participant, course: Course) -> None:
+        self._speaker = speaker
+        self._course = course
+        self._turns = speaker.parts.turns
+
+    async def resume(self) -> None:
+        """Find the first context of a turn that goes on here after it began in another process."""
+        course, speaker = self._course, self._speaker
+        goes_on = bool(course.said) and course.said[-1].role not in (USER, ASSISTANT)
+        if course.opened is None and goes_on and course.is_users and speaker.user:
+            if (question := question_of(course.said)) is not None:
+                began = await speaker.ask(
+                    lambda session: resumed_context(speaker, session, question), Context()
+                )
+                course.opened = self._turns.begin(speaker.scopes, course.said, began)
+
+    async def store(self, answer: Message, basis: Assembled | None) -> None:
+        """Confirm the tools' writes, and store the pending messages and an answer."""
+        course, speaker, turns = self._course, self._speaker, self._turns
+        has_text = any(one.text.strip() for one in speaker.storable([*course.pending, answer]))
+
+        async def write(session: Session) -> None:
+            messages = MessageStore(speaker, turns.asked(speaker.scopes, course.opened))
+            if course.opened is None and course.said:
+                course.opened = await messages.begin_turn(session, course.said)
+            number, mark = (course.opened.number, course.opened.mark) if course.opened else (-1, "")
+            if course.opened and course.pending:
+                turns.note_wording(speaker.scopes, course.pending[-1], course.opened)
+            await self.carry_out_left_over(session)
+            (spoken,) = speaker.as_stored([answer])
+            said = [*await messages.prepare(session, course, course.pending, spoken), spoken]
+            writer = speaker.in_turn(session, course.opened)
+            if turns.forgetting(speaker.scopes, number).matters:
+                said = await messages.without_requests(writer, said, number, range(len(said)))
+            await messages.store(writer, said, basis, mark)
+            await messages.finish_edits(session)
+            if course.opened:
+                messages.note_turn(course.opened)
+
+        with speaker.parts.link.unless_read_only():
+            await course.writes.end()
+            # A message that the filter drops may still be an edit.
+            if has_text or any(one.id for one in course.pending):
+                await self.resume()
+                await speaker.ask(write, None)
+        if course.opened and answer.text.strip():
+            turns.note_answer(course.opened.number)
+        course.pending, course.writes.outdated = [], ()
+
+    async def carry_out_left_over(self, session: Session) -> None:
+        """Delete what crashed turns have left on hold, and the messages of late rejections."""
+        due, self._course.left_over = self._course.left_over, ()
+        if due:
+            hidden = await hidden_by_holds(self._speaker.facts(session))
+            still_due = [one for one in hidden if one.hold in due]
+            await self._speaker.change_facts(session, lambda facts: carry_out(facts, still_due))
+
+    async def pause(self) -> None:
+        """Confirm the tools' writes, and store the first context for another process."""
+        course, speaker = self._course, self._speaker
+        question = question_of(course.said) if course.is_users and speaker.user else None
+
+        async def write(session: Session) -> None:
+            assert question is not None
+            if course.opened is None:
+                course.opened = await MessageStore(speaker).begin_turn(session, course.said)
+            await store_pause(speaker, session, question, course.opened.began)
+
+        with speaker.parts.link.unless_read_only():
+            await course.writes.end()
+            if question is not None:
+                await self.resume()
+                await speaker.ask(write, None)
+
+    async def abandon(self) -> None:
+        """Confirm the tools' writes of a failed turn."""
+        await self._without_raising(self._course.writes.end, "a failed turn's tools")
+
+    async def reject(self, *, withdraws: bool = False) -> None:
+        """Take the tools' writes back, and store the rejection.
+
+        With ``withdraws``, a message that this turn has stored already is deleted.
+        """
+        course, speaker = self._course, self._speaker
+        blocked = BlockedMessages(speaker, course.said)
+
+        async def write(session: Session) -> None:
+            if withdraws and course.opened:
+                await blocked.withdraw(session, self._turns.new_in(speaker.scopes, course.opened))
+            began_us = course.began_us or session._backend.now_us()
+            await unless_erased(
+                speaker.in_turn(session, course.opened),
+                None,
+                lambda by: blocked.store_rejection(by, began_us),
+            )
+
+        await self._without_raising(course.writes.end, "a rejected turn's tools")
+        if course.is_users and speaker.user:
+            await self._without_raising(lambda: speaker.ask(write, None), "a turn's rejection")
+
+    async def _without_raising(self, write: Callable[[], Awaitable[None]], what: str) -> None:
+        """Log a failure of the memory, which must not hide the error that has ended the turn."""
+        try:
+            with self._speaker.parts.link.unless_read_only():
+                await write()
+        except CrdtmemError as error:
+            _log.warning("the memory has not taken the last write for %s: %s", what, error)

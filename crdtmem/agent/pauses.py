@@ -1,0 +1,67 @@
+"""Finds the first context of a turn that has begun in another process.
+
+A turn must store nothing if its user was erased after it began. So a turn that pauses stores its
+first context, about the user, and an erasure takes that along. A stored message of the turn shows
+as well that no erasure has followed it. Without either, any erasure of the user applies.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+from crdtmem.agent.participant import Participant
+from crdtmem.api.facts.messages import USER, Message
+from crdtmem.api.handles import Register
+from crdtmem.api.session import Session
+from crdtmem.api.shards.tenants import concerning
+from crdtmem.crdt.fact_ids import fact_id
+from crdtmem.crdt.turns import LEARNING
+from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import InvalidToken
+from crdtmem.learning.dated_writes import unless_erased
+from crdtmem.learning.edits import is_held
+from crdtmem.learning.forget_requests import ForgetRequests
+from crdtmem.learning.turns import parts_of
+
+_PAUSE_MS: Final = 30 * 86_400_000
+
+
+def question_of(said: Sequence[Message]) -> Message | None:
+    """Return the user's last message."""
+    return next((one for one in reversed(said) if one.role == USER), None)
+
+
+async def store_pause(
+    speaker: Participant, session: Session, question: Message, began: Context
+) -> None:
+    """Store the first context of the turn that answers a question."""
+
+    def write(writer: Session) -> Any:
+        return _pause(speaker, writer, question).set(str(began), ttl_ms=_PAUSE_MS)
+
+    fenced = speaker.fenced(session, began)
+    await unless_erased(fenced, None, lambda one: speaker.parts.author.write(one, write))
+
+
+async def resumed_context(speaker: Participant, session: Session, question: Message) -> Context:
+    """Return the context with which a turn goes on; the empty one lacks every erasure."""
+    with concerning(speaker.spaces):
+        now = await session._backend.joined()
+    if (stored := await _pause(speaker, session, question).get()) is not None:
+        with suppress(InvalidToken):  # Any client may have written the register.
+            return Context.of(stored)
+    (kept,) = speaker.as_stored([question])
+    if await is_held(speaker.own_facts(session), kept):
+        return now
+    last = await ForgetRequests(session, speaker.space, speaker.scopes).last_question()
+    is_stored = last is not None and any(str(last) == part.text for _, part in parts_of(kept, 0))
+    return now if is_stored else Context()
+
+
+def _pause(speaker: Participant, session: Session, question: Message) -> Register[Any]:
+    """Return the register of a turn. Its key has no digest of the text, which may be blocked."""
+    persons = dict.fromkeys([*session.options.about, speaker.user])
+    beside = session.session(about=[*persons]).space(*speaker.space, LEARNING)
+    return beside.register(f"paused {fact_id(speaker.scopes)} {len(question.text.strip())}")

@@ -1,0 +1,92 @@
+"""Defines *holds*: notes that hide a memory from models until it is deleted.
+
+The tool ``forget`` writes one for each memory while a guard may still reject its turn. Deleting at
+once and restoring on a rejection would be wrong, since the restored claim would outlive another
+region's concurrent deletion.
+
+A *carried* message is one that was stored with a later message, and so was judged by no turn of its
+own. Its hold is dormant. It wakes if a rejection of that message arrives, which the storing node
+could not know of: see ``rejections``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from crdtmem.api.facts.fact import Fact
+from crdtmem.api.facts.linked import held, highest_trust, learned_facts, learned_ids
+from crdtmem.api.facts.notes import Notes
+from crdtmem.api.facts.orphans import Orphan
+from crdtmem.api.facts.reader import FactsRead
+from crdtmem.api.facts.rejections import rejections_of
+from crdtmem.crdt.turns import CARRIED, USER_TURN
+
+NAMED: Final = "named"
+"""The reason of the hold on the memory that ``forget`` was called for."""
+ALONG: Final = "along"
+"""The reason of the hold on a memory that goes with the named one."""
+DORMANT: Final = "carried"
+"""The reason of the hold on a carried message, whose ``target`` is its place."""
+
+
+class Hold(NamedTuple):
+    """One hold of a user."""
+
+    at_us: int = 0
+    reason: str = ""
+    target: str = ""
+    """The id of the memory."""
+    turn: str = ""
+    """A random name of the turn that has written it."""
+    conversation: str = ""
+    """The digest of that turn's scopes; empty for an unnamed conversation."""
+    replica: str = ""
+    """The replica that got the hold, and gets its turn's rejection first."""
+
+
+class Hidden(NamedTuple):
+    """A hold that is in force, with the memories that it hides and that still exist."""
+
+    hold: Hold
+    memories: Sequence[Fact]
+
+
+def holds_of(facts: FactsRead) -> Notes[Hold]:
+    """Return the holds of the user of some facts."""
+    return Notes(facts, "holds", {"user": facts.scopes["user"]}, Hold)
+
+
+async def hidden_by_holds(facts: FactsRead) -> list[Hidden]:
+    """Return the holds in force for a user's facts. For most users that takes one read."""
+    if "user" not in facts.scopes or not (holds := await (notes := holds_of(facts)).read()):
+        return []
+    own, found = facts._reader_of({"user": facts.scopes["user"]}), list[Hidden]()
+    for hold in [one for one in holds if one.reason != DORMANT]:
+        memories = filter(None, [await own.get(hold.target)])
+        trust = await notes.trust_of(hold)
+        found.append(Hidden(hold, [one for one in memories if highest_trust(one) <= trust]))
+    if carried := {one.target: one for one in holds if one.reason == DORMANT}:
+        rejections = rejections_of(facts)
+        for rejection in [one for one in await rejections.read() if one.place in carried]:
+            memories = await _told_at(own, rejection.place)
+            trust = await rejections.trust_of(rejection)
+            blocked = [one for one in memories if highest_trust(one) <= trust]
+            found.append(Hidden(carried[rejection.place], blocked))
+    return found
+
+
+async def about_to_go(facts: FactsRead, withdrawn: Sequence[str] = ()) -> dict[str, Orphan]:
+    """Return by id the memories on hold, and those that a pending edit will have ``withdrawn``."""
+    going = {one.id: Orphan(one, True) for one in await held(facts, withdrawn)} if withdrawn else {}
+    for hold, memories in await hidden_by_holds(facts):
+        going |= {one.id: Orphan(one, hold.reason == DORMANT) for one in memories}
+    return going
+
+
+async def _told_at(facts: FactsRead, place: str) -> list[Fact]:
+    """Return the turns of a carried message, and the facts that were learned from them."""
+    where = {"source": USER_TURN, f"metadata.{CARRIED}": place}
+    turns = [one async for one in facts.every(where=where)]
+    learned = [await learned_facts(facts, one.id, learned_ids(one)) for one in turns]
+    return [*turns, *(one for some in learned for one in some)]

@@ -1,0 +1,50 @@
+"""Defines the *hole* that a deleted message leaves, so that no transcript brings it back.
+
+A hole has the message's time, speaker and length, and no digest of its text. It lasts until its
+user is erased. A purge by ``delete_all`` and an edit leave none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from crdtmem.api.facts.fact import Fact
+from crdtmem.api.facts.long_messages import first_part_of
+from crdtmem.api.facts.notes import Notes
+from crdtmem.api.facts.reader import FactsRead
+from crdtmem.api.facts.replies import place_of
+from crdtmem.crdt.turns import MESSAGE, SPEAKERS, USER_TURN
+from crdtmem.replica.transaction import Operation
+
+
+class Hole(NamedTuple):
+    """The place of a deleted message, or of the first part of a long one."""
+
+    at_us: int = 0
+    is_users: bool = False
+    length: int = 0
+    mark: str = ""
+    """The digest of the id of the user's message that it is or answers, if that has one."""
+
+    @classmethod
+    def of(cls, turn: Fact) -> Hole:
+        """Return the hole that a turn would leave."""
+        mark = str(turn.metadata.get(MESSAGE, ""))
+        return cls(place_of(turn)[0], turn.source == USER_TURN, len(str(turn)), mark)
+
+
+def holes_of(facts: FactsRead, scopes: Mapping[str, str]) -> Notes[Hole]:
+    """Return the holes of a conversation."""
+    return Notes(facts, "holes", scopes, Hole)
+
+
+def leaving_holes(facts: FactsRead, going: Iterable[Fact]) -> list[Operation]:
+    """Return the writes of the holes for those memories that are turns of a user's conversation."""
+    turns = [one for one in going if one.source in SPEAKERS and one.user and one.session]
+    return [
+        step
+        for turn in turns
+        if not first_part_of(turn)
+        for step in holes_of(facts, turn.scopes).adding([Hole.of(turn)])
+    ]

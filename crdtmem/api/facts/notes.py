@@ -1,0 +1,55 @@
+"""``Notes``: a set of short records beside a user's facts, for the workers that serve that user.
+
+The set lies in the facts' own space, so a node reads it within a step, and a note can share a
+message's transaction. Each note is about the user, so an erasure takes it. Any client may have
+written a note: a reader skips those of another shape, and checks ``trust_of`` before it acts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any, Generic, TypeVar
+
+from crdtmem.api.facts.reader import FactsRead
+from crdtmem.crdt.datatypes.codes import SET
+from crdtmem.crdt.fact_ids import fact_id
+from crdtmem.crdt.subjects import with_persons
+from crdtmem.replica.transaction import Operation, Options
+
+N = TypeVar("N", bound=tuple[Any, ...])
+
+
+class Notes(Generic[N]):
+    """The notes of one ``name`` for some scopes. A ``kind`` is a named tuple with defaults."""
+
+    def __init__(
+        self, facts: FactsRead, name: str, scopes: Mapping[str, str], kind: type[N]
+    ) -> None:
+        self._backend = facts._backend
+        self._place = facts._space, SET, f"{name} {fact_id(scopes)}"
+        self._about = [scopes["user"]] if "user" in scopes else []
+        self._kind: Any = kind
+
+    async def read(self) -> list[N]:
+        """Return all notes, by one read."""
+        if not (elements := (await self._backend.read(*self._place)).value):
+            return []
+        shape = [*map(type, self._kind())]
+        rows = [one for one in elements if isinstance(one, list | tuple)]
+        return [self._kind(*one) for one in rows if [*map(type, one)] == shape]
+
+    async def trust_of(self, note: N) -> int:
+        """Return the highest trust with which a note was written; -1 if it has gone."""
+        reading = await self._backend.read_member(*self._place, [*note])
+        return max([one.trust for one in reading.siblings], default=-1)
+
+    def adding(self, notes: Iterable[N], lifetime_us: int | None = None) -> list[Operation]:
+        """Return the writes that add some notes."""
+        ends_us = None if lifetime_us is None else self._backend.now_us() + lifetime_us
+        options = Options(expires_at_us=ends_us, metadata=with_persons({}, self._about))
+        return [Operation(*self._place, "add", ([*one],), options) for one in notes]
+
+    def removing(self, notes: Iterable[N]) -> list[Operation]:
+        """Return the writes that remove some notes."""
+        options = Options(metadata=with_persons({}, self._about))
+        return [Operation(*self._place, "remove", ([*one],), options) for one in notes]

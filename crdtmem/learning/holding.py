@@ -1,0 +1,96 @@
+"""Writes, lifts and carries out the holds of ``api.facts.holds``.
+
+A turn ends its own holds. Those of a turn that has crashed are carried out by a later turn of the
+user. That turn must not mistake a rejection that has not reached its node for a crash, so it waits
+long for the holds of other nodes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.holds import ALONG, DORMANT, NAMED, Hidden, Hold, hidden_by_holds, holds_of
+from crdtmem.crdt.slices import sliced
+from crdtmem.crdt.turns import USER_TURN
+from crdtmem.learning.forgetting import Forgotten, delete_forgotten
+from crdtmem.replica.transaction import Operation
+
+_OWN_NODE_US: Final = 3_600_000_000
+_OTHER_NODE_US: Final = 30 * 86_400_000_000
+_PER_TRANSACTION: Final = 500
+
+_MOST_CARRIED: Final = 32
+"""Each prompt reads a user's dormant holds, so only the newest are kept."""
+
+
+async def put_on_hold(facts: Facts, plan: Forgotten, turn: str, conversation: str) -> None:
+    """Hide the memories that a plan deletes."""
+    own = turn, conversation, _replica_of(facts)
+    named, now_us = "" if plan.spares_facts else plan.named.id, facts._backend.now_us()
+    holds = [Hold(now_us, NAMED if one.id == named else ALONG, one.id, *own) for one in plan.gone]
+    await _commit(facts, holds_of(facts).adding(holds))
+
+
+async def carrying(facts: Facts, place: str) -> list[Operation]:
+    """Return the writes of the dormant hold for a carried message."""
+    notes = holds_of(facts)
+    earlier = sorted([one for one in await notes.read() if one.reason == DORMANT])
+    added = notes.adding([Hold(facts._backend.now_us(), DORMANT, place)], _OTHER_NODE_US)
+    return [*await _removing(facts, earlier[: 1 - _MOST_CARRIED]), *added]
+
+
+async def lift_holds(facts: Facts, memory_id: str = "", *, turn: str = "") -> None:
+    """Remove the holds on a memory that is told again, or those of a rejected turn."""
+    holds = await holds_of(facts).read() if "user" in facts.scopes else []
+    lifted = [one for one in holds if (one.turn == turn if turn else one.target == memory_id)]
+    await _commit(facts, await _removing(facts, lifted))
+
+
+def is_left_over(facts: Facts, hold: Hold, conversation: str) -> bool:
+    """Return whether a later turn of a conversation may carry out another turn's hold."""
+    age_us = facts._backend.now_us() - hold.at_us
+    if hold.reason == DORMANT or age_us > _OTHER_NODE_US:
+        return True
+    is_later = bool(conversation) and hold.conversation == conversation
+    return hold.replica == _replica_of(facts) and (is_later or age_us > _OWN_NODE_US)
+
+
+async def carry_out_turn(facts: Facts, turn: str) -> None:
+    """Delete the memories that a turn has on hold."""
+    await carry_out(facts, [one for one in await hidden_by_holds(facts) if one.hold.turn == turn])
+
+
+async def carry_out(facts: Facts, hidden: Sequence[Hidden]) -> None:
+    """Delete the memories of some holds, and then the holds."""
+    going: dict[str, dict[str, Fact]] = {NAMED: {}, ALONG: {}, DORMANT: {}}
+    for hold, memories in hidden:
+        going.get(hold.reason, going[ALONG]).update({one.id: one for one in memories})
+    named, blocked = going[NAMED], [*going[DORMANT].values()]
+    along = [one for one in going[ALONG].values() if one.id not in named]
+    await delete_forgotten(facts, [*named.values()], along)
+    await withdraw_blocked(facts, blocked)
+    await _commit(facts, await _removing(facts, [one.hold for one in hidden]))
+
+
+async def withdraw_blocked(facts: Facts, memories: Sequence[Fact]) -> None:
+    """Delete a blocked message's turns and facts. The facts that these replaced hold again."""
+    await facts._deleter().leave_holes(memories)
+    turns = [one for one in memories if one.source == USER_TURN]
+    await facts._deleter().withdraw(turns, [one for one in memories if one.source != USER_TURN])
+
+
+async def _removing(facts: Facts, holds: Iterable[Hold]) -> list[Operation]:
+    """Return the removals of those holds that the session's trust may remove."""
+    notes = holds_of(facts)
+    return notes.removing([one for one in holds if 0 <= await notes.trust_of(one) <= facts._trust])
+
+
+async def _commit(facts: Facts, steps: Sequence[Operation]) -> None:
+    for part in sliced(steps, _PER_TRANSACTION):
+        await facts._apply_all(part)
+
+
+def _replica_of(facts: Facts) -> str:
+    return f"{facts._backend.replica_id:016x}"

@@ -1,0 +1,232 @@
+"""Finds which messages without ids are stored already, by their overlap with the conversation.
+
+No name is derived from a text or its neighbours, since a user may repeat a message and a program
+may trim its history. In doubt a message is new: a copy costs less than a loss.
+
+Transcript and conversation are compared as *exchanges*, each a message of the user with its
+answers. The overlap begins with a run of exchanges that are equal in both, and goes on with each
+further exchange that the conversation has after that run. An exchange that the conversation lacks
+is new, unless it precedes an answered one of the overlap: then it was purged or has expired.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.holes import Hole, holes_of
+from crdtmem.api.facts.long_messages import first_part_of
+from crdtmem.api.facts.messages import USER, Message
+from crdtmem.api.facts.replies import place_of
+from crdtmem.crdt.datatypes.fact import SCOPES
+from crdtmem.crdt.turns import TURNS, USER_TURN, text_digest
+from crdtmem.learning.turns import parts_of
+
+_RETRY_US: Final = 600_000_000
+"""A lone message that equals the last, unanswered turn is a retry for so long."""
+
+_FURTHER_QUESTIONS: Final = 8
+"""A transcript is compared with as many stored questions as it has itself, and so many more."""
+
+_CERTAIN_RUN: Final = 3
+"""So many equal questions in a row are an overlap, whatever their answers."""
+
+
+class _Line(NamedTuple):
+    """The first part of a message. A hole has no ``text``."""
+
+    is_users: bool
+    length: int
+    text: str | None
+    mark: str = ""
+    at: int = 0
+    """The index in a transcript, or the time at which the message was stored."""
+    sent_us: int | None = None
+
+    def may_be(self, stored: _Line) -> bool:
+        """Return whether this line of a transcript has the words of a stored one."""
+        return self.length == stored.length and stored.text in (None, self.text)
+
+
+@dataclass(slots=True)
+class _Exchange:
+    question: _Line
+    answers: list[_Line] = field(default_factory=list)
+
+    def may_be(self, stored: _Exchange) -> bool:
+        """Return whether nothing tells this exchange of a transcript from a stored one."""
+        own, other = self.question, stored.question
+        if not own.may_be(other) or own.mark not in ("", other.mark):
+            return False
+        if own.sent_us and other.sent_us and own.sent_us != other.sent_us:
+            return False
+        return other.text is not None or self.agrees_with(stored)
+
+    def is_named_as(self, stored: _Exchange) -> bool:
+        """Return whether an id or a time shows that an exchange which ``may_be`` another is it."""
+        return bool(self.question.mark or (self.question.sent_us and stored.question.sent_us))
+
+    def shares_answer_with(self, stored: _Exchange) -> bool:
+        return any(one.may_be(other) for one in self.answers for other in stored.answers)
+
+    def agrees_with(self, stored: _Exchange) -> bool:
+        return not (self.answers and stored.answers) or self.shares_answer_with(stored)
+
+
+async def stored_questions(facts: Facts, questions: Sequence[Message]) -> list[str]:
+    """Return the turns' ids for those first questions that end the conversation, unanswered.
+
+    A program passes them again after its model has failed, perhaps with a further message.
+    """
+    if "session" not in facts.scopes or not questions or any(one.id for one in questions):
+        return []
+    passed, waiting = [one.text for one in _lines_of(questions)], list[Fact]()
+    count = sum(1 for one in questions for _ in parts_of(one, 0))
+    for turn in await facts.get_all(where=_own_turns(facts), limit=min(max(count, 1), 1_000)):
+        if turn.source != USER_TURN:
+            break
+        waiting += [] if first_part_of(turn) else [turn]
+    waiting.sort(key=place_of)
+    while waiting and [str(one) for one in waiting] != passed[: len(waiting)]:
+        del waiting[0]
+    if len(waiting) == len(passed) == 1 and not _is_recent(facts, place_of(waiting[0])[0]):
+        return []
+    return [one.id for one in waiting]
+
+
+async def stored_in_transcript(facts: Facts, said: Sequence[Message]) -> set[int]:
+    """Return the indexes of the messages without ids that are stored, or have been deleted."""
+    if "session" not in facts.scopes or all(one.id for one in said if one.text.strip()):
+        return set()
+    if not (passed := _exchanges(lines := [*_lines_of(said)])):
+        return set()
+    stored = _exchanges(await _last_lines(facts, len(passed) + _FURTHER_QUESTIONS))
+    is_retry = bool(stored) and _is_recent(facts, stored[-1].question.at)
+    pairs = _overlap(passed, stored, is_retry=is_retry)
+    answered = [
+        at for at, its in pairs.items() if stored[its].answers or stored[its].question.text is None
+    ]
+    old: list[_Line] = []
+    for at, exchange in enumerate(passed):
+        if at in pairs:
+            old += [exchange.question, *_old_answers(exchange, stored[pairs[at] :])]
+        elif answered and at < answered[-1] and not exchange.question.mark:
+            old += [exchange.question, *exchange.answers]
+    if passed[0].question in old:
+        # The assistant has spoken first, or the history has been trimmed after a question.
+        opening = lines[: lines.index(passed[0].question)]
+        known = [one for exchange in stored for one in exchange.answers]
+        is_covered = bool(answered) or pairs.get(0) == 0
+        old += [one for one in opening if is_covered or any(map(one.may_be, known))]
+    return {one.at for one in old if not said[one.at].id}
+
+
+def _old_answers(exchange: _Exchange, stored: Sequence[_Exchange]) -> list[_Line]:
+    """Return the answers that must not be stored; ``stored`` begins with the equal exchange."""
+    if stored[0].question.text is None or (stored[0].answers and len(stored) > 1):
+        return exchange.answers
+    # An answer that was stored late follows later questions.
+    known = [one for later in stored for one in later.answers]
+    return [one for one in exchange.answers if any(map(one.may_be, known))]
+
+
+def _overlap(
+    passed: Sequence[_Exchange], stored: Sequence[_Exchange], *, is_retry: bool
+) -> dict[int, int]:
+    """Return the indexes of the stored exchanges, by those of their equals in a transcript."""
+    by_length: dict[int, list[int]] = {}
+    for its, exchange in enumerate(stored):
+        by_length.setdefault(exchange.question.length, []).append(its)
+    equal = [
+        [its for its in by_length.get(one.question.length, ()) if one.may_be(stored[its])]
+        for one in passed
+    ]
+    runs, best = dict[int, int](), (0, 0, 0)
+    for at, found in enumerate(equal):
+        runs = {its: runs.get(its - 1, 0) + 1 for its in found}
+        for its, run in runs.items():
+            # Among runs of one length, the latest in the conversation leaves the most as new.
+            if (run, its) > best[:2] and _is_overlap(passed, stored, at, its, run, is_retry):
+                best = run, its, at
+    run, last, end = best
+    pairs = {end - back: last - back for back in reversed(range(run))}
+    for at in range(end + 1, len(passed)) if run else ():
+        later = [its for its in equal[at] if its > last and passed[at].agrees_with(stored[its])]
+        if later:
+            pairs[at] = last = later[0]
+    return pairs
+
+
+def _is_overlap(
+    passed: Sequence[_Exchange],
+    stored: Sequence[_Exchange],
+    at: int,
+    its: int,
+    run: int,
+    is_retry: bool,
+) -> bool:
+    """Return whether a run of equal questions, which ends at two indexes, is no coincidence."""
+    own, other = passed[at], stored[its]
+    if run >= _CERTAIN_RUN or own.is_named_as(other):
+        return True
+    is_last, begins_both = its == len(stored) - 1, at == its == run - 1
+    if run > 1:
+        return (is_last or begins_both) and passed[at - 1].agrees_with(stored[its - 1])
+    if other.question.text is None:
+        is_placed = at == 0 and (is_last or begins_both)
+        return is_placed and (len(passed) > 1 or own.shares_answer_with(other))
+    if is_last and not other.answers:
+        return is_retry if len(passed) == 1 else at in (0, len(passed) - 1)
+    # A lone exchange that equals the last one may well be a second coffee.
+    is_placed = at == 0 and (is_last or begins_both) and len(passed) > 1
+    return is_placed and (own.shares_answer_with(other) or not (own.answers or other.answers))
+
+
+async def _last_lines(facts: Facts, questions: int) -> list[_Line]:
+    """Return the turns and holes of a conversation, from so many questions before its end."""
+    turns: dict[Hole, Fact] = {}
+    async for turn in facts.every(where=_own_turns(facts)):
+        if not first_part_of(turn):
+            turns[Hole.of(turn)] = turn
+            if not (questions := questions - (turn.source == USER_TURN)):
+                break
+    since_us = 0 if questions else min(turns).at_us
+    # A hole is written before its deletion, and stays if the deletion is undone.
+    holes = [one for one in await holes_of(facts, facts.scopes).read() if one not in turns]
+    lines = [
+        _Line(one.is_users, one.length, None, one.mark, one.at_us)
+        for one in holes
+        if one.at_us >= since_us
+    ] + [
+        _Line(one.is_users, one.length, str(turn), one.mark, one.at_us, turn.valid_at_us)
+        for one, turn in sorted(turns.items(), key=lambda pair: place_of(pair[1]))
+    ]
+    return sorted(lines, key=lambda one: one.at)
+
+
+def _lines_of(said: Iterable[Message]) -> Iterator[_Line]:
+    for at, message in enumerate(said):
+        if (first := next(parts_of(message, 0), None)) is not None:
+            text, is_users = first[1].text, message.role == USER
+            mark = text_digest(message.id) if message.id and is_users else ""
+            yield _Line(is_users, len(text), text, mark, at, message.at_us)
+
+
+def _exchanges(lines: Iterable[_Line]) -> list[_Exchange]:
+    found: list[_Exchange] = []
+    for line in lines:
+        if line.is_users:
+            found.append(_Exchange(line))
+        elif found:
+            found[-1].answers.append(line)
+    return found
+
+
+def _own_turns(facts: Facts) -> dict[str, object]:
+    return {**TURNS, **{name: None for name in SCOPES if name not in facts.scopes}}
+
+
+def _is_recent(facts: Facts, at_us: int) -> bool:
+    return facts._backend.now_us() - at_us <= _RETRY_US
