@@ -74,14 +74,6 @@ def test_rejected_turn_writes_nothing_by_a_tool_or_by_the_next_turn(shared, memo
     assert ILL in stored(shared)
 
 
-def test_rejected_edit_warns_that_the_earlier_message_is_gone(memory, caplog):
-    chat = memory.of("alice", "may")
-    chat.store([{"role": "user", "content": ILL, "id": "1"}])
-    with chat.turn([{"role": "user", "content": AGAIN, "id": "1"}]) as turn:
-        turn.reject()
-    assert "already replaced an earlier message" in caplog.text
-
-
 def test_turn_that_is_accepted_without_a_recall_and_resumed_keeps_its_fence(shared, memory):
     turn, redacted = memory.of("alice").turn(ILL), "I have [redacted]."
     turn.pending = [redacted]

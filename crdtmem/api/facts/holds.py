@@ -63,7 +63,7 @@ async def hidden_by_holds(facts: FactsRead) -> list[Hidden]:
         return []
     own, found = facts._reader_of({"user": facts.scopes["user"]}), list[Hidden]()
     for hold in [one for one in holds if one.reason != DORMANT]:
-        memories = filter(None, [await own.get(hold.target)])
+        memories = await held(own, [hold.target])
         trust = await notes.trust_of(hold)
         found.append(Hidden(hold, [one for one in memories if highest_trust(one) <= trust]))
     if carried := {one.target: one for one in holds if one.reason == DORMANT}:
