@@ -60,10 +60,10 @@ class BlockedMessages:
             holds = [one for one in await holds_of(facts).read() if one.reason == DORMANT]
             earlier = {one.target for one in holds if one.at_us <= began_us}
             known = sorted(await notes.read())
-            noted = {(one.place, one.rank) for one in known}
+            noted = earlier | {one.spot for one in known}
             steps = notes.removing(known[: 1 - _MOST_REJECTIONS])
             for one in self._last_questions().values():
-                if one.place not in earlier and (one.place, one.rank) not in noted:
+                if one.spot not in noted:
                     rejection = Rejection(now_us, one.place, one.rank)
                     steps += notes.adding([rejection], _VAGUE_US if one.is_vague else None)
             if steps:

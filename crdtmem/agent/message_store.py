@@ -73,7 +73,7 @@ class MessageStore:
         speaker = self._speaker
         passed = await BlockedMessages(speaker, course.said).passed(session, pending)
         new = speaker.as_stored([*(one.message for one in passed), *pending[-1:]])
-        self._carried = {kept: one.place for kept, one in zip(new, passed, strict=False)}
+        self._carried = {kept: one.spot for kept, one in zip(new, passed, strict=False)}
         await self._plan_edits(
             session, course, [o for o in new if o not in course.known_new], answer
         )

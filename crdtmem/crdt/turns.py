@@ -34,6 +34,9 @@ ASKED: Final = "_asked"
 CARRIED: Final = "_carried"
 """The metadata of a user's turn that was stored with a later message, with its place."""
 
+TENTATIVE: Final = "_tentative"
+"""The metadata of a remembered fact that only a turn has stated which may yet be rejected."""
+
 PART: Final = "_part"
 """The metadata of each part of a long message, with the id of the first part."""
 

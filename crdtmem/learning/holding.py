@@ -33,11 +33,11 @@ async def put_on_hold(facts: Facts, plan: Forgotten, turn: str, conversation: st
     await _commit(facts, holds_of(facts).adding(holds))
 
 
-async def carrying(facts: Facts, place: str) -> list[Operation]:
+async def carrying(facts: Facts, spot: str) -> list[Operation]:
     """Return the writes of the dormant hold for a carried message."""
     notes = holds_of(facts)
     earlier = sorted([one for one in await notes.read() if one.reason == DORMANT])
-    added = notes.adding([Hold(facts._backend.now_us(), DORMANT, place)], _OTHER_NODE_US)
+    added = notes.adding([Hold(facts._backend.now_us(), DORMANT, spot)], _OTHER_NODE_US)
     return [*await _removing(facts, earlier[: 1 - _MOST_CARRIED]), *added]
 
 

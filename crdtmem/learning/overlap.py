@@ -105,9 +105,16 @@ async def stored_in_transcript(facts: Facts, said: Sequence[Message]) -> set[int
     stored = _exchanges(await _last_lines(facts, len(passed) + _FURTHER_QUESTIONS))
     is_retry = bool(stored) and _is_recent(facts, stored[-1].question.at)
     pairs = _overlap(passed, stored, is_retry=is_retry)
+    # ``before`` stores a question alone, and says nothing of the exchanges before it.
     answered = [
-        at for at, its in pairs.items() if stored[its].answers or stored[its].question.text is None
+        at
+        for at, its in pairs.items()
+        if stored[its].answers
+        or stored[its].question.text is None
+        or not (passed[at].answers or at == len(passed) - 1)
     ]
+    if not answered and 0 not in pairs:
+        return set()  # Stored behind their successors, these would hide every later overlap.
     old: list[_Line] = []
     for at, exchange in enumerate(passed):
         if at in pairs:

@@ -14,7 +14,7 @@ from crdtmem.api.facts.claim_input import CheckedStatement
 from crdtmem.api.facts.kinds import KINDS, stored_kind, without_kind
 from crdtmem.api.facts.linked import highest_trust, is_learned
 from crdtmem.crdt.fact_ids import is_id_of_statement, normalised
-from crdtmem.crdt.turns import NO_TURNS
+from crdtmem.crdt.turns import NO_TURNS, TENTATIVE
 from crdtmem.crdt.verdicts import SAME
 from crdtmem.errors import ConditionFailed, LimitExceeded, UnknownName
 from crdtmem.learning.holding import lift_holds
@@ -48,7 +48,7 @@ class Sentence:
         self._facts, self._text, self._kind, self.equal = facts, text, kind, equal
         plain = [one for one in equal if _is_plain(one, facts)]
         self._others = [one for one in equal if one not in plain]
-        stored = [one for one in self._others if not is_learned(one)]
+        stored = [o for o in self._others if not (is_learned(o) or TENTATIVE in o.metadata)]
         is_only_mark = (kind == "" and equal) or (kind and stored and not plain)
         self.marked_id = (plain or stored or equal)[0].id if is_only_mark else ""
         """The id of the fact that states the sentence, if only its mark is to be written."""
@@ -72,6 +72,8 @@ class Sentence:
         if self.marked_id:
             return self.marked_id
         name = (await self.own.add(self._text, kind=self.new_kind)).id
+        if any(one.id == name and TENTATIVE in one.metadata for one in self.equal):
+            await facts.update(name, metadata={TENTATIVE: None})
         if all(one.id != name for one in self.equal):
             lasting = [one for one in self._others if one.invalid_at_us is None]
             relations = {one.id: SAME for one in linked_repetitions(lasting)}
@@ -89,7 +91,8 @@ def _is_plain(fact: Fact, facts: Facts) -> bool:
 
 def _is_bare(copy: Fact, facts: Facts) -> bool:
     """Return whether a conversation's copy holds nothing that the user's fact lacks."""
-    more = copy.tags, without_kind(copy.metadata), copy.evidence, copy.source, copy.claims
+    labels = without_kind(copy.metadata).keys() - {TENTATIVE}
+    more = copy.tags, labels, copy.evidence, copy.source, copy.claims
     times = copy.valid_at_us, copy.invalid_at_us, copy.expires_at_us
     # Undoing this author must not take another author's statement along.
     is_own = facts._author in ("", copy.author) and highest_trust(copy) <= facts._trust

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from crdtmem.api.facts import Fact, Facts, Remembered
 from crdtmem.api.facts.linked import highest_trust
+from crdtmem.crdt.turns import TENTATIVE
 from crdtmem.errors import ConditionFailed, UnknownName
 from crdtmem.learning.holding import lift_holds
 from crdtmem.learning.remembering import Sentence, with_text
@@ -45,7 +46,7 @@ class TentativeFact(NamedTuple):
         await lift_holds(facts, name := sentence.marked_id or sentence.own_id)
         if sentence.marked_id or await facts.get(name) is not None:
             return cls(name, text, kind, conversation, await _stand_in(sentence.own, text, kind))
-        added = await sentence.own.add(text, kind=sentence.new_kind)
+        added = await sentence.own.add(text, kind=sentence.new_kind, metadata={TENTATIVE: True})
         return cls(added.id, text, kind, conversation, added, not sentence.equal)
 
     @classmethod
@@ -58,15 +59,18 @@ class TentativeFact(NamedTuple):
 
     async def confirm(self, facts: Facts) -> None:
         """Make the changes that have waited, unless the fact has been forgotten meanwhile."""
-        if self.is_complete or await facts.get(self.added.id if self.added else self.id) is None:
+        if await facts.get(self.added.id if self.added else self.id) is None:
             return
         try:
-            if self.conversation is None:
+            if self.is_complete:
+                await facts.update(self.id, metadata={TENTATIVE: None})
+            elif self.conversation is None:
                 await facts.update(self.id, kind=self.kind or "")
             else:
                 found = await with_text(facts, self.text)
                 equal = [one for one in found if not self.added or one.id != self.added.id]
                 await Sentence(facts, self.text, self.kind, self.conversation, equal).store()
+                await facts.update(self.id, metadata={TENTATIVE: None})
         except (ConditionFailed, UnknownName) as error:
             _log.warning("a remembered fact leaves its earlier statements as they are: %s", error)
             return
@@ -74,12 +78,13 @@ class TentativeFact(NamedTuple):
             await self.take_back(facts)
 
     async def take_back(self, facts: Facts) -> None:
-        """Delete the claim that was added. A claim that another call has made since stays."""
+        """Delete the claim that was added, unless another call has stated it since."""
         done = self.added
         if done is None or done.committed is None or (fact := await facts.get(done.id)) is None:
             return
         written = range(done.committed.first, done.committed.first + done.committed.count)
-        if own := frozenset(one for one in fact.observed.dots if one in written):
+        own = frozenset(one for one in fact.observed.dots if one in written)
+        if own and TENTATIVE in fact.metadata:
             await facts._apply(facts._operation(fact.id, "delete", options=Options(observed=own)))
 
 
@@ -87,7 +92,8 @@ async def _stand_in(facts: Facts, text: str, kind: str | None) -> Remembered | N
     """Add a copy of a sentence. An unmarking needs none: a mark that lingers loses nothing."""
     if kind == "":
         return None
-    return await facts.add(text, key=f"remembered {facts._backend.draw_number()}", kind=kind)
+    key = f"remembered {facts._backend.draw_number()}"
+    return await facts.add(text, key=key, kind=kind, metadata={TENTATIVE: True})
 
 
 async def _check_trust(facts: Facts, fact: Fact, kind: str) -> None:

@@ -27,7 +27,7 @@ NAMED: Final = "named"
 ALONG: Final = "along"
 """The reason of the hold on a memory that goes with the named one."""
 DORMANT: Final = "carried"
-"""The reason of the hold on a carried message, whose ``target`` is its place."""
+"""The reason of the hold on a carried message, whose ``target`` is its ``spot``."""
 
 
 class Hold(NamedTuple):
@@ -68,11 +68,11 @@ async def hidden_by_holds(facts: FactsRead) -> list[Hidden]:
         found.append(Hidden(hold, [one for one in memories if highest_trust(one) <= trust]))
     if carried := {one.target: one for one in holds if one.reason == DORMANT}:
         rejections = rejections_of(facts)
-        for rejection in [one for one in await rejections.read() if one.place in carried]:
-            memories = await _told_at(own, rejection.place)
+        for rejection in [one for one in await rejections.read() if one.spot in carried]:
+            memories = await _told_at(own, rejection.spot)
             trust = await rejections.trust_of(rejection)
             blocked = [one for one in memories if highest_trust(one) <= trust]
-            found.append(Hidden(carried[rejection.place], blocked))
+            found.append(Hidden(carried[rejection.spot], blocked))
     return found
 
 
@@ -84,9 +84,9 @@ async def about_to_go(facts: FactsRead, withdrawn: Sequence[str] = ()) -> dict[s
     return going
 
 
-async def _told_at(facts: FactsRead, place: str) -> list[Fact]:
+async def _told_at(facts: FactsRead, spot: str) -> list[Fact]:
     """Return the turns of a carried message, and the facts that were learned from them."""
-    where = {"source": USER_TURN, f"metadata.{CARRIED}": place}
+    where = {"source": USER_TURN, f"metadata.{CARRIED}": spot}
     turns = [one async for one in facts.every(where=where)]
     learned = [await learned_facts(facts, one.id, learned_ids(one)) for one in turns]
     return [*turns, *(one for some in learned for one in some)]

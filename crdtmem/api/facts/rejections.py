@@ -24,6 +24,11 @@ class Rejection(NamedTuple):
     rank: int = 0
     """The number of the user's messages directly before it, which tells two equal places apart."""
 
+    @property
+    def spot(self) -> str:
+        """The place and the rank together, by which a carried message names itself."""
+        return f"{self.place} {self.rank}"
+
 
 class Placed(NamedTuple):
     """A message of the user, with the ``place`` and ``rank`` that its rejection would have."""
@@ -33,6 +38,11 @@ class Placed(NamedTuple):
     rank: int
     is_vague: bool
     """Whether the place has only the message's own length, which later messages may share."""
+
+    @property
+    def spot(self) -> str:
+        """The ``spot`` of its rejection; empty if the message is not in the request."""
+        return self.place and Rejection(0, self.place, self.rank).spot
 
 
 def rejections_of(facts: FactsRead) -> Notes[Rejection]:
