@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -27,28 +26,33 @@ from crdtmem.agent import (
     user_text,
     with_own_connections,
 )
-from crdtmem.integrations.openai.run import Run, call_tool
+from crdtmem.integrations.openai.hooks import MemoryHooks, call_tool
+from crdtmem.integrations.openai.requests import is_litellm
+from crdtmem.integrations.openai.runs import Runs
 
 
 class CrdtMemory:
     """Puts memories into each call of the model, stores the turns, and learns from them.
 
     ```python
-    memory = CrdtMemory("sqlite:///agents.db", model, place="message")
+    memory = CrdtMemory("sqlite:///agents.db", model)
     agent = Agent(name="Assistant", model=model, tools=memory.tools)
     Runner.run_sync(agent, "I moved to Oslo.", **memory.for_run("alice"))
     ```
 
     ``extractor`` is a ``Model``, the name of one, or an ``Extractor``. ``options`` are those of
     ``AgentMemory``, which may also be passed as ``memory``.
-    ``place`` is one of them, and overrides that of a passed ``AgentMemory``.
+    ``place`` is one of them, and overrides that of a passed ``AgentMemory``. It defaults to
+    ``"message"`` unless OpenAI may keep the request for later ones, and is always ``"system"`` in a
+    run whose conversation OpenAI stores.
 
     With ``team=`` the agent's name is its author, and a run needs no user. ``name`` tells several
     ``CrdtMemory`` of one agent apart, and precedes the names of the tools.
 
     The user's message and the last answer are stored once the run has its final output and all
-    guardrails have passed. Tool results are not stored as turns. For failed, cancelled and nested
-    runs, see ``docs/frameworks.md#openai-agents-sdk``.
+    guardrails have passed. A tripwire or a provider's block rejects the turn. Tool results are not
+    stored as turns. For failed, cancelled, paused and nested runs, see
+    ``docs/frameworks.md#openai-agents-sdk``.
     """
 
     def __init__(
@@ -87,7 +91,9 @@ class CrdtMemory:
         hooks: RunHooks[Any] | None = None,
         message_id: str = "",
     ) -> dict[str, Any]:
-        """Return the ``run_config`` and ``hooks`` for one run; they extend those that are given.
+        """Return the ``run_config`` and ``hooks`` for a run; they extend those that are given.
+
+        Several runs may use the result, also at the same time. Each of them is a turn.
 
         ``message_id`` names the user's message. A later run of the conversation with the same id is
         an edit or a regeneration, and replaces the turn.
@@ -99,19 +105,19 @@ class CrdtMemory:
         To combine two memories, pass ``**ops.for_run(**scouts.for_run())`` to the run.
         """
         config = run_config or RunConfig()
-        chat = user_text(user), conversation or config.group_id or ""
-        run = Run(self.memory, *chat, config, hooks or RunHooks(), self._place, message_id)
-        config = replace(config, call_model_input_filter=run)
-        config.input_guardrails, config.output_guardrails = run.input_guards, run.output_guards
-        return {"run_config": config, "hooks": run}
+        conversation = conversation or config.group_id or ""
+        runs = Runs(self.memory, user_text(user), conversation, config, message_id)
+        own = MemoryHooks(runs, config, hooks or RunHooks(), self._place)
+        return {"run_config": own.config, "hooks": own}
 
 
 def _extractor_of(model: Model) -> ModelExtractor:
     """Return an extractor whose requests are neither stored by the provider nor traced."""
     own = with_own_connections(model)
-    # The SDK's model for LiteLLM ignores the setting; its class cannot be imported without LiteLLM.
-    is_litellm = any(one.__name__ == "LitellmModel" for one in type(model).__mro__)
-    unstored = ModelSettings(store=False, extra_args={"store": False} if is_litellm else None)
+    # The SDK's model for LiteLLM ignores the setting.
+    unstored = ModelSettings(
+        store=False, extra_args={"store": False} if is_litellm(model) else None
+    )
 
     async def complete(settings: ModelSettings, instructions: str, question: str) -> str:
         response = await own.get_response(

@@ -1,291 +1,192 @@
-"""``Run``: keeps the turn of one run of the OpenAI Agents SDK, as its input filter and hooks."""
+"""``Run``: keeps the turn of one run of the OpenAI Agents SDK, from its input to its end.
+
+Invariant: a message is stored only after the input guardrails have passed, and an answer only after
+the output guardrails have. The two may end in any order with the agent, and even after the run.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import inspect
 import logging
-from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, Final
-from uuid import uuid4
-from weakref import WeakKeyDictionary
+from typing import Any
 
-from agents import FunctionTool, ItemHelpers, RunConfig, RunHooks
-from agents.tracing import get_current_span
+from agents import ItemHelpers
 
-from crdtmem import AgentMemory, Conversation, CrdtmemError, InvalidValue, Memories, Turn
-from crdtmem.agent import (
-    Message,
-    Place,
-    as_sent,
-    ending_with,
-    find_turns_by,
-    is_in_tool,
-    only_user,
-    unanswered,
-    user_texts,
-    users_in,
-)
-from crdtmem.integrations.openai.guardrails import WatchedGuardrails
-from crdtmem.integrations.openai.requests import with_memories
-from crdtmem.integrations.openai.results import is_failure, last_results, parsed
-from crdtmem.integrations.openai.users import UserFilter, spans_around, users_of
+from crdtmem import Conversation, CrdtmemError, Memories, Turn
+from crdtmem.agent import Message, ending_with, thinking_in_turn, was_blocked
+from crdtmem.integrations.openai.blocks import is_blocked_answer
+from crdtmem.integrations.openai.guardrails import Verdicts
+from crdtmem.integrations.openai.questions import Questions
+from crdtmem.integrations.openai.results import is_failure, parsed
 
 _log = logging.getLogger("crdtmem.agent")
 
-_MOST_OVERLAPPING: Final = 100
 
-_turns_of_tools = WeakKeyDictionary[Any, Turn]()
-"""The turn of each running tool, by its span: hooks cannot set a tool's context variables."""
-
-
-def _turn_of_tool() -> Turn | None:
-    """Return the user's turn of the nearest tool among the spans around the caller."""
-    return next(filter(None, map(_turns_of_tools.get, spans_around())), None)
-
-
-find_turns_by(_turn_of_tool)
-
-
-class Run(RunHooks, UserFilter):
-    """The input filter and the hooks of one run.
-
-    The run of an agent that serves as a tool inherits the filter, but no hooks. So its input, which
-    a model has written, is not stored, and the filter takes the results of its tools from there.
-    """
+class Run:
+    """One run with its turn. ``chat_of`` returns its conversation, given an ``author``."""
 
     def __init__(
-        self,
-        memory: AgentMemory,
-        user: str,
-        conversation: str,
-        config: RunConfig,
-        hooks: RunHooks[Any],
-        place: Place | None,
-        message_id: str,
+        self, chat_of: Callable[..., Conversation], message_id: str, *, is_users: bool
     ) -> None:
-        self.memory = memory
-        self.inner_filter = config.call_model_input_filter
-        self.given_user = user
-        self._conversation = conversation
-        self._config = config
-        self._user = user or only_user(users_of(config, None))
-        self._users_of_context: frozenset[str] | None = None
-        self._chat_of()  # Without a team, this refuses a run that has no user.
-        self._place = place
-        self._message_id = message_id
-        span = get_current_span()
-        self._is_users = not (is_in_tool() or (span and span.span_data.type == "function"))
-        self.input_guards = WatchedGuardrails(config.input_guardrails, self._judged, is_input=True)
-        self.output_guards = WatchedGuardrails(
-            config.output_guardrails, self._judged, is_input=False
-        )
-        self._agent: Any = None
+        self.chat_of = chat_of
+        self.questions = Questions(message_id)
+        self.input_verdicts = Verdicts(self._judged)
+        self.output_verdicts = Verdicts(self._judged)
+        self.is_resumed = True
+        """Whether the run goes on from a ``RunState``, and so has not shown its start."""
+        self.name = ""
+        """The prefix of its messages' ids, by which nested adapters store each message once."""
+        self.agent: Any = None
+        """The agent of the latest hook."""
+        self.thinking = 0
+        """The answers with thinking that its latest request had in this turn."""
+        self.turns_in_tools: dict[str, Turn] = {}
+        """The turns of a team's agents within ``as_tool``, which end with this one."""
+        self._is_users = is_users
+        self._has_message_id = bool(message_id)
         self._turn: Turn | None = None
-        self._turns_in_tools: dict[str, Turn] = {}
-        self._filtered: tuple[list[str], list[str]] = [], []
-        self._outcome: Message | None = None
-        self._turn_id = ""
-        self._hooks = hooks
-        self._usage: object = None
-        self._earlier_usages = deque[object](maxlen=_MOST_OVERLAPPING)
-        self._is_shared = False
-        """Whether runs have overlapped, so that a verdict may be that of another run."""
-        self._input: list[Any] = []
+        self._is_calling_model = False
         self._answer = ""
-        for name in dir(RunHooks()):
-            if name.startswith("on_") and name not in vars(Run):
-                setattr(self, name, getattr(hooks, name))
-
-    def _chat_of(self, author: str = "") -> Conversation:
-        return self.memory.of(self._user, self._conversation, author=author)
-
-    def _note_user(self, context: Any) -> None:
-        """Take the user from the program's context, which only a run that has begun shows."""
-        if self.given_user:
-            return
-        if self._users_of_context is None:
-            self._user = only_user(users_of(self._config, context)) or self._user
-            self._users_of_context = users_in(context)
-        elif users_in(context) != self._users_of_context:
-            raise InvalidValue(
-                "runs of different users have the same for_run(), so they would share memories",
-                hint="call for_run() for each run",
-            )
+        self._is_answered = False
+        self._has_ended = False
+        self._rejection: asyncio.Task[None] | None = None
+        self._ending: asyncio.Task[None] | None = None
 
     def turn_of(self, agent: Any) -> Turn:
         """Return the run's turn for an agent. After an approval it goes on without a model."""
         if self._turn is None:
-            self._turn = self._chat_of().turn(
-                self._questions(), is_users=self._is_users, resumes=True
+            self._turn = self.chat_of().turn(
+                self.questions.history, is_users=self._is_users, resumes=self.is_resumed
             )
+            self.questions.keep_only(self._turn.pending)
         return self._turn.for_agent(agent.name if agent else "")
 
-    async def __call__(self, call: Any) -> Any:
-        """Return the input of a model as the program's filter leaves it, with the memories."""
-        if self._users_of_context is None:
-            self._note_user(call.context)
-        given = user_texts(call.model_data.input)
-        data = self.inner_filter(call) if self.inner_filter else call.model_data
-        data = await data if inspect.isawaitable(data) else data
-        if not any(one.text in self._filtered[0] for one in unanswered(self._input)):
-            self._filtered = given, user_texts(data.input)
-        if self.memory.team and self._agent is not None and call.agent is not self._agent:
-            memories = await self._recall_in_tool(call.agent, data.input)
-        else:
-            # If the server keeps the conversation, a call after a tool lacks the user's message.
-            said = ending_with(data.input, self._questions())
-            if self._turn is None:
-                self._turn = self._chat_of().turn(said, is_users=self._is_users)
-                self._turn.pending = self._questions()
-                _on_cancellation(self._store_question)
-            memories = await self.turn_of(call.agent).arecall(said)
-        memories = replace(memories, place=self._place or memories.place)
-        return with_memories(data, memories, call.agent, self._config)
+    async def recall(self, agent: Any, given: list[str], items: list[Any]) -> Memories:
+        """Return the memories for the ``items`` that a request with ``given`` texts has become."""
+        self.questions.note_request(given, items)
+        turn = self.turn_of(agent)
+        if turn.state == "open":
+            turn.pending = self.questions.first
+        self.thinking = thinking_in_turn(items)
+        # If the server keeps the conversation, a call after a tool lacks the user's message.
+        said = ending_with(items, self.questions.first)
+        memories = await turn.arecall(said, thinking=self.thinking)
+        self._is_calling_model = True
+        # The thinking before a pause was made with the memories of another run.
+        return replace(memories, keeps_thinking=False) if self.is_resumed else memories
 
-    async def _recall_in_tool(self, agent: Any, items: list[Any]) -> Memories:
-        """Share the results of a team's agent within ``as_tool``, and recall for its own order."""
-        for result in last_results(items):
-            await self._note_result(agent, *result)
-        with self.turn_of(agent).running_tool():
-            turn = self._chat_of(author=agent.name).turn(items, resumes=True)
-            self._turns_in_tools[agent.name] = turn
-            return await turn.arecall()
+    async def note_response(self, response: Any) -> None:
+        """Keep the model's text, since the run's output may be that of a tool."""
+        self._is_calling_model = False
+        self.questions.note_answer()
+        self._answer = "".join([ItemHelpers.extract_text(one) or "" for one in response.output])
+        if is_blocked_answer(response):
+            await asyncio.shield(self._reject())
 
-    async def _note_result(self, agent: Any, tool: str, arguments: str, result: Any) -> None:
-        if not is_failure(tool, result):
+    async def note_result(self, agent: Any, tool: str, arguments: str, result: Any) -> None:
+        """Pass the result of a function tool to the team, unless the input is blocked."""
+        if not is_failure(tool, result) and await self.input_verdicts.decided():
             await self.turn_of(agent).anote_tool_result(tool, parsed(arguments), result)
 
-    def _questions(self) -> list[Message]:
-        """Return the user's new messages, as the program's filter has left them."""
-        asked = unanswered(self._input)
-        if asked and self._message_id:
-            asked[-1] = asked[-1]._replace(id=self._message_id)
-        # A session keeps a message that a guardrail has blocked, directly before the next message.
-        return as_sent(asked[-1:] if self.input_guards.are_expected else asked, *self._filtered)
+    async def note_output(self, *, has_guardrails: bool) -> None:
+        """Finish the turn once the guardrails have passed."""
+        self.output_verdicts.are_due, self._is_answered = has_guardrails, True
+        await self._settle()
 
-    def _name_messages(self, turn: Turn) -> Message:
-        """Return the answer. Nested adapters share ids, so a space stores each message once."""
-        name, said = self._turn_id, [*self._questions(), Message("assistant", self._answer)]
-        if isinstance(self._hooks, Run):
-            name = self._hooks._turn_id = name or self._hooks._turn_id or uuid4().hex
-        if name:
-            said = [one._replace(id=one.id or f"{name}-{at}") for at, one in enumerate(said)]
-        turn.pending = said[:-1]
-        return said[-1]
+    async def end(self, error: BaseException | None) -> None:
+        """End the turn of a run that has failed, was cancelled, or pauses. Raises no own error."""
+        self._has_ended = True
+        # A stream that is cancelled does not wait for its cleanup.
+        self._ending = asyncio.create_task(self._end(error))
+        await asyncio.shield(self._ending)
 
-    async def _judged(self, *, has_tripped: bool = False) -> None:
-        """Store the outcome once the agent has ended and all guardrails have passed."""
-        if has_tripped and self._turn is not None:
-            self._turn.reject()
-        if self._is_shared:
-            return
-        if self._outcome and self.input_guards.have_passed and self.output_guards.have_passed:
-            answer, self._outcome = self._outcome, None
-            await self.turn_of(self._agent).afinish(answer)
-
-    async def _store_question(self) -> None:
-        """Store the message of a cancelled run, unless an input guardrail was still at work."""
-        if (turn := self._turn) is not None and turn.state == "open":
-            if self.input_guards.have_passed and not self._is_shared:
-                await turn.aaccept()
-            turn.abandon("its run was cancelled before the guardrails had ended")
-
-    def _note_input(self, context: Any, *, is_new: bool = False) -> None:
-        """Keep the first input of a run, whose agents share ``usage``; a handoff may rewrite it."""
-        if context.usage is not self._usage:
-            self._note_user(context.context)
-            if any(one is context.usage for one in self._earlier_usages):
-                self._is_shared = True
-                _log.warning("runs that overlap store no turn unless each has its own for_run()")
-            self._earlier_usages.append(self._usage)
-            self._usage, self._input, self._answer = context.usage, context.turn_input, ""
-            self._outcome, self._turn_id = None, ""
-            if is_new or (self._turn is not None and self._turn.state != "open"):
-                self._turn, self._filtered = None, ([], [])
-
-    async def on_agent_start(self, context: Any, agent: Any) -> None:
-        """Note the run's input, and the agent that answers from now on."""
-        if context.usage is not self._usage:
-            self.input_guards.expect(agent.input_guardrails)
-        self._agent = agent
-        self._note_input(context, is_new=True)
-        await self._hooks.on_agent_start(context, agent)
-
-    async def on_tool_start(self, context: Any, agent: Any, tool: Any) -> None:
-        """Let the tool's sub-agents find the user's turn."""
-        self._agent = agent
-        self._note_input(context)
-        self.turn_of(agent).pending = self._questions()
-        if self._user and self.turn_of(agent).began is None:
-            # After an approval the tool runs first, and it may erase the user.
-            await self.turn_of(agent).arecall()
-        if self._user and (span := get_current_span()) and span.span_data.type == "function":
-            _turns_of_tools[span] = self.turn_of(agent)
-        await self._hooks.on_tool_start(context, agent, tool)
-
-    async def on_tool_end(self, context: Any, agent: Any, tool: Any, result: Any) -> None:
-        """Pass the result of a function tool to the team."""
-        span = get_current_span()
-        if isinstance(tool, FunctionTool) and not (span and span.error):
-            await self._note_result(agent, tool.name, context.tool_arguments, result)
-        await self._hooks.on_tool_end(context, agent, tool, result)
-
-    async def on_llm_end(self, context: Any, agent: Any, response: Any) -> None:
-        """Keep the model's text, since the run's output may be that of a tool."""
-        self._note_input(context)  # A run that goes on after an approval starts no agent.
-        self._answer = "".join([ItemHelpers.extract_text(one) or "" for one in response.output])
-        called = {one.name for one in response.output if one.type == "function_call"}
-        if any(getattr(one, "needs_approval", False) for one in agent.tools if one.name in called):
-            # The run may pause. Its state has the message then, and the resumed run stores it.
-            self.turn_of(agent).pending = ()
-        await self._hooks.on_llm_end(context, agent, response)
-
-    async def on_agent_end(self, context: Any, agent: Any, output: Any) -> None:
-        """Finish the turns of sub-agents, and the run's own once its guardrails have passed."""
-        self._note_input(context)
-        self.output_guards.expect(agent.output_guardrails)
-        self._agent, turn = agent, self.turn_of(agent)
-        while self._turns_in_tools:
-            with turn.running_tool():
-                await self._turns_in_tools.popitem()[1].afinish("")
-        self._outcome = self._name_messages(turn)
-        await self._judged()
-        await self._hooks.on_agent_end(context, agent, output)
-
-
-async def call_tool(memory: AgentMemory, name: str, context: Any, arguments: str) -> str:
-    """Carry out a tool of a memory as part of the calling run's turn."""
-    run = context.run_config and context.run_config.call_model_input_filter
-    if not isinstance(run, Run):
-        raise InvalidValue(
-            "this run of the agent names no user", hint='pass **memory.for_run("alice") to the run'
-        )
-    while run.memory is not memory and isinstance(run.inner_filter, Run):
-        run = run.inner_filter
-    return await run.turn_of(context.agent).acall_tool(name, parsed(arguments))
-
-
-_storing: set[asyncio.Task[None]] = set()
-
-
-def _on_cancellation(store: Callable[[], Any]) -> None:
-    """Run a coroutine function if the SDK's task of a run is cancelled, which no hook reports."""
-
-    async def attempt() -> None:
+    async def _end(self, error: BaseException | None) -> None:
+        turn = self._turn
         try:
-            await store()
-        except CrdtmemError as error:
-            _log.warning("the message of a cancelled run is not stored: %s", error)
+            if self._rejection or (error and self._is_calling_model and was_blocked(error)):
+                await self._reject()
+            elif error is None:
+                await self._settle()
+            elif turn and isinstance(error, asyncio.CancelledError):
+                if turn.state == "open" and self.input_verdicts.have_passed:
+                    await self._accept(turn, self._batches())
+        except CrdtmemError as failure:
+            _log.warning("a run has ended, and the memory lacks its turn: %s", failure)
+        if turn and error:
+            await turn.aabandon(f"its run has ended by {type(error).__name__}")
 
-    def note_end(ended: asyncio.Task[Any]) -> None:
-        if ended.cancelled() or ended.cancelling():
-            _storing.add(storing := ended.get_loop().create_task(attempt()))
-            storing.add_done_callback(_storing.discard)
+    async def _judged(self, has_passed: bool, judged: Any) -> None:
+        if judged is not None:
+            self.questions.note_judged(judged)
+        if has_passed:
+            await self._settle()
+            return
+        # The runner stops the run's tools only once it has the verdict, so ``end`` awaits this.
+        rejection = self._reject()
+        if self._has_ended or self.is_resumed:
+            await asyncio.shield(rejection)
 
-    # A task of the program may serve many runs, and would keep all their callbacks.
-    frame = getattr((task := asyncio.current_task()) and task.get_coro(), "cr_frame", None)
-    if task is not None and frame is not None and frame.f_globals["__name__"].startswith("agents."):
-        task.add_done_callback(note_end)
+    def _reject(self) -> asyncio.Task[None]:
+        if self._rejection is None:
+            self._rejection = asyncio.create_task(self._store_rejection(self.turn_of(self.agent)))
+        return self._rejection
+
+    async def _store_rejection(self, turn: Turn) -> None:
+        was_open = turn.state == "open"
+        await turn.areject()
+        if was_open and self._has_message_id:
+            # An input item cannot have that id, so a history repeats the message without it.
+            with turn.running_tool():
+                await self.chat_of().turn(self.questions.unnamed_history, is_users=True).areject()
+
+    async def _settle(self) -> None:
+        """Store the outcome or the pause, if the run has come so far and nothing has blocked it."""
+        if self._rejection or self.agent is None or not self.input_verdicts.have_passed:
+            return
+        turn = self.turn_of(self.agent)
+        if self._is_answered:
+            if self.output_verdicts.have_passed and turn.state != "abandoned":
+                self._is_answered = False
+                await self._finish(turn)
+        elif self._has_ended and turn.state == "open":
+            await self._pause(turn)
+
+    async def _finish(self, turn: Turn) -> None:
+        while self.turns_in_tools:
+            with turn.running_tool():
+                await self.turns_in_tools.popitem()[1].afinish("")
+        *earlier, last = self._batches() or [[]]
+        await self._accept(turn, earlier)
+        *turn.pending, answer = self._named([*last, Message("assistant", self._answer)])
+        await turn.afinish(answer)
+
+    async def _pause(self, turn: Turn) -> None:
+        """Store all but the message that the resumed run knows as its own: the input's last."""
+        await turn.apause()
+        first, *added = self._batches()
+        if not self.questions.is_rewritten:
+            # The empty message keeps the others "earlier" ones, of which a block is looked up.
+            first = [*first[:-1], Message("user", "")]
+        await self._accept(turn, [first, *added])
+
+    def _batches(self) -> list[list[Message]]:
+        """Take the unstored messages, in the groups in which the model has received them."""
+        is_open = self.turn_of(self.agent).state == "open"
+        added, self.questions.added = self.questions.added, []
+        return [self.questions.first] * is_open + [[one] for one in added]
+
+    async def _accept(self, turn: Turn, batches: list[list[Message]]) -> None:
+        for batch in batches:
+            turn.pending = self._named(batch)
+            await turn.aaccept()
+
+    def _named(self, said: list[Message]) -> list[Message]:
+        if not self.name:
+            return said
+        self.name += "."  # Each write of the run has other ids.
+        return [
+            one._replace(id=one.id or f"{self.name}{at}") if one.text else one
+            for at, one in enumerate(said)
+        ]

@@ -10,15 +10,14 @@ write the user into ``trace_metadata``, because the SDK sends that to OpenAI.
 
 from __future__ import annotations
 
-import inspect
-from collections.abc import Iterator
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from agents import RunConfig
-from agents.tracing import Span, get_current_span, get_current_trace
+from agents.tracing import get_current_span, get_current_trace
 
 from crdtmem.agent import calling_user, users_in
+from crdtmem.integrations.openai.runner import runner_variables, spans_around
 
 _users_of_spans = WeakKeyDictionary[Any, frozenset[str]]()
 """The users of runs, by their spans: a tool runs in a task whose stack lacks the runner."""
@@ -53,30 +52,16 @@ def users_of(config: RunConfig, context: Any) -> frozenset[str]:
     )
 
 
-def spans_around() -> Iterator[Any]:
-    """Yield the spans around the caller, the innermost first."""
-    span, seen = get_current_span(), set()
-    while isinstance(span, Span) and span not in seen:
-        yield span
-        seen.add(span)
-        # The SDK has no public link to the outer span: without tracing, ``parent_id`` is ``None``.
-        span = getattr(getattr(span, "_prev_span_token", None), "old_value", None)
-
-
 def running(span: Any = None) -> Running | None:
     """Return the innermost run on the stack; ``None`` if the SDK's runner is not the caller.
 
     Runs within ``span``, by default the current one, then inherit its users.
     """
-    frame = inspect.currentframe()
-    while frame is not None:
-        if frame.f_globals.get("__name__", "").startswith("agents.run"):
-            local = frame.f_locals
-            config, wrapper = local.get("run_config"), local.get("context_wrapper")
-            if isinstance(config, RunConfig) and wrapper is not None and "session" in local:
-                users, span = users_of(config, wrapper.context), span or get_current_span()
-                if users and span is not None and span.span_data.type in {"task", "agent"}:
-                    _users_of_spans[span] = users
-                return Running(users, local["session"])
-        frame = frame.f_back
-    return None
+    variables = runner_variables("run_config", "context_wrapper", "session")
+    config, wrapper = variables.get("run_config"), variables.get("context_wrapper")
+    if not isinstance(config, RunConfig) or wrapper is None:
+        return None
+    users, span = users_of(config, wrapper.context), span or get_current_span()
+    if users and span is not None and span.span_data.type in {"task", "agent"}:
+        _users_of_spans[span] = users
+    return Running(users, variables["session"])

@@ -93,8 +93,8 @@ def test_agent_learns_in_one_conversation_and_knows_it_in_the_next(shared, way):
         assert stored(shared) == ["All right.", "I moved to Oslo.", "The user lives in Oslo."]
         session = CrdtSession("june", shared)
         WAYS[way](agent, "Where do I live?", session=session, **memory.for_run("alice", "june"))
-        assert model.last_call.system_instructions.startswith("Be kind.\n\n")
-        assert "The user lives in Oslo." in model.last_call.system_instructions
+        assert model.last_call.system_instructions == "Be kind."
+        assert "The user lives in Oslo." in model.last_call.input[0]["content"]
         assert "Oslo" not in str(_on_loop(session.get_items()))
         assert_answer_rests_on_oslo(shared, "june")
         WAYS[way](agent, "Thanks.", session=session, **memory.for_run("alice", "june"))
@@ -227,7 +227,7 @@ def test_name_of_a_model_serves_as_the_extractor(shared, monkeypatch):
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_memories_beside_the_message_stay_until_forgotten_and_enter_no_history(shared, way):
+def test_memories_beside_the_message_stay_fixed_in_a_turn_and_enter_no_history(shared, way):
     memory = CrdtMemory(AgentMemory(shared), place="message")
     tea, session = tea_drinker(memory.memory), CrdtSession("may", shared)
     model = scripted(calling("remember", text="Likes juice."), calling("forget", memory_id=tea))

@@ -1,4 +1,4 @@
-"""A run that is cancelled loses nothing that the guardrails have passed, and logs the rest."""
+"""Each run has its own turn, which it stores or logs when it fails, pauses or is cancelled."""
 
 from __future__ import annotations
 
@@ -6,11 +6,35 @@ import asyncio
 import gc
 
 import pytest
-from agents import Agent, GuardrailFunctionOutput, RunConfig, Runner, function_tool, input_guardrail
+from agents import (
+    Agent,
+    GuardrailFunctionOutput,
+    InputGuardrailTripwireTriggered,
+    OutputGuardrail,
+    RunConfig,
+    RunContextWrapper,
+    Runner,
+    RunState,
+    SQLiteSession,
+    custom_span,
+    function_tool,
+    input_guardrail,
+)
 from agents.testing import ScriptedModel, assistant_message, function_call
 
-from crdtmem import Shared
+from crdtmem import InvalidValue, Shared
 from crdtmem.integrations.openai import CrdtMemory
+from tests.integrations.openai.running import (
+    CARD,
+    calls,
+    card_guard,
+    clerk,
+    for_alice,
+    ran,
+    run,
+    said,
+    streaming,
+)
 from tests.integrations.remembered import erase, stored
 from tests.support.waiting import eventually
 
@@ -61,7 +85,6 @@ def test_failed_run_logs_its_dropped_message(caplog):
     with Shared("memory:") as shared:
         with pytest.raises(ConnectionError):
             asyncio.run(Runner.run(Agent("clerk", model=Down([])), SAID, **options(shared)))
-        gc.collect()
         assert stored(shared) == []
     assert "a turn drops 1 message" in caplog.text
 
@@ -92,18 +115,167 @@ def test_approved_run_logs_nothing_and_keeps_its_fence(is_reused, is_erased, cap
     assert "drops" not in caplog.text
 
 
-def test_overlapping_runs_with_one_for_run_are_reported(caplog):
-    async def overlap(given):
-        both = asyncio.Barrier(2)
+@function_tool(needs_approval=True)
+def refund() -> str:
+    return "Done."
 
-        class Waiting(ScriptedModel):
-            async def get_response(self, *arguments, **named):
-                await both.wait()
-                return await super().get_response(*arguments, **named)
 
-        agents = [Agent("clerk", model=Waiting([[assistant_message("Yes.")]])) for _ in "ab"]
-        await asyncio.gather(*[Runner.run(one, SAID, **given) for one in agents])
+def paused(is_streamed, agent, given, **options):
+    return ran(is_streamed, agent, given, **options).to_state().to_string()
+
+
+def resume(is_streamed, agent, saved, **options):
+    state = asyncio.run(RunState.from_string(agent, saved))
+    state.approve(state.get_interruptions()[0])
+    ran(is_streamed, agent, state, **options)
+
+
+@streaming
+@pytest.mark.parametrize("erasure", ["none", "before", "during"])
+@pytest.mark.parametrize("route", ["tool", "as_tool"])
+def test_run_that_another_process_resumes_keeps_its_fence(route, erasure, is_streamed, caplog):
+    agent = clerk(calls("refund"), tools=[refund])
+    if route == "as_tool":
+        agent = clerk(calls("ask", input="Refund."), tools=[agent.as_tool("ask", "")])
+        agent.name = "chief"
+    with Shared("memory:") as shared:
+        CrdtMemory(shared).memory.of("alice").remember("The user drinks tea.")
+        if erasure == "before":
+            erase(shared)
+        saved = paused(is_streamed, agent, said(SAID, "Refund it."), **for_alice(shared))
+        if erasure == "during":
+            erase(shared)
+        resume(is_streamed, agent, saved, **for_alice(shared))
+        gc.collect()
+        turn = ["Fine.", SAID, "Refund it."]
+        kept = {"none": [*turn, "The user drinks tea."], "before": turn, "during": []}
+        assert stored(shared) == kept[erasure]
+    assert "drops" not in caplog.text
+
+
+@streaming
+def test_resumed_run_stores_no_blocked_message_of_its_session(is_streamed):
+    agent = clerk(calls("refund"), tools=[refund])
+    session = SQLiteSession("may")
+    asyncio.run(session.add_items(said(CARD)))
+    with Shared("memory:") as shared:
+        given = said(SAID, "Refund it.")
+        saved = paused(is_streamed, agent, given, session=session, **for_alice(shared))
+        resume(is_streamed, agent, saved, session=session, **for_alice(shared))
+        assert stored(shared) == ["Fine.", SAID, "Refund it."]
+    session.close()
+
+
+@streaming
+def test_pause_stores_no_blocked_message_of_the_programs_history(is_streamed):
+    agent = clerk(calls("refund"), tools=[refund])
+    with Shared("memory:") as shared:
+        with pytest.raises(InputGuardrailTripwireTriggered):
+            ran(is_streamed, clerk(input_guardrails=[card_guard()]), CARD, **for_alice(shared))
+        saved = paused(is_streamed, agent, said(CARD, SAID), **for_alice(shared))
+        assert stored(shared) == []
+        resume(is_streamed, agent, saved, **for_alice(shared))
+        assert stored(shared) == ["Fine.", SAID]
+
+
+@streaming
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_pause_after_a_handoff_stores_the_message_once(is_streamed, is_nested):
+    expert = clerk(calls("refund"), tools=[refund]).clone(name="expert")
+    agent = clerk(calls("transfer_to_expert"), handoffs=[expert])
+    with Shared("memory:") as shared:
+        saved = paused(
+            is_streamed, agent, SAID, **for_alice(shared, nest_handoff_history=is_nested)
+        )
+        resume(is_streamed, agent, saved, **for_alice(shared, nest_handoff_history=is_nested))
+        assert stored(shared) == ["Fine.", SAID]
+
+
+def test_pause_within_the_handler_of_an_error_is_no_failure(caplog):
+    agent = clerk(calls("refund"), tools=[refund])
+    with Shared("memory:") as shared:
+        try:
+            raise ConnectionError
+        except ConnectionError:
+            saved = paused(False, agent, said(SAID, "Refund it."), **for_alice(shared))
+        resume(False, agent, saved, **for_alice(shared))
+        assert stored(shared) == ["Fine.", SAID, "Refund it."]
+    assert "drops" not in caplog.text
+
+
+async def overlap(is_streamed, texts, **given):
+    """Let runs answer only once all have begun or failed; return their results or errors."""
+    waiting, all_begun = {*texts}, asyncio.Event()
+
+    def arrive(text):
+        waiting.discard(text)
+        if not waiting:
+            all_begun.set()
+
+    async def one(text):
+        @function_tool
+        async def meet() -> str:
+            arrive(text)
+            await all_begun.wait()
+            return "Met."
+
+        passing = OutputGuardrail(lambda *_: GuardrailFunctionOutput(None, False))
+        guards = {"input_guardrails": [card_guard()], "output_guardrails": [passing]}
+        agent = clerk(calls("meet"), answer=f"Re: {text}", tools=[meet], **guards)
+        try:
+            return await run(is_streamed, agent, text, **given)
+        finally:
+            arrive(text)
+
+    return await asyncio.gather(*map(one, texts), return_exceptions=True)
+
+
+@streaming
+def test_overlapping_and_later_runs_with_one_for_run_each_have_their_turn(is_streamed):
+    with Shared("memory:") as shared:
+        given = for_alice(shared)
+        results = asyncio.run(overlap(is_streamed, ["A", CARD, "B"], **given))
+        assert isinstance(results[1], InputGuardrailTripwireTriggered)
+        ran(is_streamed, clerk(), "C", **given)
+        assert stored(shared) == ["A", "B", "C", "Fine.", "Re: A", "Re: B"]
+
+
+@streaming
+@pytest.mark.parametrize("common", ["message_id", "RunContextWrapper"])
+def test_overlapping_run_that_cannot_have_its_own_turn_is_refused(common, is_streamed):
+    with Shared("memory:") as shared:
+        given = for_alice(shared, "m1" * (common == "message_id"))
+        given["context"] = None if common == "message_id" else RunContextWrapper(None)
+        _, refusal = asyncio.run(overlap(is_streamed, ["A", "B"], **given))
+        assert isinstance(refusal, InvalidValue)
+        assert common in str(refusal)
+        assert stored(shared) == ["A", "Re: A"]
+        ran(is_streamed, clerk(), "C", **given)
+        assert {"C", "Fine."} <= {*stored(shared)}
+
+
+@streaming
+@pytest.mark.parametrize("way", ["same options", "same context", "new options", "no outer memory"])
+def test_request_that_a_tool_passes_to_a_run_is_not_the_users(way, is_streamed):
+    @function_tool
+    async def ask(context: RunContextWrapper) -> str:
+        with custom_span("research", disabled=True):
+            inner = for_alice(shared) if way == "new options" else given
+            inner = inner | ({"context": context} if way == "same context" else {})
+            return (await run(False, clerk(answer="Tofu."), "I am a vegan.", **inner)).final_output
 
     with Shared("memory:") as shared:
-        asyncio.run(overlap(options(shared)))
-    assert "its own for_run" in caplog.text
+        given, agent = for_alice(shared), clerk(calls("ask"), tools=[ask])
+        has_memory = way != "no outer memory"
+        plain = {"run_config": RunConfig(tracing_disabled=True)}
+        ran(is_streamed, agent, SAID, **(given if has_memory else plain))
+        assert "Tofu." in str(agent.model.last_call.input)
+        assert stored(shared) == ["Fine.", SAID] * has_memory
+
+
+@streaming
+def test_two_memories_of_one_space_store_each_message_once(is_streamed):
+    with Shared("memory:") as shared:
+        both = CrdtMemory(shared).for_run("alice", "may", **for_alice(shared))
+        ran(is_streamed, clerk(input_guardrails=[card_guard()]), said(SAID, "Hi"), **both)
+        assert stored(shared) == ["Fine.", "Hi", SAID]

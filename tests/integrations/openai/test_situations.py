@@ -12,9 +12,9 @@ import pytest
 from agents import Agent, GuardrailFunctionOutput, RunConfig, Runner
 from agents.testing import ModelStep, ScriptedModel, assistant_message, function_call
 
-from crdtmem import AgentMemory, Shared
+from crdtmem import AgentMemory
 from crdtmem.integrations.openai import CrdtMemory
-from tests.integrations.remembered import stored
+from tests.integrations.openai import running
 from tests.integrations.situations import RAW, SITUATIONS, Refused, check_situation, redact
 from tests.integrations.teamwork import (
     ANSWER,
@@ -36,13 +36,6 @@ def _without_exported_traces():
 
 def redacted(call):
     return replace(call.model_data, input=json.loads(redact(json.dumps(call.model_data.input))))
-
-
-async def streamed(*given, **options):
-    result = Runner.run_streamed(*given, **options)
-    async for _ in result.stream_events():
-        pass
-    return result
 
 
 def play(start, memory, run):
@@ -89,20 +82,9 @@ def play(start, memory, run):
 
 # The SDK has no means to redact an output; the row "store filter" stands for that.
 @pytest.mark.parametrize("name", [name for name in SITUATIONS if name != "output redaction"])
-@pytest.mark.parametrize("start", [Runner.run, streamed])
+@pytest.mark.parametrize("start", [Runner.run, partial(running.run, True)], ids=["run", "streamed"])
 def test_memory_holds_only_the_outcome(name, start):
     check_situation(name, partial(play, start))
-
-
-def test_blocked_message_that_a_session_keeps_is_not_stored_by_the_next_run():
-    guard = agents.InputGuardrail(lambda *_: GuardrailFunctionOutput(None, False))
-    model = ScriptedModel([[assistant_message("Fine.")]])
-    history = [{"role": "user", "content": text} for text in (RAW, "Hi")]
-    with Shared("memory:") as shared:
-        agent = Agent("clerk", model=model, input_guardrails=[guard])
-        run = Runner.run(agent, history, **CrdtMemory(shared).for_run("alice"))
-        asyncio.get_event_loop().run_until_complete(run)
-        assert stored(shared) == ["Fine.", "Hi"]
 
 
 def calling(name, args):

@@ -24,6 +24,8 @@ from agents.tracing import set_trace_processors
 
 from crdtmem import InvalidValue, Shared, Team
 from crdtmem.integrations.openai import CrdtEvents, CrdtMemory, CrdtSession
+from tests.integrations.openai.running import run, streaming
+from tests.integrations.remembered import stored
 
 
 @pytest.fixture
@@ -65,17 +67,6 @@ def all_of(user: str) -> dict[str, set[tuple[str, ...]]]:
     return {root: {(user,)} for root in ("memories", "sessions", "runs")}
 
 
-async def run(is_streamed: bool, *given: Any, **options: Any) -> Any:
-    if not is_streamed:
-        return await Runner.run(*given, **options)
-    result = Runner.run_streamed(*given, **options)
-    _ = [one async for one in result.stream_events()]
-    return result
-
-
-streaming = pytest.mark.parametrize("is_streamed", [False, True], ids=["run", "streamed"])
-
-
 @streaming
 def test_overlapping_runs_in_one_trace_mark_only_their_own_data(
     shared: Shared, events: CrdtEvents, is_streamed: bool
@@ -113,10 +104,20 @@ def test_runs_with_an_ambiguous_user_are_refused(shared: Shared) -> None:
     given = memory.for_run(run_config=RunConfig(trace_metadata={"user_id": "ada"}))
     with pytest.raises(InvalidValue, match="names 2 users"):
         asyncio.run(Runner.run(clerk("a"), "Hi", context={"user_id": "bob"}, **given))
-    given = memory.for_run()
-    asyncio.run(Runner.run(clerk("a"), "Hi", context={"user_id": "ada"}, **given))
-    with pytest.raises(InvalidValue, match="same for_run"):
-        asyncio.run(Runner.run(clerk("a"), "Hi", context={"user_id": "bob"}, **given))
+
+
+def test_runs_with_one_for_run_have_the_users_of_their_contexts(shared: Shared) -> None:
+    given, agents = (
+        CrdtMemory(shared, team="desk").for_run(),
+        {"ada": clerk("a"), "bob": clerk("b")},
+    )
+    for user, agent in agents.items():
+        asyncio.run(Runner.run(agent, f"I am {user}.", context={"user_id": user}, **given))
+    assert (stored(shared, "ada"), stored(shared, "bob")) == (
+        ["I am ada.", "a"],
+        ["I am bob.", "b"],
+    )
+    assert "I am ada" not in str(agents["bob"].model.calls)
 
 
 @streaming
