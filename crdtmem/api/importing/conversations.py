@@ -46,7 +46,9 @@ class TreeNode(NamedTuple):
     is_choice: bool = True
 
 
-_THOUGHTS: Final = frozenset({"thinking", "reasoning", "reasoning_text", "summary_text"})
+_UNSAID: Final = frozenset(
+    {"thinking", "reasoning", "reasoning_text", "summary_text", "tool_result"}
+)
 
 
 def text_of(content: Any) -> str:
@@ -55,7 +57,7 @@ def text_of(content: Any) -> str:
         return content
     texts = []
     for part in content if type(content) is list else ():
-        is_said = type(part) is dict and part.get("type") not in _THOUGHTS
+        is_said = type(part) is dict and part.get("type") not in _UNSAID
         texts.append(part.get("text") if is_said else part)
     return "\n".join(text for text in texts if type(text) is str and text.strip())
 

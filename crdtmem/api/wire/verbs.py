@@ -543,7 +543,8 @@ _DECLARED: Final = (
          "`degraded`, `filtered` and `trusted`]", asked_by="facts_recall"),
     Verb("turn", Access.SPACE, Routing.SPACE, _SPACE, Arg("step"), Arg("commit"),
          answer="[[whether the message is new, the turn's first context, prompt or nil, whether "
-         "the earlier prompt holds], outcome or nil, context]; `commit` is nil or the body of that "
+         "the earlier prompt holds, whether the user has holds], "
+         "outcome or nil, context]; `commit` is nil or the body of that "
          "verb, and needs its rights", no_route="it only saves a client round trips"),
     Verb("team_survey", Access.SPACE, Routing.SPACE, _SPACE, Arg("question", TEXT), context_at=1,
          answer="[[standing rules, related topics, other topics, the number of further rules, "

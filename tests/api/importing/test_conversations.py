@@ -133,7 +133,8 @@ def test_conversation_that_is_too_long_is_reported(
 
 def letter(name: str, parent: str, sender: str, text: str, *attached: str) -> dict[str, Any]:
     files = [{"file_name": "notes.txt", "extracted_content": content} for content in attached]
-    content = [{"type": "thinking", "thinking": "hm"}, {"type": "text", "text": text}]
+    unsaid = [{"type": "thinking", "thinking": "hm"}, {"type": "tool_result", "text": "42"}]
+    content = [*unsaid, {"type": "text", "text": text}]
     return {
         "uuid": name, "parent_message_uuid": parent, "sender": sender, "text": "",
         "content": content, "attachments": files, "created_at": "2026-03-01T09:00:00Z",
