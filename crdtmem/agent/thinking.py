@@ -53,7 +53,7 @@ def _without_thinking(message: Any) -> Any:
         # An item of OpenAI's format, into which its Agents SDK also converts Claude's thinking.
         model = str(part_field(message, "provider_data", "model")).lower()
         return None if "claude" in model or "anthropic" in model else message
-    changes = _unbound_lists(message, _LISTS) | _unbound_content(message)
+    changes: dict[str, Any] = _unbound_lists(message, _LISTS) | _unbound_content(message)
     if (extras := part_field(message, _EXTRAS)) and (lists := _unbound_lists(extras, _LISTS)):
         changes[_EXTRAS] = {**extras, **lists}
     if not changes:

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from crdtmem import AgentMemory, ModelExtractor, Shared
 from tests.integrations.caching_provider import CachingProvider
 from tests.integrations.claude_rules import parts_of, signatures_in
-from tests.integrations.remembered import stored
+from tests.integrations.remembered import erase, stored
 from tests.support.scripted_model import homes_and_pets
 
 CARD = "4111 1111 1111 1111"
@@ -104,3 +104,25 @@ def check_ten_turns(chat: Chat, **options: Any) -> CachingProvider:
     assert (sent := [len(signatures_in(one)) for one in provider.asked]) == thinking, sent
     assert "The user lives in Oslo." in json.dumps(provider.asked[-1])
     return provider
+
+
+Pausing = Callable[[str, AgentMemory, str], Callable[[AgentMemory], object]]
+"""Says a text until ``remember`` waits for an approval; the result resumes with a memory."""
+
+
+def check_resumption_elsewhere(pause: Pausing, *, is_erased: bool) -> None:
+    """Assert that a turn goes on in a process with other memories, and respects an erasure."""
+    step, allergy = STEPS[7], "The user is allergic to peanuts."
+    with CachingProvider(says) as provider, Shared("memory:") as shared:
+        erase(shared)  # An erasure before the turn must not count.
+        with AgentMemory(shared, timeout_ms=60_000) as memory:
+            resume = pause(provider.url, memory, step.text)
+            memory.of("alice").remember(allergy, kind="always")
+        assert len(provider.asked) == 1
+        if is_erased:
+            erase(shared)
+        with AgentMemory(shared, timeout_ms=60_000) as memory:
+            resume(memory)
+        assert (len(provider.asked), provider.refusals) == (2, []), provider.refusals
+        kept = [] if is_erased else sorted([step.text, step.answer, _NOTES[step.id], allergy])
+        assert (found := stored(shared)) == kept, found

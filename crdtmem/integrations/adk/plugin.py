@@ -128,10 +128,11 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
     def _conversation(self, session: Any, author: str = "") -> Conversation:
         return self._of(session.app_name, session.user_id, session.id, author)
 
-    def _caller(self, context: Any) -> Turn | Conversation:
+    def _caller(self, context: Any) -> Turn:
         """Return the turn of a tool's run. After a confirmation, the tool runs before any model."""
         if (run := self._run_of(context.invocation_id)) is None:
-            return self._conversation(context.session, context.agent_name)
+            chat = self._conversation(context.session, context.agent_name)
+            return chat.turn([question_of(context)], resumes=True)
         return run.turn.for_agent(context.agent_name)
 
     async def add_session_to_memory(self, session: Any) -> None:
@@ -219,8 +220,7 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
     async def before_tool_callback(self, *, tool: Any, tool_args: Any, tool_context: Any) -> None:
         """Mark a tool as part of the user's turn, so that its sub-agents share no user's words."""
         if self._has_users and _turn_of_tool.get() is None:
-            caller = self._caller(tool_context)
-            _turn_of_tool.set(caller if isinstance(caller, Turn) else caller.turn((), resumes=True))
+            _turn_of_tool.set(self._caller(tool_context))
 
     async def after_tool_callback(
         self, *, tool: Any, tool_args: Any, tool_context: Any, result: Any

@@ -11,6 +11,8 @@ from typing import Any, Final
 
 from langgraph.config import get_config
 
+from crdtmem.agent import unanswered
+
 _GUARDS: Final = (".before_agent", ".before_model")
 _MOST_CHECKPOINTS: Final = 200
 
@@ -36,15 +38,12 @@ def _thread() -> tuple[Any, dict[str, Any]]:
 
 
 def _blocked_in(checkpoints: Iterable[Any]) -> set[str]:
-    blocked = set()
+    blocked: set[str] = set()
     for saved in checkpoints:
         values = saved.checkpoint["channel_values"]
         errors = [value for _, name, value in saved.pending_writes or () if name == "__error__"]
         is_at_guard = any(one.startswith("branch:to:") and one.endswith(_GUARDS) for one in values)
         if is_at_guard and any("CancelledError" not in repr(one) for one in errors):
-            messages = values.get("messages")
-            for message in reversed(messages if isinstance(messages, list) else ()):
-                if message.type != "human":
-                    break
-                blocked.add(message.id)
+            messages = given if isinstance(given := values.get("messages"), list) else []
+            blocked |= {one.id for one in unanswered(messages)}
     return blocked

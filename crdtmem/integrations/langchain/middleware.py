@@ -140,7 +140,8 @@ class CrdtMemory(AgentMiddleware):
     def _turn_of_tool(self, request: Any) -> Turn:
         """Return the run's turn. After an interrupt a tool runs before any call of the model."""
         own = [one.turn for one in watched_runs() if one.memory is self.memory]
-        return own[0] if own else self._conversation().turn(request.state["messages"], resumes=True)
+        said = spoken(request.state["messages"])
+        return own[0] if own else self._conversation().turn(said, resumes=True)
 
     def wrap_tool_call(self, request: Any, handler: Callable[[Any], Any]) -> Any:
         """Run a tool as part of its turn, so that it cannot bring an erased user's words back."""

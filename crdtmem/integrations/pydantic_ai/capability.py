@@ -165,6 +165,8 @@ class CrdtMemory(AbstractCapability[Any]):
     ) -> Any:
         """Run a tool, mark the runs that it starts, and pass its result to the team."""
         turn = self._turn_for_tool(ctx)
+        if turn.user and turn.began is None:  # It has begun in another process.
+            await turn.arecall(thinking=thinking_in_turn(ctx.messages, ctx.prompt))
         # Perhaps only another adapter of the agent names the user.
         owner = self if turn.user else next((one for one in _adapters(ctx) if one._user), self)
         with owner._turn_for_tool(ctx).running_tool(), turn.running_tool():

@@ -275,7 +275,7 @@ def test_run_stores_nothing_after_its_tool_erases_the_user(shared):
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_memories_beside_the_message_stay_until_forgotten_and_enter_no_history(shared, way):
+def test_memories_beside_the_message_stay_for_the_turn_and_enter_no_history(shared, way):
     memory = CrdtMemory(AgentMemory(shared), place="message")
     tea = tea_drinker(memory.memory, agent="shop")
     model = Scripted(

@@ -229,7 +229,7 @@ def test_page_runs(tmp_path):
 
 
 @pytest.mark.parametrize("place", [None, "message", "system"])
-def test_memories_stay_until_forgotten_and_enter_no_history(shared, place):
+def test_memories_stay_for_the_turn_and_enter_no_history(shared, place):
     memory = CrdtMemory(AgentMemory(shared), place=place)
     forget = ToolCallPart("forget", {"memory_id": tea_drinker(memory.memory)})
     model = scripted(ToolCallPart("remember", {"text": "Likes juice."}), forget, seen=(seen := []))
