@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import gc
 from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -251,7 +251,7 @@ def test_forget_deletes_at_once_if_no_hold_can_be_written(shared, one, monkeypat
     if obstacle == "quota":
         shared.run(lambda memory: memory.space("memories").set_policy(Policy(quota_keys=1)))
     else:
-        monkeypatch.setattr(Memory, "_is_upgraded", lambda *_: asyncio.sleep(0, False))
+        monkeypatch.setattr(Memory, "_is_upgraded", AsyncMock(return_value=False))
     with one.of("alice", "may").turn("Forget my allergy.") as turn:
         assert turn.call_tool("forget", name) == "Forgotten."
         assert stored(shared) == []
