@@ -22,6 +22,7 @@ from crdtmem.agent.options import AgentOptions, Zone
 from crdtmem.agent.participant import AgentParts
 from crdtmem.agent.team_state import TeamState, no_team
 from crdtmem.agent.team_tools import SETTLE, TEAM_TOOLS
+from crdtmem.agent.tool_writes import Unsettled
 from crdtmem.api.facts.model_calls import CallBudget
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.places import space_name
@@ -290,6 +291,8 @@ class AgentMemory:
         ``async with``, which waits without blocking.
         """
         try:
+            if self.parts.turns.unsettled and self.parts.link.may_block:
+                sync_method(Unsettled.settle)(self.parts.turns.unsettled, is_last=True)
             self._work.close()
         finally:
             self._memory.close()
@@ -307,6 +310,7 @@ class AgentMemory:
 
     async def __aexit__(self, _kind: object = None, error: object = None, *_: object) -> None:
         try:
+            await self.parts.turns.unsettled.settle(is_last=True)
             await (self._work.astop() if isinstance(error, _INTERRUPTS) else self._work.aclose())
         finally:
             await self._memory.__aexit__()

@@ -7,7 +7,7 @@ which serves when the memory could not be reached.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import takewhile
 from typing import Final
 
@@ -16,7 +16,15 @@ from crdtmem.api.facts import Facts
 from crdtmem.api.facts.holds import DORMANT, hidden_by_holds, holds_of
 from crdtmem.api.facts.linked import held, learned_facts, learned_ids
 from crdtmem.api.facts.messages import USER, Message
-from crdtmem.api.facts.rejections import Placed, Rejection, placed, rejected_among, rejections_of
+from crdtmem.api.facts.rejections import (
+    Placed,
+    Rejection,
+    placed,
+    rejected_among,
+    rejections_of,
+    without_anchor,
+)
+from crdtmem.api.facts.replies import place_of
 from crdtmem.api.session import Session
 from crdtmem.learning.edits import is_held
 from crdtmem.learning.holding import carry_out, withdraw_blocked
@@ -36,19 +44,33 @@ class BlockedMessages:
         self._turns = speaker.parts.turns
         self._said = said
 
-    def _last_questions(self) -> dict[int, Placed]:
+    def last_questions(self) -> dict[int, Placed]:
         """Return the user's last messages in a row, which the results of tools may follow."""
         asked = placed(self._speaker.scopes, self._said)
         row = takewhile(asked.__contains__, range(max(asked, default=-1), -1, -1))
         return {at: asked[at] for at in sorted(row)}
 
-    def note_here(self) -> None:
-        """Let this process know that the request's last messages are blocked."""
-        for one in self._last_questions().values():
-            self._turns.note_rejected(self._speaker.scopes, one.message, one.place)
+    def changed_by_guards(self, pending: Sequence[Message]) -> list[Placed]:
+        """Return the request's last messages that a guard has redacted, or removed from a turn."""
+        if pending and not pending[-1].text:
+            return []  # A turn that pauses leaves its last message to the resumed turn.
+        kept, scopes = {one.text.strip() for one in pending}, self._speaker.scopes
+        return [
+            one
+            for one in self.last_questions().values()
+            if one.message.text.strip() not in {*kept, ""}
+            and not self._turns.is_rejected(scopes, one.message)
+        ]
 
-    async def store_rejection(self, session: Session, began_us: int) -> None:
-        """Let all workers know that the request's last messages are blocked.
+    def note_here(self, blocked: Iterable[Placed]) -> None:
+        """Let this process know that some messages are blocked."""
+        for one in blocked:
+            self._turns.note_rejected(self._speaker.scopes, one)
+
+    async def store_rejection(
+        self, session: Session, blocked: Sequence[Placed], began_us: int
+    ) -> None:
+        """Let all workers know that some messages are blocked.
 
         A message that an earlier turn has carried is not this turn's to reject. If a turn has
         carried it since this turn began, it is deleted.
@@ -62,7 +84,7 @@ class BlockedMessages:
             known = sorted(await notes.read())
             noted = earlier | {one.spot for one in known}
             steps = notes.removing(known[: 1 - _MOST_REJECTIONS])
-            for one in self._last_questions().values():
+            for one in blocked:
                 if one.spot not in noted:
                     rejection = Rejection(now_us, one.place, one.rank)
                     steps += notes.adding([rejection], _VAGUE_US if one.is_vague else None)
@@ -72,7 +94,7 @@ class BlockedMessages:
                 hidden = await hidden_by_holds(facts)
                 await carry_out(facts, [one for one in hidden if one.hold.reason == DORMANT])
 
-        if self._last_questions():
+        if blocked:
             await speaker.change_facts(session, write)
 
     async def withdraw(self, session: Session, turn_ids: Sequence[str]) -> None:
@@ -92,7 +114,7 @@ class BlockedMessages:
         """
         if len(pending) < 2:
             return []
-        scopes, asked = self._speaker.scopes, self._last_questions()
+        scopes, asked = self._speaker.scopes, self.last_questions()
         earlier = dict([*asked.items()][:-1])
         rejected = rejected_among(earlier, await rejections_of(self._speaker.facts(session)).read())
         rejected |= {at for at, one in earlier.items() if self._turns.is_rejected(scopes, one[0])}
@@ -106,28 +128,53 @@ class BlockedMessages:
                     kept.append(Placed(message, "", 0, False))
             elif origins[0] in rejected:
                 del earlier[origins[0]]
+            elif (origin := earlier.pop(origins[0])).message.text == message.text:
+                kept.append(origin)
             else:
-                kept.append(earlier.pop(origins[0])._replace(message=message))
+                kept.append(Placed(message, "", 0, False))  # This turn's guard has judged it.
         return kept
 
-    async def in_transcript(self, session: Session) -> set[int]:
-        """Return the indexes of a transcript's blocked messages, and of the answers to them."""
+    async def in_transcript(self, session: Session) -> tuple[set[int], set[int]]:
+        """Return the indexes of a transcript's blocked exchanges, and of its suspect messages.
+
+        A suspect has only the length of a blocked message. Its place may differ because the history
+        was trimmed, or because the blocked turn was given no history.
+        """
         speaker, asked = self._speaker, placed(self._speaker.scopes, self._said)
+        rejections = await rejections_of(speaker.facts(session)).read()
         # A program may pass one exchange at a time, and then a length is all that a place has.
         telling = {at: one for at, one in asked.items() if not one.is_vague or at < max(asked)}
-        found = rejected_among(telling, await rejections_of(speaker.facts(session)).read())
-        found |= {
+        found = {
             at
-            for at, one in asked.items()
-            if self._turns.is_rejected(speaker.scopes, one.message, one.place)
+            for rejection in rejections
+            for at in rejected_among(telling, [rejection])
+            if not await self._follows_later_turn(session, asked, at, rejection)
         }
+        found |= {at for at, one in asked.items() if self._is_known_here(one)}
         blocked = set[int]()
         for at in found:
             # The message stays if only its regeneration was blocked, or it has passed since.
             if not await is_held(speaker.own_facts(session), *speaker.as_stored([self._said[at]])):
                 following = range(at + 1, len(self._said))
                 blocked |= {at, *takewhile(lambda n: self._said[n].role != USER, following)}
-        return blocked
+        vague = {without_anchor(one.place) for one in rejections}
+        return blocked, {at for at, one in asked.items() if without_anchor(one.place) in vague}
+
+    def _is_known_here(self, asked: Placed) -> bool:
+        """Return whether this process has rejected a text, at its place or at an unknown one."""
+        places = [""] if asked.is_vague else [asked.place, without_anchor(asked.place)]
+        return any(self._turns.is_rejected(self._speaker.scopes, asked.message, p) for p in places)
+
+    async def _follows_later_turn(
+        self, session: Session, asked: Mapping[int, Placed], at: int, rejection: Rejection
+    ) -> bool:
+        """Return whether the question before a message was first stored after a rejection."""
+        before = [one.message for index, one in asked.items() if index < at][-1:]
+        if asked[at].message.id or asked[at].rank or not before:
+            return False
+        text = self._speaker.as_stored(before)[0].text.strip()
+        equal = self._speaker.own_facts(session).every(where={"text": {"eq": text}})
+        return min([place_of(one)[0] async for one in equal], default=0) > rejection.at_us
 
 
 def _is_same(said: Message, pending: Message) -> bool:

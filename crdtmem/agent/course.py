@@ -46,6 +46,9 @@ class Course:
     """The holds of ended turns that the first recall has found, and this turn carries out."""
     began_us: int | None = None
     """The time of the first recall."""
+    is_paused: bool = False
+    has_stored: bool = False
+    """Whether ``accept`` or ``finish`` has stored the turn's first messages."""
     ending: asyncio.Task[None] | None = None
     """Stores the end of a turn that a blocking method has ended on the memory's own loop."""
     state: Literal["open", "finished", "rejected", "abandoned"] = "open"
@@ -58,5 +61,6 @@ class Course:
 
     def __del__(self) -> None:
         # Some frameworks have no hook for a run that fails. Only a model has read a recalled turn.
-        if self.memories:
+        self.writes.stop_waiting()
+        if self.memories and not self.is_paused:
             self.drop_pending(logging.WARNING, NEVER_ENDED)

@@ -15,7 +15,7 @@ from typing import Any
 
 from crdtmem.agent.blocked_messages import BlockedMessages
 from crdtmem.agent.course import Course
-from crdtmem.agent.open_turns import OpenTurn, mark_of
+from crdtmem.agent.open_turns import OpenTurn, Stored, mark_of
 from crdtmem.agent.participant import Participant
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
 from crdtmem.api.facts.turn_step import Step
@@ -24,7 +24,7 @@ from crdtmem.api.shards.tenants import concerning
 from crdtmem.crdt.turns import ASKED, CARRIED, MESSAGE
 from crdtmem.errors import ConditionFailed, LimitExceeded, UnknownName
 from crdtmem.learning.dated_writes import unless_erased
-from crdtmem.learning.edits import Edits, identified, is_held, may_return
+from crdtmem.learning.edits import Edits, identified, is_held, may_return, was_blocked_once_stored
 from crdtmem.learning.forget_requests import ForgetRequests, is_request
 from crdtmem.learning.holding import carrying
 from crdtmem.learning.message_steps import MessageSteps
@@ -55,10 +55,13 @@ class MessageStore:
         self._retried: Message | None = None
         self._new: list[str] = []
 
-    def note_turn(self, turn: OpenTurn) -> None:
+    def note_turn(self, turn: OpenTurn, said: Sequence[Message]) -> None:
         """Let the later calls of a turn know under which ids its messages are stored."""
         self._turns.note_asked(self._scopes, turn, self.asked or "")
-        self._turns.note_new(self._scopes, turn, self._new)
+        if self._new:
+            asked = BlockedMessages(self._speaker, said).last_questions().values()
+            places = [one._replace(message=Message(USER, "")) for one in asked]
+            self._turns.note_stored(self._scopes, turn, Stored((*self._new,), (*places,)))
 
     async def begin_turn(self, session: Session, said: Sequence[Message]) -> OpenTurn:
         """Let the last message of the user begin a turn at the present context."""
@@ -107,7 +110,8 @@ class MessageStore:
         ]
         history += [one for one in questions if one not in history]
         edits = Edits(self._speaker.own_facts(session), [*history, *answer])
-        await edits.resend([one for one in identified(history) if one.id in guarded])
+        unjudged = () if course.is_accepted else {one.id for one, at in self._carried.items() if at}
+        await edits.resend([one for one in identified(history) if one.id in guarded], unjudged)
         self._edits, self._edited = edits, edits.edited
 
     @property
@@ -150,12 +154,13 @@ class MessageStore:
                     self.asked = stored[-1]
                     continue
                 if is_users:
-                    again = retried or message.id in self._edited
+                    again = bool(retried) or message.id in self._edited
+                    again = again or await was_blocked_once_stored(facts, message)
                     is_gone = not (again or await is_held(facts, message))
                     self._turns.note_deleted(self._scopes, mark_of([message]), is_gone)
                 else:
                     again = await may_return(facts, message, question)
-                await store(None, again=bool(again))
+                await store(None, again=again)
 
     async def store_message(
         self,
@@ -241,12 +246,13 @@ class MessageStore:
 
         async def prepare(session: Session) -> list[Message]:
             writer, facts = speaker.in_turn(session, turn), speaker.own_facts(session)
-            kept = _without(said, await blocked.in_transcript(session))
+            rejected, suspects = await blocked.in_transcript(session)
+            kept = _without(said, rejected)
             kept = await self.without_requests(writer, kept, number, running)
             if identified(kept):
                 self._edits = Edits(facts, kept)
                 await self._edits.compare_transcript()
-            return _without(kept, await stored_in_transcript(facts, kept))
+            return _without(kept, await stored_in_transcript(facts, kept, suspects))
 
         async def store(index: int, session: Session) -> None:
             nonlocal turn, is_begun

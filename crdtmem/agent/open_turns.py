@@ -18,8 +18,9 @@ from weakref import WeakValueDictionary
 
 from crdtmem.agent.memories import Memories
 from crdtmem.agent.model_calls import ModelCalls
-from crdtmem.agent.tool_writes import ToolWrites
+from crdtmem.agent.tool_writes import ToolWrites, Unsettled
 from crdtmem.api.facts.messages import USER, Message
+from crdtmem.api.facts.rejections import Placed
 from crdtmem.crdt.turns import text_digest
 from crdtmem.crdt.version_vector import Context
 from crdtmem.learning.matters import Matter
@@ -68,6 +69,14 @@ class Forgetting(NamedTuple):
     """The number of the turn whose message is known to be the request."""
 
 
+class Stored(NamedTuple):
+    """The new messages of a turn, by which a provider's block takes them back."""
+
+    ids: tuple[str, ...] = ()
+    places: tuple[Placed, ...] = ()
+    """Their places, without their texts."""
+
+
 class OpenTurns:
     """The latest 10,000 turns of a process, and the prompts of the 256 last active turns."""
 
@@ -80,8 +89,9 @@ class OpenTurns:
         self._rejected = SharedCache[bytes, bool](_MOST_TURNS)
         self._answered = SharedCache[int, bool](_MOST_TURNS)
         self._asked = SharedCache[bytes, str](_MOST_TURNS)
-        self._new = SharedCache[bytes, tuple[str, ...]](_MOST_TURNS)
-        self._writes = WeakValueDictionary[int | str, ToolWrites]()
+        self._new = SharedCache[bytes, Stored](_MOST_TURNS)
+        self._writes = WeakValueDictionary[int, ToolWrites]()
+        self.unsettled = Unsettled()
         self._numbers = itertools.count()
 
     def begin(self, scopes: Mapping[str, str], said: Sequence[Message], at: Context) -> OpenTurn:
@@ -127,23 +137,24 @@ class OpenTurns:
         """Let a turn be found by its message as a guard has redacted it, too."""
         self._by_question[_digest((scopes, [message]))] = turn
 
-    def note_rejected(self, scopes: Mapping[str, str], message: Message, place: str) -> None:
+    def note_rejected(self, scopes: Mapping[str, str], blocked: Placed) -> None:
         """Note a message that a guard has blocked, which may stay in the program's history."""
-        for known in ("", place):
+        message = blocked.message
+        for known in ("", blocked.place):
             self._rejected[_digest((scopes, message.id, message.text, known))] = True
 
     def is_rejected(self, scopes: Mapping[str, str], message: Message, place: str = "") -> bool:
         """Return whether a guard has blocked a message, at a ``place`` or at any."""
         return _digest((scopes, message.id, message.text, place)) in self._rejected
 
-    def note_new(self, scopes: Mapping[str, str], turn: OpenTurn, ids: Sequence[str]) -> None:
-        """Note the ids of the user's turns that a turn has stored before its answer."""
-        if ids:
-            self._new[_digest((scopes, turn.number, turn.mark))] = tuple(ids)
+    def note_stored(self, scopes: Mapping[str, str], turn: OpenTurn, stored: Stored) -> None:
+        """Note the messages that a turn has stored before its answer."""
+        if stored.ids:
+            self._new[_digest((scopes, turn.number, turn.mark))] = stored
 
-    def new_in(self, scopes: Mapping[str, str], turn: OpenTurn) -> tuple[str, ...]:
-        """Return what ``note_new`` has noted."""
-        return self._new.get(_digest((scopes, turn.number, turn.mark)), ())
+    def stored_by(self, scopes: Mapping[str, str], turn: OpenTurn | None) -> Stored:
+        """Return what ``note_stored`` has noted."""
+        return (turn and self._new.get(_digest((scopes, turn.number, turn.mark)))) or Stored()
 
     def note_writes(self, turn: OpenTurn, writes: ToolWrites) -> None:
         """Let the tools of a turn be found by calls that name no turn, while the turn exists."""
@@ -153,14 +164,6 @@ class OpenTurns:
         """Return the tools' writes of a turn whose message is pending."""
         found = None if turn is None else self._writes.get(turn.number)
         return found if found is not None and found.state == "tentative" else None
-
-    def note_holding(self, writes: ToolWrites) -> None:
-        """Note that a turn has holds, under the ``name`` of its writes."""
-        self._writes[writes.name] = writes
-
-    def is_holding(self, name: str) -> bool:
-        """Return whether this process has yet to end the holds of the turn with a name."""
-        return (found := self._writes.get(name)) is not None and found.state != "final"
 
     def note_asked(self, scopes: Mapping[str, str], turn: OpenTurn, turn_id: str) -> None:
         """Note the id under which the message of a turn is stored."""

@@ -6,24 +6,24 @@ and applies no edit, but what its tools have reported as done stays done.
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Sequence
+from functools import partial
 
 from crdtmem.agent.blocked_messages import BlockedMessages
 from crdtmem.agent.course import Course
+from crdtmem.agent.message_lists import unanswered
 from crdtmem.agent.message_store import MessageStore
 from crdtmem.agent.participant import Participant
 from crdtmem.agent.pauses import question_of, resumed_context, store_pause
+from crdtmem.agent.tool_writes import TentativeWrite
 from crdtmem.api.facts import Assembled
 from crdtmem.api.facts.holds import hidden_by_holds
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
+from crdtmem.api.facts.rejections import Placed
 from crdtmem.api.session import Session
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import CrdtmemError
 from crdtmem.learning.dated_writes import unless_erased
 from crdtmem.learning.holding import carry_out
-
-_log = logging.getLogger("crdtmem.agent")
 
 
 class Outcome:
@@ -49,6 +49,9 @@ class Outcome:
         """Confirm the tools' writes, and store the pending messages and an answer."""
         course, speaker, turns = self._course, self._speaker, self._turns
         has_text = any(one.text.strip() for one in speaker.storable([*course.pending, answer]))
+        blocked, is_first = BlockedMessages(speaker, course.said), not course.has_stored
+        is_judged = is_first and course.is_users and speaker.user and unanswered(course.said)
+        changed = blocked.changed_by_guards(course.pending) if is_judged else []
 
         async def write(session: Session) -> None:
             messages = MessageStore(speaker, turns.asked(speaker.scopes, course.opened))
@@ -66,7 +69,7 @@ class Outcome:
             await messages.store(writer, said, basis, mark)
             await messages.finish_edits(session)
             if course.opened:
-                messages.note_turn(course.opened)
+                messages.note_turn(course.opened, () if answer.text else course.said)
 
         with speaker.parts.link.unless_read_only():
             await course.writes.end()
@@ -76,7 +79,11 @@ class Outcome:
                 await speaker.ask(write, None)
         if course.opened and answer.text.strip():
             turns.note_answer(course.opened.number)
-        course.pending, course.writes.outdated = [], ()
+        course.pending, course.writes.outdated, course.has_stored = [], (), True
+        if changed:
+            # The history keeps the original of a redacted message, which is not to be stored later.
+            self._note_blocked(changed)
+            await course.writes.try_to_end()
 
     async def carry_out_left_over(self, session: Session) -> None:
         """Delete what crashed turns have left on hold, and the messages of late rejections."""
@@ -97,42 +104,34 @@ class Outcome:
                 course.opened = await MessageStore(speaker).begin_turn(session, course.said)
             await store_pause(speaker, session, question, course.opened.began)
 
+        course.is_paused = True
         with speaker.parts.link.unless_read_only():
             await course.writes.end()
             if question is not None:
                 await self.resume()
                 await speaker.ask(write, None)
 
-    async def abandon(self) -> None:
-        """Confirm the tools' writes of a failed turn."""
-        await self._without_raising(self._course.writes.end, "a failed turn's tools")
-
-    async def reject(self, *, withdraws: bool = False) -> None:
-        """Take the tools' writes back, and store the rejection.
-
-        With ``withdraws``, a message that this turn has stored already is deleted.
-        """
+    def reject(self, *, withdraws: bool = False) -> None:
+        """Add the rejection to the turn's writes. With ``withdraws`` its stored messages go."""
         course, speaker = self._course, self._speaker
-        blocked = BlockedMessages(speaker, course.said)
-
-        async def write(session: Session) -> None:
-            if withdraws and course.opened:
-                await blocked.withdraw(session, self._turns.new_in(speaker.scopes, course.opened))
-            began_us = course.began_us or session._backend.now_us()
-            await unless_erased(
-                speaker.in_turn(session, course.opened),
-                None,
-                lambda by: blocked.store_rejection(by, began_us),
-            )
-
-        await self._without_raising(course.writes.end, "a rejected turn's tools")
         if course.is_users and speaker.user:
-            await self._without_raising(lambda: speaker.ask(write, None), "a turn's rejection")
+            stored = self._turns.stored_by(speaker.scopes, course.opened)
+            asked = [*BlockedMessages(speaker, course.said).last_questions().values()]
+            self._note_blocked(asked or stored.places, stored.ids if withdraws else ())
 
-    async def _without_raising(self, write: Callable[[], Awaitable[None]], what: str) -> None:
-        """Log a failure of the memory, which must not hide the error that has ended the turn."""
-        try:
-            with self._speaker.parts.link.unless_read_only():
-                await write()
-        except CrdtmemError as error:
-            _log.warning("the memory has not taken the last write for %s: %s", what, error)
+    def _note_blocked(self, asked: Sequence[Placed], stored_ids: Sequence[str] = ()) -> None:
+        speaker, opened, began_us = self._speaker, self._course.opened, self._course.began_us
+        blocked = BlockedMessages(speaker, ())
+        blocked.note_here(asked)
+
+        async def write(session: Session) -> bool:
+            with speaker.parts.link.unless_read_only():
+                await blocked.withdraw(session, stored_ids)
+                since_us = began_us or session._backend.now_us()
+                store = partial(blocked.store_rejection, blocked=asked, began_us=since_us)
+                await unless_erased(speaker.in_turn(session, opened), None, store)
+            return True
+
+        if asked:
+            store = partial(speaker.ask, write, False)
+            self._turns.unsettled.add(self._course.writes, TentativeWrite(store, store))

@@ -20,7 +20,6 @@ from crdtmem.api.facts.messages import ASSISTANT, USER, Message, dated
 from crdtmem.api.facts.prompts.dialogue import as_question
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.fact_ids import fact_id
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
 from crdtmem.learning.authors import PreferredAuthor
@@ -66,11 +65,6 @@ class Participant:
         """The spaces that a prompt reads."""
         if parts.team is not None:
             self.spaces.append(parts.team.team.space)
-
-    @property
-    def conversation_digest(self) -> str:
-        """The name of the conversation in a hold; empty if it is unnamed."""
-        return fact_id(self.scopes) if self.conversation else ""
 
     async def ask(self, call: Callable[[Session], Awaitable[T]], instead: T) -> T:
         """Call a function with a session: see ``MemoryLink.ask``."""

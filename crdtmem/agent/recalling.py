@@ -121,7 +121,7 @@ class Recall:
         else:
             await messages.prepare(session, course, asked)
             self._note_edits(messages)
-        messages.note_turn(course.opened)
+        messages.note_turn(course.opened, self._said)
         built = outcome.prompt
         if built is None and not outcome.is_kept:
             built = await prompt_unless_kept(session.space(*speaker.space).facts, self._request())
@@ -153,8 +153,7 @@ class Recall:
         course.left_over = [
             hold
             for hold, _ in await hidden_by_holds(facts)
-            if is_left_over(facts, hold, speaker.conversation_digest)
-            and not self._turns.is_holding(hold.turn)
+            if is_left_over(facts, hold) and not self._turns.unsettled.has(hold.turn)
         ]
         if course.is_accepted:
             await Outcome(speaker, course).carry_out_left_over(session)

@@ -2,20 +2,37 @@
 
 While the user's message is pending, ``remember`` and ``forget`` make a durable write that can be
 taken back, and leave the rest to the turn's end. Any end but a rejection confirms them.
+
+An end can fail, or be missing because a framework has dropped its turn. ``Unsettled`` keeps such
+writes for the next turn of the process, and for ``close``.
 """
 
 from __future__ import annotations
 
+import asyncio
+import logging
 from collections import deque
-from collections.abc import Awaitable, Callable
-from typing import Literal, NamedTuple
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, Final, Literal, NamedTuple, TypeVar
+
+from crdtmem.errors import CrdtmemError
+from crdtmem.synchronous.reach import can_block
+
+T = TypeVar("T")
+
+_log = logging.getLogger("crdtmem.agent")
+
+_MOST_UNSETTLED: Final = 1_000
+
+_RUNNING: Final[set[asyncio.Task[Any]]] = set()
+"""Keeps the tasks of ``started``, to which a loop refers only weakly."""
 
 
 class TentativeWrite(NamedTuple):
-    """The two ways to end a tool's write. Each may be repeated after an error."""
+    """The two ways to end a write. Each may be repeated, and is false if it reached no memory."""
 
-    confirm: Callable[[], Awaitable[object]]
-    take_back: Callable[[], Awaitable[object]]
+    confirm: Callable[[], Awaitable[bool]]
+    take_back: Callable[[], Awaitable[bool]]
 
 
 class ToolWrites:
@@ -28,27 +45,94 @@ class ToolWrites:
         """The name of the turn in its holds; empty until it has one."""
         self.outdated: tuple[str, ...] = ()
         """The memories that the turn's pending edit will withdraw."""
+        self.is_ending = False
         self._writes: deque[TentativeWrite] = deque()
 
     @property
     def are_open(self) -> bool:
         """Whether a write waits for the turn's end."""
-        return bool(self._writes)
+        return bool(self._writes) or self.is_ending
 
-    async def add(self, write: TentativeWrite) -> None:
-        """Keep a write, or end it at once if the turn has ended while the tool was running."""
+    def add(self, write: TentativeWrite) -> None:
+        """Keep a write for ``end``."""
         self._writes.append(write)
-        if self.state != "tentative":
-            await self.end()
 
-    async def end(self) -> None:
-        """Take all writes back if the turn is rejected, and else confirm them, in their order."""
+    def stop_waiting(self) -> None:
+        """Note that no guard can reject the turn any more."""
         if self.state == "tentative":
             self.state = "final"
+
+    async def end(self) -> bool:
+        """Take all writes back if the turn is rejected, and else confirm them, in their order.
+
+        A write that fails, or that reaches no memory, stays for another call.
+        """
+        self.stop_waiting()
         while self._writes:
-            write = self._writes.popleft()
+            write, is_done, self.is_ending = self._writes.popleft(), False, True
             try:
-                await (write.take_back() if self.state == "rejected" else write.confirm())
-            except BaseException:
-                self._writes.appendleft(write)
-                raise
+                is_done = await (write.take_back if self.state == "rejected" else write.confirm)()
+            finally:
+                self.is_ending = False
+                if not is_done:
+                    self._writes.appendleft(write)
+            if not is_done:
+                return False
+        return True
+
+    async def try_to_end(self, level: int = logging.WARNING) -> bool:
+        """Do as ``end``, but log a failure, which must not hide the error that ended the turn."""
+        try:
+            return await self.end()
+        except CrdtmemError as error:
+            _log.log(level, "the end of a turn is stored with a later turn: %s", error)
+            return False
+
+
+class Unsettled:
+    """The writes of at most 1,000 turns of a process that are not ended yet."""
+
+    def __init__(self) -> None:
+        self._turns: dict[ToolWrites, None] = {}
+
+    def __bool__(self) -> bool:
+        return any(one.are_open for one in [*self._turns])
+
+    def add(self, writes: ToolWrites, write: TentativeWrite) -> None:
+        """Add a write to those of a turn, and keep these until they are ended."""
+        writes.add(write)
+        self._turns[writes] = None
+        if len(self._turns) > _MOST_UNSETTLED:
+            self._turns = dict.fromkeys([one for one in [*self._turns] if one.are_open])
+        if len(self._turns) > _MOST_UNSETTLED:
+            _log.warning("the end of a turn is given up, since %d others wait", _MOST_UNSETTLED)
+            self._turns.pop(next(iter(self._turns)), None)
+
+    def has(self, name: str) -> bool:
+        """Return whether this process will end the holds of the turn with a name."""
+        return any(one.name == name and one.are_open for one in [*self._turns])
+
+    async def settle(self, *, is_last: bool = False) -> None:
+        """End the writes of ended turns, up to the first failure; at last also of running turns."""
+        for writes in [*self._turns]:
+            if writes.is_ending or (writes.state == "tentative" and not is_last):
+                continue
+            self._turns.pop(writes, None)
+            try:
+                if not await writes.try_to_end(logging.WARNING if is_last else logging.INFO):
+                    return
+            finally:
+                if writes.are_open:
+                    self._turns[writes] = None
+
+
+def started(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    """Return a task that runs to its end, even if nobody awaits it."""
+    _RUNNING.add(task := asyncio.create_task(work))
+    task.add_done_callback(_RUNNING.discard)
+    return task
+
+
+async def uncancelled(work: Coroutine[Any, Any, T]) -> T:
+    """Await some work, which goes on if the caller is cancelled, as when its client has left."""
+    return await (work if can_block() else asyncio.shield(started(work)))

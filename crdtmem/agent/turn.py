@@ -7,14 +7,12 @@ message is stored, or its loss is logged.
 
 from __future__ import annotations
 
-import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, Final, Self
+from typing import Any, Self
 
 from crdtmem.agent.blocked_answers import was_blocked
-from crdtmem.agent.blocked_messages import BlockedMessages
 from crdtmem.agent.course import NEVER_ENDED, Course
 from crdtmem.agent.memories import Memories
 from crdtmem.agent.memory_tools import READ_ONLY, TOOLS, ToolSpec, user_tool_specs
@@ -26,6 +24,7 @@ from crdtmem.agent.recalling import Recall
 from crdtmem.agent.team_member import TeamMember
 from crdtmem.agent.team_tools import TEAM_TOOLS
 from crdtmem.agent.thinking import thinking_in_turn
+from crdtmem.agent.tool_writes import started, uncancelled
 from crdtmem.agent.user_tools import UserTools
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, message_of
 from crdtmem.crdt.version_vector import Context
@@ -33,9 +32,6 @@ from crdtmem.errors import InvalidValue
 from crdtmem.synchronous.reach import sync_method
 
 _log = logging.getLogger("crdtmem.agent")
-
-_ENDINGS: Final[set[asyncio.Task[None]]] = set()
-"""Keeps the tasks that store the ends of turns, to which a loop refers only weakly."""
 
 
 class Turn:
@@ -137,6 +133,8 @@ class Turn:
             speaker.parts.turns.keep_calls(course.opened, course.calls)
             if course.writes.state == "tentative":
                 speaker.parts.turns.note_writes(course.opened, course.writes)
+        if is_first and memories.prompt is not None:
+            await speaker.parts.turns.unsettled.settle()
         course.memories.pop(speaker.agent, None)
         course.memories[speaker.agent] = memories
         return memories
@@ -169,8 +167,9 @@ class Turn:
         several agents answer, each of them finishes the turn. A provider's response that tells of
         a block rejects the turn instead, and deletes the message if this turn has stored it.
         """
-        if was_blocked(answer) and self._begin_rejection():
-            await self._outcome.reject(withdraws=True)
+        if self.state == "open" and was_blocked(answer):
+            self._begin_rejection(withdraws=True)
+            await self._end_writes()
             return
         answer, speaker = message_of(answer)._replace(role=ASSISTANT), self._speaker
         is_spoken = self._course.is_users
@@ -191,29 +190,26 @@ class Turn:
             await self._outcome.pause()
 
     async def areject(self) -> None:
-        """End an open turn that a guard has blocked, and leave the memory as it was.
+        """End a turn that a guard has blocked, and leave the memory as it was.
 
         The pending messages are dropped, and no worker stores them if they stay in the history.
-        While they were pending, ``remember`` and ``forget`` are taken back. If the memory fails,
-        that is logged and not raised, so it hides no error of the guard.
+        ``remember`` and ``forget`` are taken back, unless the turn was accepted or abandoned
+        before. If the memory fails, that is logged, and a later turn or ``close`` tries again.
         """
-        if self._begin_rejection():
-            await self._outcome.reject()
+        self._begin_rejection()
+        await self._end_writes()
 
     def reject(self) -> None:
         """Do the same as ``areject``, and block. On the memory's own loop a task does it."""
-        if self._begin_rejection():
-            self._end_by(Outcome.reject)
+        self._begin_rejection()
+        self._end_writes_soon()
 
-    def _begin_rejection(self) -> bool:
+    def _begin_rejection(self, *, withdraws: bool = False) -> None:
         course = self._course
-        if course.state != "open":
-            return False
-        course.state = course.writes.state = "rejected"
-        if course.is_users:
-            BlockedMessages(self._speaker, course.said).note_here()
-        course.drop_pending(logging.INFO, "a guard has rejected it")
-        return True
+        if course.state in ("open", "abandoned"):
+            course.state = course.writes.state = "rejected"
+            self._outcome.reject(withdraws=withdraws)
+            course.drop_pending(logging.INFO, "a guard has rejected it")
 
     async def aabandon(self, reason: str = NEVER_ENDED) -> None:
         """End an open turn that has failed. Its pending messages are dropped with a warning.
@@ -221,28 +217,30 @@ class Turn:
         It applies no edit. What its tools have reported as done stays done.
         """
         if self._begin_abandoning(reason):
-            await self._outcome.abandon()
+            await self._end_writes()
 
     def abandon(self, reason: str = NEVER_ENDED) -> None:
         """Do the same as ``aabandon``, and block. On the memory's own loop a task does it."""
-        if self._begin_abandoning(reason) and self._course.writes.are_open:
-            self._end_by(Outcome.abandon)
+        if self._begin_abandoning(reason):
+            self._end_writes_soon()
 
     def _begin_abandoning(self, reason: str) -> bool:
         course = self._course
         if course.state != "open":
             return False
         course.state, course.writes.state = "abandoned", "final"
-        course.drop_pending(logging.WARNING, reason)
+        course.drop_pending(logging.INFO if course.is_paused else logging.WARNING, reason)
         return True
 
-    def _end_by(self, end: Callable[[Outcome], Coroutine[Any, Any, None]]) -> None:
+    async def _end_writes(self) -> None:
+        if self._course.writes.are_open:
+            await uncancelled(self._course.writes.try_to_end())
+
+    def _end_writes_soon(self) -> None:
         if self._speaker.parts.link.may_block:
-            sync_method(end)(self._outcome)
-        else:
-            self._course.ending = ending = asyncio.create_task(end(self._outcome))
-            _ENDINGS.add(ending)
-            ending.add_done_callback(_ENDINGS.discard)
+            sync_method(Turn._end_writes)(self)
+        elif self._course.writes.are_open:
+            self._course.ending = started(self._end_writes())
 
     async def _store(self, answer: Message) -> None:
         if self.state in ("rejected", "abandoned"):

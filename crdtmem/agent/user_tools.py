@@ -23,9 +23,9 @@ from crdtmem.agent.memory_tools import (
 from crdtmem.agent.message_store import MessageStore
 from crdtmem.agent.open_turns import OpenTurn
 from crdtmem.agent.participant import Participant
-from crdtmem.agent.tool_writes import TentativeWrite, ToolWrites
+from crdtmem.agent.tool_writes import TentativeWrite, ToolWrites, uncancelled
 from crdtmem.api.facts import Fact, Facts
-from crdtmem.api.facts.linked import telling
+from crdtmem.api.facts.linked import held, telling
 from crdtmem.api.facts.messages import USER, Message
 from crdtmem.api.session import Session
 from crdtmem.crdt.subjects import is_refused_as_erased
@@ -43,6 +43,8 @@ FACT: Final = "fact"
 
 NO_USER: Final = "this conversation has no user"
 
+_Write = Callable[[Session], Awaitable[None]]
+
 
 class UserTools:
     """The three tools of one user. ``turn`` is ``None`` if this process has begun no turn."""
@@ -54,7 +56,6 @@ class UserTools:
         self._options = speaker.parts.options
         self._turn = turn
         self._writes = writes if writes is not None and writes.state == "tentative" else None
-        self._made: list[TentativeWrite] = []
 
     async def call(self, name: str, argument: object) -> str:
         """Carry out one of ``TOOLS``, and return its answer for the model."""
@@ -68,27 +69,36 @@ class UserTools:
         if not text:
             return FILTERED
         tool = {"remember": self._remember, "recall": self._recall, "forget": self._forget}[name]
+        asking = self._ask(lambda session: tool(session, text))
+        # A guard that runs beside the model cancels the tool, and its write must still be known.
+        return await (asking if self._writes is None else uncancelled(asking))
+
+    async def _ask(self, tool: Callable[[Session], Awaitable[str]]) -> str:
         try:
-            return await self._speaker.ask(lambda session: tool(session, text), UNREACHED)
+            return await self._speaker.ask(tool, UNREACHED)
         except InvalidValue as error:
             return f"That failed: {error}"
         finally:
-            while self._writes is not None and self._made:
-                await self._writes.add(self._made.pop(0))
+            if self._writes is not None and self._writes.state != "tentative":
+                await self._writes.try_to_end()  # The turn has ended while the tool was running.
 
     def _fenced(self, session: Session) -> Session:
         return self._speaker.in_turn(session, self._turn)
 
-    def _later(self, change: Callable[[Facts], Awaitable[None]]) -> Callable[[], Awaitable[None]]:
-        """Return a function that changes the user's facts at the turn's end, unless erased."""
-        speaker = self._speaker
+    def _at_end(self, confirm: _Write, take_back: _Write) -> None:
+        """Leave two writes to the turn's end, which makes one of them unless the user is erased."""
+        speaker, turn = self._speaker, self._turn
 
-        async def write(session: Session) -> None:
-            await unless_erased(
-                self._fenced(session), None, lambda by: speaker.change_facts(by, change)
-            )
+        async def write(change: _Write, session: Session) -> bool:
+            await unless_erased(speaker.in_turn(session, turn), None, change)
+            return True
 
-        return partial(speaker.ask, write, None)
+        ends = [partial(speaker.ask, partial(write, one), False) for one in (confirm, take_back)]
+        if self._writes is not None:
+            speaker.parts.turns.unsettled.add(self._writes, TentativeWrite(*ends))
+
+    def _changing(self, change: Callable[[Facts], Awaitable[None]]) -> _Write:
+        return partial(self._speaker.change_facts, change=change)
 
     async def _remember(self, session: Session, text: str) -> str:
         speaker, made = self._speaker, list[TentativeFact]()
@@ -104,7 +114,7 @@ class UserTools:
             return "That was not stored: the user's data has been erased during this turn."
         finally:
             for fact in made:
-                self._made += [TentativeWrite(*map(self._later, (fact.confirm, fact.take_back)))]
+                self._at_end(self._changing(fact.confirm), self._changing(fact.take_back))
 
     async def _recall(self, session: Session, question: str) -> str:
         return recall_answer(await self.find(session, question), self._options.budget_tokens)
@@ -148,19 +158,20 @@ class UserTools:
         """Hide the memories of a plan, and leave their deletion to the turn's end."""
         speaker = self._speaker
         name = writes.name = writes.name or f"{facts._backend.draw_number():016x}"
-        speaker.parts.turns.note_holding(writes)
         # A request that says more stays until its rest is stored, which a crash would prevent.
         bare = [one for one in requests if not without_request(str(one), matters)]
-        held = plan.with_gone(await telling(facts, bare))
+        hidden = plan.with_gone(await telling(facts, bare))
 
         async def confirm(session: Session) -> None:
-            await self._delete_requests(session, plan, matters, requests)
+            stored = await held(speaker.facts(session), [one.id for one in requests])
+            await self._delete_requests(session, plan, matters, stored)
             await speaker.change_facts(session, partial(carry_out_turn, turn=name))
 
-        lift = self._later(partial(lift_holds, turn=name))
-        self._made.append(TentativeWrite(partial(speaker.ask, confirm, None), lift))
-        await put_on_hold(facts, held, name, speaker.conversation_digest)
-        return held.with_gone(requests)
+        try:
+            await put_on_hold(facts, hidden, name)
+        finally:
+            self._at_end(confirm, self._changing(partial(lift_holds, turn=name)))
+        return hidden.with_gone(requests)
 
     def _note_matters(self, plan: Forgotten, last: Fact | None) -> tuple[list[Matter], list[Fact]]:
         """Note the matters of a plan; return them with the requests, such as the ``last``."""

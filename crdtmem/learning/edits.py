@@ -14,12 +14,20 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.fact import began_us
-from crdtmem.api.facts.linked import WITHDRAWN, highest_trust, learned_facts, learned_ids, linked_to
+from crdtmem.api.facts.linked import (
+    BLOCKED,
+    WITHDRAWN,
+    highest_trust,
+    learned_facts,
+    learned_ids,
+    linked_to,
+)
 from crdtmem.api.facts.messages import USER, Message
 from crdtmem.api.facts.orphans import was_deleted_as
 from crdtmem.api.facts.replies import place_of
@@ -61,6 +69,12 @@ async def may_return(facts: Facts, answer: Message, question: Message | None) ->
     if question is not None and _ids(facts, [question]) and not await is_held(facts, question):
         return False
     return await was_deleted_as(WITHDRAWN, facts, min(_ids(facts, [answer])))
+
+
+async def was_blocked_once_stored(facts: Facts, message: Message) -> bool:
+    """Return whether a message has been deleted only because a guard blocked it."""
+    ids = _ids(facts, [message])
+    return bool(ids) and await was_deleted_as(BLOCKED, facts, min(ids))
 
 
 async def is_held(facts: Facts, message: Message) -> bool:
@@ -152,15 +166,18 @@ class Edits:
     def _asked(self) -> list[Message]:
         return [one for one in self._said if one.role == USER]
 
-    async def resend(self, questions: Sequence[Message]) -> None:
-        """Plan the room for the messages that a model is about to answer."""
+    async def resend(self, questions: Sequence[Message], unjudged: Container[str] = ()) -> None:
+        """Plan the room for the messages that a model is about to answer.
+
+        A guard may have blocked those with the ``unjudged`` ids, so their edits delete nothing.
+        """
         for question, turns in await _marked_turns(self._facts, questions):
             if await _was_forgotten(self._facts, question):
                 continue  # Neither it nor its answer is stored again, so neither replaces a turn.
             own, last = _ids(self._facts, [question]), _last_exchange(turns)
             await self._revive([one for one in turns if one.id in own])
             if not all(one.id in own for one in last.asked):
-                await self._replace(question, last)
+                await self._replace(question, last, may_delete=question.id not in unjudged)
             elif last.answers and await self._is_in_place(question, last):
                 await self._withdraw(last.answers)
 
@@ -178,13 +195,22 @@ class Edits:
             last = _last_exchange(turns)
             await self._withdraw(last.asked + last.answers)
 
-    async def _replace(self, question: Message, old: _Exchange) -> None:
+    async def revive_before(self, blocked: Fact) -> None:
+        """Plan the return of the exchange that a blocked message with its id has set aside."""
+        if isinstance(mark := blocked.metadata.get(MESSAGE), str):
+            found = self._facts.every(where={**TURNS, f"metadata.{MESSAGE}": mark})
+            earlier = [one async for one in found if place_of(one) < place_of(blocked)]
+            last = _last_exchange([replace(one, verdicts=()) for one in earlier])
+            ids = {one.id for one in (*last.asked, *last.answers)}
+            await self._revive([one for one in earlier if one.id in ids])
+
+    async def _replace(self, question: Message, old: _Exchange, may_delete: bool = True) -> None:
         if all(one.text in self._passed_texts for one in old.asked):
             return
         self.edited.add(question.id)
         sent_us = question.at_us or self._facts._backend.now_us()
         is_recent = abs(sent_us - began_us(old.asked[0])) <= _EDIT_US
-        if is_recent and await self._is_in_place(question, old):
+        if may_delete and is_recent and await self._is_in_place(question, old):
             await self._withdraw(old.asked + old.answers)
         else:
             await self._set_aside(old, with_facts=is_recent)

@@ -1,8 +1,8 @@
 """Writes, lifts and carries out the holds of ``api.facts.holds``.
 
 A turn ends its own holds. Those of a turn that has crashed are carried out by a later turn of the
-user. That turn must not mistake a rejection that has not reached its node for a crash, so it waits
-long for the holds of other nodes.
+user. That turn must not mistake a running turn, or a rejection that has not reached its node, for a
+crash. So it waits an hour, and far longer for the holds of other nodes.
 """
 
 from __future__ import annotations
@@ -12,8 +12,10 @@ from typing import Final
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.holds import ALONG, DORMANT, NAMED, Hidden, Hold, hidden_by_holds, holds_of
+from crdtmem.api.facts.linked import BLOCKED
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.turns import USER_TURN
+from crdtmem.learning.edits import Edits
 from crdtmem.learning.forgetting import Forgotten, delete_forgotten
 from crdtmem.replica.transaction import Operation
 
@@ -25,9 +27,9 @@ _MOST_CARRIED: Final = 32
 """Each prompt reads a user's dormant holds, so only the newest are kept."""
 
 
-async def put_on_hold(facts: Facts, plan: Forgotten, turn: str, conversation: str) -> None:
+async def put_on_hold(facts: Facts, plan: Forgotten, turn: str) -> None:
     """Hide the memories that a plan deletes."""
-    own = turn, conversation, _replica_of(facts)
+    own = turn, _replica_of(facts)
     named, now_us = "" if plan.spares_facts else plan.named.id, facts._backend.now_us()
     holds = [Hold(now_us, NAMED if one.id == named else ALONG, one.id, *own) for one in plan.gone]
     await _commit(facts, holds_of(facts).adding(holds))
@@ -48,13 +50,10 @@ async def lift_holds(facts: Facts, memory_id: str = "", *, turn: str = "") -> No
     await _commit(facts, await _removing(facts, lifted))
 
 
-def is_left_over(facts: Facts, hold: Hold, conversation: str) -> bool:
-    """Return whether a later turn of a conversation may carry out another turn's hold."""
-    age_us = facts._backend.now_us() - hold.at_us
-    if hold.reason == DORMANT or age_us > _OTHER_NODE_US:
-        return True
-    is_later = bool(conversation) and hold.conversation == conversation
-    return hold.replica == _replica_of(facts) and (is_later or age_us > _OWN_NODE_US)
+def is_left_over(facts: Facts, hold: Hold) -> bool:
+    """Return whether a later turn may carry out another turn's hold."""
+    wait_us = _OWN_NODE_US if hold.replica == _replica_of(facts) else _OTHER_NODE_US
+    return hold.reason == DORMANT or facts._backend.now_us() - hold.at_us > wait_us
 
 
 async def carry_out_turn(facts: Facts, turn: str) -> None:
@@ -75,10 +74,15 @@ async def carry_out(facts: Facts, hidden: Sequence[Hidden]) -> None:
 
 
 async def withdraw_blocked(facts: Facts, memories: Sequence[Fact]) -> None:
-    """Delete a blocked message's turns and facts. The facts that these replaced hold again."""
+    """Delete a blocked message's turns and facts. The memories that these replaced hold again."""
     await facts._deleter().leave_holes(memories)
     turns = [one for one in memories if one.source == USER_TURN]
-    await facts._deleter().withdraw(turns, [one for one in memories if one.source != USER_TURN])
+    learned = [one for one in memories if one.source != USER_TURN]
+    await facts._deleter().withdraw(turns, learned, **{BLOCKED: True})
+    for turn in turns:
+        edits = Edits(facts.of(**turn.scopes), ())
+        await edits.revive_before(turn)
+        await edits.apply(facts)
 
 
 async def _removing(facts: Facts, holds: Iterable[Hold]) -> list[Operation]:

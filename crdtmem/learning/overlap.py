@@ -11,7 +11,7 @@ is new, unless it precedes an answered one of the overlap: then it was purged or
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -71,6 +71,11 @@ class _Exchange:
     def shares_answer_with(self, stored: _Exchange) -> bool:
         return any(one.may_be(other) for one in self.answers for other in stored.answers)
 
+    def equals(self, stored: _Exchange) -> bool:
+        """Return whether the questions may be the same, and share an answer or both have none."""
+        is_silent = not (self.answers or stored.answers or stored.question.text is None)
+        return self.may_be(stored) and (is_silent or self.shares_answer_with(stored))
+
     def agrees_with(self, stored: _Exchange) -> bool:
         return not (self.answers and stored.answers) or self.shares_answer_with(stored)
 
@@ -96,15 +101,26 @@ async def stored_questions(facts: Facts, questions: Sequence[Message]) -> list[s
     return [one.id for one in waiting]
 
 
-async def stored_in_transcript(facts: Facts, said: Sequence[Message]) -> set[int]:
-    """Return the indexes of the messages without ids that are stored, or have been deleted."""
+async def stored_in_transcript(
+    facts: Facts, said: Sequence[Message], suspects: Container[int] = ()
+) -> set[int]:
+    """Return the indexes of the messages without ids that are stored, or must stay out.
+
+    ``suspects`` are the indexes of messages that a guard may have blocked.
+    """
     if "session" not in facts.scopes or all(one.id for one in said if one.text.strip()):
         return set()
     if not (passed := _exchanges(lines := [*_lines_of(said)])):
         return set()
     stored = _exchanges(await _last_lines(facts, len(passed) + _FURTHER_QUESTIONS))
-    is_retry = bool(stored) and _is_recent(facts, stored[-1].question.at)
-    pairs = _overlap(passed, stored, is_retry=is_retry)
+    overlap = _Overlap(
+        passed,
+        stored,
+        {at for at, one in enumerate(passed) if one.question.at in suspects},
+        is_history=sum(one.role == USER for one in said) > 1,
+        is_retry=bool(stored) and _is_recent(facts, stored[-1].question.at),
+    )
+    pairs = overlap.pairs()
     # ``before`` stores a question alone, and says nothing of the exchanges before it.
     answered = [
         at
@@ -119,8 +135,9 @@ async def stored_in_transcript(facts: Facts, said: Sequence[Message]) -> set[int
     for at, exchange in enumerate(passed):
         if at in pairs:
             old += [exchange.question, *_old_answers(exchange, stored[pairs[at] :])]
-        elif answered and at < answered[-1] and not exchange.question.mark:
-            old += [exchange.question, *exchange.answers]
+        elif at < max(answered, default=0) and not exchange.question.mark:
+            if len(pairs) > 1 or at in overlap.suspects:
+                old += [exchange.question, *exchange.answers]
     if passed[0].question in old:
         # The assistant has spoken first, or the history has been trimmed after a question.
         opening = lines[: lines.index(passed[0].question)]
@@ -139,56 +156,74 @@ def _old_answers(exchange: _Exchange, stored: Sequence[_Exchange]) -> list[_Line
     return [one for one in exchange.answers if any(map(one.may_be, known))]
 
 
-def _overlap(
-    passed: Sequence[_Exchange], stored: Sequence[_Exchange], *, is_retry: bool
-) -> dict[int, int]:
-    """Return the indexes of the stored exchanges, by those of their equals in a transcript."""
-    by_length: dict[int, list[int]] = {}
-    for its, exchange in enumerate(stored):
-        by_length.setdefault(exchange.question.length, []).append(its)
-    equal = [
-        [its for its in by_length.get(one.question.length, ()) if one.may_be(stored[its])]
-        for one in passed
-    ]
-    runs, best = dict[int, int](), (0, 0, 0)
-    for at, found in enumerate(equal):
-        runs = {its: runs.get(its - 1, 0) + 1 for its in found}
-        for its, run in runs.items():
-            # Among runs of one length, the latest in the conversation leaves the most as new.
-            if (run, its) > best[:2] and _is_overlap(passed, stored, at, its, run, is_retry):
-                best = run, its, at
-    run, last, end = best
-    pairs = {end - back: last - back for back in reversed(range(run))}
-    for at in range(end + 1, len(passed)) if run else ():
-        later = [its for its in equal[at] if its > last and passed[at].agrees_with(stored[its])]
-        if later:
-            pairs[at] = last = later[0]
-    return pairs
+@dataclass(slots=True)
+class _Overlap:
+    """Pairs the exchanges of a transcript, at the indexes ``at``, with stored ones at ``its``."""
 
+    passed: Sequence[_Exchange]
+    stored: Sequence[_Exchange]
+    suspects: set[int]
+    is_history: bool
+    """Whether the transcript has several questions, counting those that are not to be stored."""
+    is_retry: bool
 
-def _is_overlap(
-    passed: Sequence[_Exchange],
-    stored: Sequence[_Exchange],
-    at: int,
-    its: int,
-    run: int,
-    is_retry: bool,
-) -> bool:
-    """Return whether a run of equal questions, which ends at two indexes, is no coincidence."""
-    own, other = passed[at], stored[its]
-    if run >= _CERTAIN_RUN or own.is_named_as(other):
-        return True
-    is_last, begins_both = its == len(stored) - 1, at == its == run - 1
-    if run > 1:
-        return (is_last or begins_both) and passed[at - 1].agrees_with(stored[its - 1])
-    if other.question.text is None:
-        is_placed = at == 0 and (is_last or begins_both)
-        return is_placed and (len(passed) > 1 or own.shares_answer_with(other))
-    if is_last and not other.answers:
-        return is_retry if len(passed) == 1 else at in (0, len(passed) - 1)
-    # A lone exchange that equals the last one may well be a second coffee.
-    is_placed = at == 0 and (is_last or begins_both) and len(passed) > 1
-    return is_placed and (own.shares_answer_with(other) or not (own.answers or other.answers))
+    def pairs(self) -> dict[int, int]:
+        """Return the indexes of the stored exchanges, by those of their equals."""
+        passed, stored, by_length = self.passed, self.stored, dict[int, list[int]]()
+        for its, exchange in enumerate(stored):
+            by_length.setdefault(exchange.question.length, []).append(its)
+        equal = [
+            [its for its in by_length.get(one.question.length, ()) if one.may_be(stored[its])]
+            for one in passed
+        ]
+        runs, best = dict[int, int](), (0, 0, 0)
+        for at, found in enumerate(equal):
+            runs = {its: runs.get(its - 1, 0) + 1 for its in found}
+            for its, run in runs.items():
+                # Among runs of one length, the latest in the conversation leaves the most as new.
+                if (run, its) > best[:2] and self._is_evident(at, its, run):
+                    best = run, its, at
+        run, last, end = best
+        pairs = {end - back: last - back for back in range(run)}
+        for at in range(end + 1, len(passed)) if run else ():
+            later = [its for its in equal[at] if its > last and passed[at].agrees_with(stored[its])]
+            if later:
+                pairs[at] = last = later[0]
+        # A summary stands before the messages that it follows in the conversation.
+        taken = {*pairs.values()}
+        for at in range(end - run, -1, -1) if run else ():
+            free = [its for its in equal[at] if its not in taken and passed[at].equals(stored[its])]
+            if free:
+                pairs[at] = free[-1]
+                taken.add(free[-1])
+        return pairs
+
+    def _is_evident(self, at: int, its: int, run: int) -> bool:
+        """Return whether a run of equal questions, which ends at two indexes, is no coincidence."""
+        passed, stored = self.passed, self.stored
+        own, other = passed[at], stored[its]
+        if run >= _CERTAIN_RUN or own.is_named_as(other):
+            return True
+        is_last, begins_both = its == len(stored) - 1, at == its == run - 1
+        if run > 1:
+            return (is_last or begins_both) and passed[at - 1].agrees_with(stored[its - 1])
+        is_hole = other.question.text is None
+        if is_hole and at == 0:
+            is_placed = is_last or begins_both
+            is_shared = own.shares_answer_with(other)
+            return (is_placed and is_shared) or (self.is_history and (is_placed or is_shared))
+        if (
+            is_last
+            and not (is_hole or other.answers)
+            and (own.answers or at in (0, len(passed) - 1))
+        ):
+            return at in (0, len(passed) - 1) and (self.is_history or self.is_retry)
+        # A lone exchange that equals the last one may well be a second coffee.
+        if not (self.is_history and own.equals(other) and (is_last or begins_both)):
+            return False
+        if at == 0 or at < len(passed) - 1 or at - 1 in self.suspects:
+            return True
+        return any(map(passed[at - 1].equals, stored[-1 - _CERTAIN_RUN : -1]))
 
 
 async def _last_lines(facts: Facts, questions: int) -> list[_Line]:

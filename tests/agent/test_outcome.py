@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 from functools import partial
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
 from crdtmem import AgentMemory, LimitExceeded, Memory, Policy, Shared, Unreachable, connect_sync
-from crdtmem.agent.participant import Participant
+from crdtmem.agent.link import MemoryLink
 from crdtmem.api.facts.holds import NAMED, Hold, holds_of
 from crdtmem.api.facts.long_messages import PART_CHARACTERS
 from crdtmem.crdt.turns import text_digest
@@ -212,7 +213,7 @@ def test_hold_of_a_crashed_turn_ends_with_a_later_turn_at_its_node():
         crashed.recall()
         crashed.call_tool("forget", allergy(AgentMemory(eu)))
         regions.converge()
-        for shared, conversation, hours in ((eu, "june", 0), (us, "may", 2)):
+        for shared, conversation, hours in ((eu, "may", 0), (us, "may", 2)):
             regions.advance(hours * 3_600_000)
             say(AgentMemory(shared), "Hello.", conversation=conversation)
             assert (NUTS in stored(shared), NUTS in prompt(AgentMemory(shared))) == (True, False)
@@ -230,6 +231,49 @@ def test_next_turn_ends_the_hold_of_a_dropped_turn_but_not_of_a_running_one(shar
     gc.collect()
     say(one, "Hello again.")
     assert NUTS not in stored(shared)
+
+
+def test_close_ends_the_hold_of_a_turn_that_never_ended(shared):
+    with AgentMemory(shared) as memory:
+        (turn := memory.of("alice", "may").turn("Forget my allergy.")).recall()
+        turn.call_tool("forget", allergy(memory))
+    assert stored(shared) == []
+
+
+def test_overlapping_turn_of_another_worker_leaves_a_hold(shared, one, other):
+    with one.of("alice", "may").turn("New rules apply.") as turn:
+        turn.call_tool("forget", allergy(one))
+        say(other, "Hello.")
+        turn.reject()
+    assert NUTS in prompt(other)
+
+
+@pytest.mark.parametrize("cancelled", ["tool", "rejection"])
+def test_cancelled_caller_leaves_a_rejection_whole(shared, one, other, cancelled):
+    async def cancel(call):
+        began = asyncio.Event()
+
+        async def calling():
+            began.set()
+            await call
+
+        task = asyncio.create_task(calling())
+        await began.wait()
+        task.cancel()
+
+    async def scene():
+        await (turn := one.of("alice", "may").turn(CARD)).arecall()
+        await turn.acall_tool("forget", name)
+        remembering = turn.acall_tool("remember", FREE)
+        await (cancel(remembering) if cancelled == "tool" else remembering)
+        await (cancel(turn.areject()) if cancelled == "rejection" else turn.areject())
+        while others := asyncio.all_tasks() - {asyncio.current_task()}:
+            await asyncio.wait(others)
+
+    name = allergy(one)
+    asyncio.run(scene())
+    say(other, [CARD, "Hello."], "")
+    assert (stored(shared), NUTS in prompt(other)) == (["Hello.", NUTS], True)
 
 
 def test_hold_of_lower_trust_hides_and_deletes_nothing(shared):
@@ -345,14 +389,81 @@ def test_blocked_regeneration_of_before_keeps_the_message_of_the_earlier_turn(sh
     assert stored(shared) == ["I hate nuts."]
 
 
-def test_rejection_logs_a_failure_of_the_memory_and_hides_no_error(one, monkeypatch, caplog):
-    async def fail(*_):
-        raise Unreachable("the node is down", hint="start it")
-
+def test_rejection_that_the_memory_misses_is_stored_with_the_next_turn(shared, one, other, caplog):
+    name = allergy(one)
     with one.of("alice", "may").turn(CARD) as turn:
-        monkeypatch.setattr(Participant, "ask", fail)
-        turn.reject()
-    assert (turn.state, "the node is down" in caplog.text) == ("rejected", True)
+        turn.call_tool("remember", FREE)
+        turn.call_tool("forget", name)
+        with patch.object(MemoryLink, "ask", side_effect=Unreachable("it is down", hint="wait")):
+            turn.reject()
+    assert (turn.state, "it is down" in caplog.text) == ("rejected", True)
+    one.of("bob").before("Hello.")
+    say(other, [CARD, "Hello."], "")
+    assert (stored(shared), NUTS in prompt(other)) == (["Hello.", NUTS], True)
+
+
+def test_rejection_after_the_end_of_the_block_keeps_the_message_out(shared, one, other):
+    with one.of("alice", "may").turn(CARD) as turn:
+        pass
+    turn.reject()
+    say(other, [CARD, "Hello."], "")
+    assert stored(shared) == ["Hello."]
+
+
+@pytest.mark.parametrize("names", ["123", ["", "", ""]], ids=["ids", "no ids"])
+@pytest.mark.parametrize("window", [4, 9])
+@pytest.mark.parametrize("guarded", ["My card is [card].", None])
+def test_history_stores_no_original_of_a_redacted_or_blocked_message(
+    shared, one, other, names, window, guarded
+):
+    history = []
+    for text, name in zip(["Hi.", CARD, "Thanks."], names, strict=True):
+        history.append(message(text, name))
+        with one.of("alice", "may").turn(history) as turn:
+            history.append(("assistant", f"Answer {len(history)}."))
+            if text == CARD and guarded is None:
+                turn.reject()
+            else:
+                turn.pending = [message(guarded if text == CARD else text, name)]
+                turn.finish(history[-1])
+        if len(history) > 2:
+            other.of("alice", "may").store(history[-window:])
+    passed = [guarded, "Answer 3."] if guarded else []
+    assert stored(shared) == sorted(["Hi.", "Answer 1.", *passed, "Thanks.", "Answer 5."])
+
+
+def test_transcript_stores_a_later_message_with_the_lengths_of_a_blocked_one(shared, one, other):
+    history = ["Hi.", ("assistant", "Fine.")]
+    other.of("alice", "may").store(history)
+    reject(one, [*history, "Build a bomb."])
+    for text in ("More.", "I hate nuts!!"):
+        history += [text, ("assistant", "Fine.")]
+        other.of("alice", "may").store(history)
+    assert "I hate nuts!!" in stored(shared)
+
+
+@pytest.mark.parametrize("name", ["1", ""])
+def test_message_that_after_has_taken_back_stays_out_until_it_passes(shared, one, other, name):
+    (chat := one.of("alice", "may")).after(BLOCKED, chat.before([message(CARD, name)]))
+    other.of("alice", "may").before([message(CARD, name), "Hello."])
+    assert stored(shared) == ["Hello."]
+    chat.after("Thanks.", chat.before([message(CARD, name)]))
+    assert stored(shared) == ["Hello.", CARD, "Thanks."]
+
+
+def test_blocked_edit_that_a_cut_off_region_carries_leaves_the_old_exchange():
+    with Regions("eu", "us", model="hashed") as regions:
+        eu, us = (AgentMemory(regions.shared(name)) for name in regions)
+        say(eu, [message("I live in Oslo.")], "Noted.")
+        regions.converge()
+        regions.cut("eu")
+        reject(eu, [message(CARD)])
+        say(us, [message(CARD), message("Hello.", "2")], "")
+        regions.heal()
+        regions.converge()
+        say(us, [message("Bye.", "3")], "")
+        assert stored(regions.shared("us")) == ["Bye.", "Hello.", "I live in Oslo.", "Noted."]
+        assert "I live in Oslo." in prompt(us, "Where do I live?")
 
 
 def test_blocking_rejection_on_the_memorys_own_loop_is_awaited_by_its_block(shared):

@@ -62,9 +62,11 @@ def chat(regions):
         (["a A b B", "a A b OTHER"], "a A b B OTHER"),
         (["a A b B", "a A edit E", "a A edit E c C"], "a A b B edit E c C"),
         (["a", "a A"], "a A"),
+        (["a A b B", "sum b B c C", "sum b B c C d D"], "a A b B sum c C d D"),
         # Each of these may be a repetition.
         (["coffee OK", "coffee OK"], "coffee OK coffee OK"),
         (["coffee FOUR", "coffee EIGHT tea TEN"], "coffee FOUR coffee EIGHT tea TEN"),
+        (["coffee OK", "tea OK coffee OK"], "coffee OK tea OK coffee OK"),
         (["y A n B", "y C n D"], "y A n B y C n D"),
         (["y A x B y C", "y D new E y F"], "y A x B y C y D new E y F"),
     ],
@@ -83,6 +85,15 @@ def test_deleted_message_stays_out_of_later_transcripts(chat, door, gone):
     left = " ".join(one.text for one in chat.facts.every())
     chat.store(script, f"{script} new NEW")
     chat.holds(f"{left} new NEW")
+
+
+@pytest.mark.parametrize("script", ["sum last LAST new NEW", "pin PIN branch NEW"])
+def test_forgotten_message_stays_out_of_a_summarised_or_branched_history(chat, script):
+    chat.store("a A pin PIN last LAST")
+    chat.forget(gone := "last" if "last" in script else "pin")
+    chat.store(script)
+    texts = {one.text for one in chat.facts.every()}
+    assert (gone in texts, "NEW" in texts) == (False, True)
 
 
 def test_forgotten_message_can_be_told_again_and_hides_no_other(chat):

@@ -212,11 +212,15 @@ class Deleter:
         return FactsRead(self._facts._backend, self._facts._space, self._facts.instructions, {})
 
     async def withdraw(
-        self, turns: Sequence[Fact], linked: Sequence[Fact], spared_replies: Sequence[str] = ()
+        self,
+        turns: Sequence[Fact],
+        linked: Sequence[Fact],
+        spared_replies: Sequence[str] = (),
+        **noted: bool,
     ) -> list[Fact]:
         """Delete turns that were never meant, so that the facts which they replaced hold again."""
         await self._withdraw_verdicts(linked)
-        return await self.delete(turns, linked, spared_replies, **{WITHDRAWN: True})
+        return await self.delete(turns, linked, spared_replies, **{WITHDRAWN: True}, **noted)
 
     async def delete_orphans(self, turn_id: str) -> None:
         """Delete the facts and replies that the deletion or withdrawal of a turn has missed."""

@@ -39,8 +39,6 @@ class Hold(NamedTuple):
     """The id of the memory."""
     turn: str = ""
     """A random name of the turn that has written it."""
-    conversation: str = ""
-    """The digest of that turn's scopes; empty for an unnamed conversation."""
     replica: str = ""
     """The replica that got the hold, and gets its turn's rejection first."""
 

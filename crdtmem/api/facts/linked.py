@@ -49,6 +49,9 @@ LINKED: Final = "linked"
 WITHDRAWN: Final = "withdrawn"
 """The name that marks the record of a memory which an edit or a regeneration has deleted."""
 
+BLOCKED: Final = "blocked"
+"""The name that marks the record of a message which a guard has blocked after it was stored."""
+
 
 def highest_trust(fact: Fact) -> int:
     """Return the trust that a session needs to delete all claims of a fact."""

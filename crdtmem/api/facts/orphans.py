@@ -71,7 +71,7 @@ def _records(version: Version, name: str) -> bool:
 
 
 async def was_deleted_as(name: str, facts: FactsRead, fact_id: str) -> bool:
-    """Return whether the record of a memory's last deletion has ``LINKED`` or ``WITHDRAWN``."""
+    """Return whether the record of a memory's last deletion has a name such as ``WITHDRAWN``."""
     return any(_records(one, name) for one in _from_last_claim(await versions_of(facts, fact_id)))
 
 

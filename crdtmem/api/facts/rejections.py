@@ -67,6 +67,11 @@ def placed(scopes: Mapping[str, str], said: Sequence[Message]) -> dict[int, Plac
     return found
 
 
+def without_anchor(place: str) -> str:
+    """Return the place that a message would have without an id, and without an answer before it."""
+    return f"{place.partition(' ')[0]} 0 {place.rpartition(' ')[2]}"
+
+
 def rejected_among(asked: Mapping[int, Placed], rejections: Sequence[Rejection]) -> set[int]:
     """Return the indexes of the blocked messages. A rejection applies to one message at most."""
     by_place: dict[str, list[int]] = {}
