@@ -69,7 +69,12 @@ class Conversation:
         return self._speaker.user
 
     def turn(
-        self, messages: Iterable[Any] | str, *, is_users: bool | None = None, resumes: bool = False
+        self,
+        messages: Iterable[Any] | str,
+        *,
+        is_users: bool | None = None,
+        resumes: bool = False,
+        replaces: Iterable[str] = (),
     ) -> Turn:
         """Return the turn that answers some messages. The user's messages at their end are pending.
 
@@ -79,9 +84,13 @@ class Conversation:
         With ``resumes``, or if the messages end with the result of a tool, the user's last message
         is not new. The turn goes on with its first context, which another process finds if the
         message was stored or the turn was paused. Otherwise any erasure of the user applies.
+
+        ``replaces`` has the ids of messages that the user has taken back, as by a rewind. The
+        turn's prompts omit them, and it withdraws them unless it is rejected or abandoned.
         """
         is_users = not is_in_tool() if is_users is None else is_users
         course = self._course_of(messages, [TURN_GOES_ON] if resumes else [], is_users=is_users)
+        course.rewound = [replaces] if isinstance(replaces, str) else [*replaces]
         turn = Turn(self._speaker, course)
         # A message that is sent again is judged again. One that only stays in the history is not.
         asked, scopes = unanswered(course.said), self._speaker.scopes

@@ -40,6 +40,8 @@ class Course:
     memories: dict[str, Memories] = field(default_factory=dict)
     """The latest memories of each agent, in the order of their recalls."""
     writes: ToolWrites = field(default_factory=ToolWrites)
+    rewound: Sequence[str] = ()
+    """The ids of the user's earlier messages that go when this turn's messages are stored."""
     known_new: Sequence[Message] = ()
     """The messages with ids that the first recall has found to replace nothing."""
     left_over: Sequence[Hold] = ()

@@ -290,9 +290,14 @@ class MessageStore:
 
     async def withdraw(self, session: Session, ids: Iterable[str]) -> None:
         """Delete some messages of the user with their facts and answers."""
-        self._edits = Edits(self._speaker.own_facts(session), ())
-        await self._edits.rewind([Message(USER, "", name) for name in ids])
+        self._edits = await self.plan_withdrawal(session, ids)
         await self.finish_edits(session)
+
+    async def plan_withdrawal(self, session: Session, ids: Iterable[str]) -> Edits:
+        """Return the plan of ``withdraw``."""
+        edits = Edits(self._speaker.own_facts(session), ())
+        await edits.rewind([Message(USER, "", name) for name in ids])
+        return edits
 
 
 def _without(said: Sequence[Message], indexes: Container[int]) -> list[Message]:

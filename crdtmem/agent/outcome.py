@@ -68,17 +68,20 @@ class Outcome:
                 said = await messages.without_requests(writer, said, number, range(len(said)))
             await messages.store(writer, said, basis, mark)
             await messages.finish_edits(session)
+            if course.rewound:
+                await messages.withdraw(session, course.rewound)
             if course.opened:
                 messages.note_turn(course.opened, () if answer.text else course.said)
 
         with speaker.parts.link.unless_read_only():
             await course.writes.end()
             # A message that the filter drops may still be an edit.
-            if has_text or any(one.id for one in course.pending):
+            if has_text or course.rewound or any(one.id for one in course.pending):
                 await self.resume()
                 await speaker.ask(write, None)
         if course.opened and answer.text.strip():
             turns.note_answer(course.opened.number)
+        course.rewound = ()
         course.pending, course.writes.outdated, course.has_stored = [], (), True
         if changed:
             # The history keeps the original of a redacted message, which is not to be stored later.

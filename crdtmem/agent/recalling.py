@@ -99,6 +99,9 @@ class Recall:
             resent, stores = [], False
         elif stores and course.may_be_retry and not new[0].id:
             resent = [*new]
+        if course.rewound and not course.memories:
+            plan = await messages.plan_withdrawal(session, course.rewound)
+            course.writes.outdated = tuple(plan.outdated)
         wanted = self._request()
         step = Step(
             speaker.scopes, wanted if wanted.is_for_node else None, course.opened is None, resent
@@ -145,7 +148,7 @@ class Recall:
         if (edits := messages.edits) is not None:
             self._withdrawn = tuple([one.id for one in edits.deleted])
             if not self._course.is_accepted:
-                self._course.writes.outdated = tuple(edits.outdated)
+                self._course.writes.outdated += tuple(edits.outdated)
 
     async def _find_left_over(self, session: Session) -> None:
         """Note the holds that no running turn will end. A turn that stores at once ends them."""

@@ -78,7 +78,7 @@ async def withdraw_blocked(facts: Facts, memories: Sequence[Fact]) -> None:
     await facts._deleter().leave_holes(memories)
     turns = [one for one in memories if one.source == USER_TURN]
     learned = [one for one in memories if one.source != USER_TURN]
-    await facts._deleter().withdraw(turns, learned, **{BLOCKED: True})
+    await facts._deleter().withdraw(turns, learned, (), **{BLOCKED: True})
     for turn in turns:
         edits = Edits(facts.of(**turn.scopes), ())
         await edits.revive_before(turn)

@@ -108,6 +108,17 @@ def test_blocked_edit_in_the_history_neither_hides_nor_deletes_the_old_text(shar
     assert stored(shared) == ["Any nuts?", "I like nuts.", "Walnuts, then.", "Yes."]
 
 
+@pytest.mark.parametrize("end", ["accept", "reject", "abandon"])
+def test_rewound_message_goes_only_with_the_stored_one_that_replaces_it(shared, one, end):
+    say(one, [message("I like nuts.")], "Walnuts, then.")
+    with one.of("alice", "may").turn([message("No nuts.", "2")], replaces=["1"]) as turn:
+        assert "I like" not in turn.memories.text
+        getattr(turn, end)()
+    assert stored(shared) == (
+        ["No nuts."] if end == "accept" else ["I like nuts.", "Walnuts, then."]
+    )
+
+
 def test_edit_back_to_the_first_text_is_stored_by_any_worker(shared, one, other):
     for worker, text in ((one, "Nuts."), (one, "Figs."), (other, "Nuts.")):
         say(worker, [message(text)], f"{text} Fine.")

@@ -41,7 +41,7 @@ def tea_drinker(memory, **scope):
     return chat.find("tea")[0].id
 
 
-def assert_same_until_forgotten(shared: Shared, texts: list[str]) -> None:
+def assert_same_in_all_calls(shared: Shared, texts: list[str]) -> None:
     """Check the memories of a turn that remembers "Likes juice." and then forgets the tea."""
     first, second, third = texts
     assert "drinks tea" in first

@@ -31,13 +31,14 @@ def _unstored(model: Any) -> Any:
 def extractor_of(model: BaseLlm) -> ModelExtractor:
     """Return an extractor that has its own connections, and whose requests are not stored."""
 
-    async def complete(own: BaseLlm, instructions: str, question: str) -> str:
+    async def complete(own: BaseLlm, instructions: str, question: str) -> tuple[str, int]:
         request = LlmRequest(model=model.model, contents=[user_content(question)])
         request.append_instructions([instructions])
         async with aclosing(own.generate_content_async(request)) as responses:
             whole = [one async for one in responses if not one.partial]
         check_finish(*[one.error_code or one.finish_reason for one in whole])
-        return "".join([text_of(one.content) for one in whole])
+        counts = [one.usage_metadata.prompt_token_count or 0 for one in whole if one.usage_metadata]
+        return "".join([text_of(one.content) for one in whole]), max(counts, default=0)
 
     unstored = _unstored(model)
     fallback = None if unstored is model else partial(complete, with_own_connections(model))

@@ -183,7 +183,7 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
         context, question = callback_context, question_of(callback_context)
         # The messages of other agents have the user's role too, so the question is named last.
         said = ending_with(said_in(llm_request), [question])
-        run = self._run_of(context.invocation_id) or await self._begin(context, said, llm_request)
+        run = self._run_of(context.invocation_id) or self._begin(context, said, llm_request)
         request = Request(context, llm_request, question.text)
         memories = await run.turn.for_agent(context.agent_name).arecall(
             said, thinking=request.thinking_in_turn
@@ -191,18 +191,20 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
         request.add(replace(memories, place=self._place or memories.place))
         run.note_call(context.agent_name)
 
-    async def _begin(self, context: Any, said: list[Message], request: Any) -> Run:
+    def _begin(self, context: Any, said: list[Message], request: Any) -> Run:
         chat = self._conversation(context.session)
         with self._lock:
             is_nested = self._nested.pop(context.invocation_id, False)
         parent = context.get_invocation_context()._parent_invocation_id
         is_users = not (is_nested or parent or is_in_tool() or calling_user())
-        run = Run(chat.turn(said, is_users=is_users, resumes=is_resumed(context)))
+        replaced = rewound(context.session.events) if is_users else []
+        run = Run(
+            chat.turn(said, is_users=is_users, resumes=is_resumed(context), replaces=replaced)
+        )
         with self._lock:
             self._runs[context.invocation_id] = run
         if is_users:
             run.expect(context, request)
-            await chat.awithdraw(rewound(context.session.events))
         return run
 
     async def after_model_callback(self, *, callback_context: Any, llm_response: Any) -> None:

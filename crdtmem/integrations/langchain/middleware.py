@@ -224,7 +224,7 @@ def _extractor_of(model: BaseChatModel) -> ModelExtractor:
     """
     name = getattr(model, "model_name", None) or getattr(model, "model", None) or model.get_name()
 
-    def complete(instructions: str, question: str, **options: Any) -> str:
+    def complete(instructions: str, question: str, **options: Any) -> tuple[str, int]:
         messages = [("system", instructions), ("user", question)]
         with tracing_context(enabled=False):
             answer = model.invoke(messages, {"callbacks": []}, **options)
@@ -232,7 +232,9 @@ def _extractor_of(model: BaseChatModel) -> ModelExtractor:
             *map(answer.response_metadata.get, ("finish_reason", "stop_reason", "stopReason")),
             answer.additional_kwargs.get("refusal") and "refusal",
         )
-        return str(answer.text)
+        return str(answer.text), answer.usage_metadata[
+            "input_tokens"
+        ] if answer.usage_metadata else 0
 
     if "store" not in type(model).model_fields:
         return ModelExtractor.using(complete, str(name))

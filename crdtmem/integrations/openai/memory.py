@@ -119,14 +119,17 @@ def _extractor_of(model: Model) -> ModelExtractor:
         store=False, extra_args={"store": False} if is_litellm(model) else None
     )
 
-    async def complete(settings: ModelSettings, instructions: str, question: str) -> str:
+    async def complete(
+        settings: ModelSettings, instructions: str, question: str
+    ) -> tuple[str, int]:
         response = await own.get_response(
             instructions, question, settings, [], None, [], ModelTracing.DISABLED,
             previous_response_id=None, conversation_id=None, prompt=None,
         )  # fmt: skip
         parts = [part for one in response.output if one.type == "message" for part in one.content]
         check_finish(*[part.type for part in parts])
-        return "".join([ItemHelpers.extract_text(one) or "" for one in response.output])
+        text = "".join([ItemHelpers.extract_text(one) or "" for one in response.output])
+        return text, response.usage.input_tokens
 
     name = str(getattr(model, "model", type(model).__name__))
     fallback = partial(complete, ModelSettings())

@@ -336,11 +336,11 @@ def _extractor_of(model: Model) -> ModelExtractor:
     """Return an extractor whose requests are neither stored by the provider nor traced."""
     own = with_own_connections(model)
 
-    async def complete(settings: Any, instructions: str, question: str) -> str:
+    async def complete(settings: Any, instructions: str, question: str) -> tuple[str, int]:
         asked = ModelRequest.user_text_prompt(question, instructions=instructions)
         response = await model_request(own, [asked], model_settings=settings, instrument=False)
         check_finish(response.finish_reason)
-        return response.text or ""
+        return response.text or "", response.usage.input_tokens
 
     # A model ignores the settings of other providers.
     unstored = partial(complete, {"openai_store": False, "xai_store_messages": False})

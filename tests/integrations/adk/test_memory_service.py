@@ -21,7 +21,7 @@ from crdtmem import AgentMemory, Shared
 from crdtmem.integrations.adk import CrdtMemory
 from tests.integrations.remembered import (
     assert_answer_rests_on_oslo,
-    assert_same_until_forgotten,
+    assert_same_in_all_calls,
     erasing_tool,
     stored,
     tea_drinker,
@@ -283,7 +283,7 @@ def test_memories_beside_the_message_stay_for_the_turn_and_enter_no_history(shar
     )
     runner = runner_of(Agent(name="clerk", model=model, tools=memory.tools), memory)
     say(runner, "A drink?", way=way)
-    assert_same_until_forgotten(shared, [one.contents[0].parts[0].text for one in model.seen])
+    assert_same_in_all_calls(shared, [one.contents[0].parts[0].text for one in model.seen])
     assert "drinks tea" not in model.seen[0].config.system_instruction
     assert "<memories>" not in session_of(runner).model_dump_json()
 

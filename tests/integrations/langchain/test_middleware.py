@@ -225,7 +225,7 @@ def test_memories_beside_the_message_stay_for_the_turn_and_enter_no_history(shar
         model, system_prompt="Be kind.", middleware=[memory], checkpointer=InMemorySaver()
     )
     WAYS[way](agent, {"messages": "A drink?"}, config("may"))
-    remembered.assert_same_until_forgotten(shared, [one[1].text for one in model.seen])
+    remembered.assert_same_in_all_calls(shared, [one[1].text for one in model.seen])
     assert {one[0].text for one in model.seen} == {"Be kind."}
     assert "<memories>" not in str(agent.get_state(config("may")).values)
 

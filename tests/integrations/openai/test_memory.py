@@ -25,7 +25,7 @@ from crdtmem import AgentMemory, Shared
 from crdtmem.integrations.openai import CrdtMemory, CrdtSession
 from tests.integrations.remembered import (
     assert_answer_rests_on_oslo,
-    assert_same_until_forgotten,
+    assert_same_in_all_calls,
     stored,
     tea_drinker,
 )
@@ -233,7 +233,7 @@ def test_memories_beside_the_message_stay_fixed_in_a_turn_and_enter_no_history(s
     model = scripted(calling("remember", text="Likes juice."), calling("forget", memory_id=tea))
     agent = Agent(name="Clerk", instructions="Be kind.", model=model, tools=memory.tools)
     WAYS[way](agent, "A drink?", session=session, **memory.for_run("alice", "may"))
-    assert_same_until_forgotten(shared, [one.input[0]["content"] for one in model.calls])
+    assert_same_in_all_calls(shared, [one.input[0]["content"] for one in model.calls])
     assert {one.system_instructions for one in model.calls} == {"Be kind."}
     history = _on_loop(session.get_items())
     assert [one["content"] for one in history if one.get("role") == "user"] == ["A drink?"]

@@ -26,7 +26,7 @@ from crdtmem import AgentMemory, InvalidValue, Shared
 from crdtmem.integrations.pydantic_ai import CrdtMemory
 from tests.integrations.remembered import (
     assert_answer_rests_on_oslo,
-    assert_same_until_forgotten,
+    assert_same_in_all_calls,
     stored,
     tea_drinker,
 )
@@ -236,6 +236,6 @@ def test_memories_stay_for_the_turn_and_enter_no_history(shared, place):
     result = Agent(model, capabilities=[memory]).run_sync("A drink?", user_id="alice")
     parts = [part for request in seen for message in request for part in message.parts]
     shown = [one for one in parts if "What you remember" in str(getattr(one, "content", ""))]
-    assert_same_until_forgotten(shared, [str(one.content) for one in shown])
+    assert_same_in_all_calls(shared, [str(one.content) for one in shown])
     assert (shown[0].part_kind == "system-prompt") == (place == "system")
     assert "drinks tea" not in str(result.all_messages())
