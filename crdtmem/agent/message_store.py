@@ -85,7 +85,10 @@ class MessageStore:
             stored = stored if course.may_be_retry else stored[: len(new) - 1]
             self.asked = stored[-1] if stored else self.asked
             return new[len(stored) :]
-        self._retried = new[0] if new and course.may_be_retry and not new[0].id else None
+        # A program that stores a message only with its answer leaves none unanswered.
+        is_early = not any(one.text for one in answer)
+        if new and is_early and course.may_be_retry and not new[0].id:
+            self._retried = new[0]
         return new
 
     async def _plan_edits(

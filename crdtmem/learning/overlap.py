@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.holes import Hole, holes_of
-from crdtmem.api.facts.long_messages import first_part_of
+from crdtmem.api.facts.long_messages import PART_CHARACTERS, first_part_of
 from crdtmem.api.facts.messages import USER, Message
 from crdtmem.api.facts.replies import place_of
 from crdtmem.crdt.datatypes.fact import SCOPES
@@ -26,6 +26,8 @@ from crdtmem.learning.turns import parts_of
 
 _RETRY_US: Final = 600_000_000
 """A lone message that equals the last, unanswered turn is a retry for so long."""
+
+_MOST_WAITING: Final = 1_000
 
 _FURTHER_QUESTIONS: Final = 8
 """A transcript is compared with as many stored questions as it has itself, and so many more."""
@@ -87,12 +89,14 @@ async def stored_questions(facts: Facts, questions: Sequence[Message]) -> list[s
     """
     if "session" not in facts.scopes or not questions or any(one.id for one in questions):
         return []
-    passed, waiting = [one.text for one in _lines_of(questions)], list[Fact]()
-    count = sum(1 for one in questions for _ in parts_of(one, 0))
-    for turn in await facts.get_all(where=_own_turns(facts), limit=min(max(count, 1), 1_000)):
-        if turn.source != USER_TURN:
+    count, waiting = sum([1 + 2 * len(one.text) // PART_CHARACTERS for one in questions]), []
+    for turn in await facts.get_all(where=TURNS, limit=min(count, _MOST_WAITING)):
+        if turn.source != USER_TURN or turn.scopes != facts.scopes:
             break
         waiting += [] if first_part_of(turn) else [turn]
+    if not waiting:
+        return []
+    passed = [one.text for one in _lines_of(questions)]
     waiting.sort(key=place_of)
     while waiting and [str(one) for one in waiting] != passed[: len(waiting)]:
         del waiting[0]
@@ -229,7 +233,8 @@ class _Overlap:
 async def _last_lines(facts: Facts, questions: int) -> list[_Line]:
     """Return the turns and holes of a conversation, from so many questions before its end."""
     turns: dict[Hole, Fact] = {}
-    async for turn in facts.every(where=_own_turns(facts)):
+    own = {**TURNS, **{name: None for name in SCOPES if name not in facts.scopes}}
+    async for turn in facts.every(where=own):
         if not first_part_of(turn):
             turns[Hole.of(turn)] = turn
             if not (questions := questions - (turn.source == USER_TURN)):
@@ -264,10 +269,6 @@ def _exchanges(lines: Iterable[_Line]) -> list[_Exchange]:
         elif found:
             found[-1].answers.append(line)
     return found
-
-
-def _own_turns(facts: Facts) -> dict[str, object]:
-    return {**TURNS, **{name: None for name in SCOPES if name not in facts.scopes}}
 
 
 def _is_recent(facts: Facts, at_us: int) -> bool:
