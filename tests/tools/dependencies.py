@@ -31,6 +31,7 @@ TESTS: Final[Mapping[str, str]] = {
     "pycrdt": "tests/crdt/datatypes/test_yjs_updates.py",
     "pydantic": "tests/node/http/test_problems.py",
     "pywin32": "tests/system/test_files.py",
+    "rapidfuzz": "tests/crdt/edits/test_rules.py",
     "rich": "tests/cli/test_tables.py",
     "safetensors": "tests/recall/embedders/test_embedders.py",
     "scikit-learn": "tests/recall/embedders/test_embedders.py",

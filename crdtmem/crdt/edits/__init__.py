@@ -1,0 +1,36 @@
+"""Merges concurrent edits of one dict, list or text from the siblings alone.
+
+A write records in its *marks* which write added and changed each name, item and line. A sibling
+that has seen a change and lacks it has outdated it, so a read needs neither an ancestor nor a diff.
+Where two changes clash, one leads, and the next write keeps the other in a *stub*.
+
+``marking`` and ``diff`` make marks, ``stored`` encodes and limits them, ``merging`` holds the
+reading rules, and ``reading``, ``writing`` and ``overwrites`` apply all that to entries.
+"""
+
+from crdtmem.crdt.edits.merging import three_way
+from crdtmem.crdt.edits.overwrites import RunMarks, marks_after
+from crdtmem.crdt.edits.reading import are_marked, forget_merges, has_clash, merged_value
+from crdtmem.crdt.edits.stored import MARKS, UNITES
+from crdtmem.crdt.edits.stubs import is_stub
+from crdtmem.crdt.edits.values import is_edit
+from crdtmem.crdt.edits.writing import NO_BASE, Stub, Written, exported_marks, plan_write
+
+__all__ = [
+    "MARKS",
+    "NO_BASE",
+    "UNITES",
+    "RunMarks",
+    "Stub",
+    "Written",
+    "are_marked",
+    "exported_marks",
+    "forget_merges",
+    "has_clash",
+    "is_edit",
+    "is_stub",
+    "marks_after",
+    "merged_value",
+    "plan_write",
+    "three_way",
+]

@@ -1,0 +1,106 @@
+"""Defines the *node*, which says of one part of a value which writes made it.
+
+A write is a positive integer. A node has three forms: a write, if that made the whole part;
+``(born, changed)``, if a later write replaced it; and the five items of ``Long``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple, TypeAlias
+
+Node: TypeAlias = Any
+
+Run: TypeAlias = tuple[Node, int, int]
+"""Neighbouring members with one node: the node, the number of the first, and their count."""
+
+Key: TypeAlias = tuple[int, int]
+"""Identifies an item or a line for good: the write that added it, and its number in that write."""
+
+
+class Long(NamedTuple):
+    """A node with all its items.
+
+    ``inner`` made every member that ``parts`` does not name. The ``parts`` of a dict map names to
+    nodes. Those of a list or text are the write that moved members last, and the runs.
+
+    ``fence`` keeps versions from merging part by part if their members are not comparable. Its
+    first write, or 0, dropped the marks below this node. The others made rival wholes that lost.
+    """
+
+    born: int
+    changed: int
+    inner: int
+    parts: Any
+    fence: tuple[int, ...]
+
+    def child(self, name: str) -> Node:
+        """Return the node of a dict's name."""
+        return self.parts.get(name, self.inner) if self.parts else self.inner
+
+    def runs(self, size: int) -> tuple[int, Sequence[Run]]:
+        """Return the write that ordered a sequence of ``size`` members, and its runs."""
+        return self.parts or (self.inner, ((self.inner, 0, size),) if size else ())
+
+    def keyed(self, size: int) -> list[tuple[Key, Long]]:
+        """Return the key and the node of each member of a sequence."""
+        found: list[tuple[Key, Long]] = []
+        for node, first, count in self.runs(size)[1]:
+            own = long(node)
+            found += [((own.born, number), own) for number in range(first, first + count)]
+        return found
+
+
+def long(node: Node) -> Long:
+    """Return a node in its long form."""
+    if type(node) is int:
+        return Long(node, node, node, None, ())
+    return Long(node[0], node[1], node[1], None, ()) if len(node) == 2 else Long(*node)
+
+
+def short(born: int, changed: int, inner: int, parts: Any, fence: tuple[int, ...]) -> Node:
+    """Return a node in its shortest form."""
+    if parts or fence or inner != changed:
+        return born, changed, inner, parts or None, fence
+    return born if born == changed else (born, changed)
+
+
+def sealed(born: int, write: int) -> Node:
+    """Return the node of a part whose finer marks a write drops; concurrent edits of it clash."""
+    return born, write, write, None, (write,)
+
+
+def add_runs(runs: list[Run], more: Sequence[Run]) -> None:
+    """Append runs, of which the first may continue the last that is there."""
+    if runs and more:
+        (node, first, count), following = runs[-1], more[0]
+        if node == following[0] and first + count == following[1]:
+            runs[-1] = node, first, count + following[2]
+            more = more[1:]
+    runs += more
+
+
+def renamed(node: Node, name: Callable[[int], int]) -> Node:
+    """Return a node with ``name(write)`` in the place of each write."""
+    if type(node) is int:
+        return name(node)
+    born, changed, inner, parts, fence = long(node)
+    if type(parts) is dict:
+        parts = {key: renamed(part, name) for key, part in parts.items()}
+    elif parts:
+        runs = [(renamed(part, name), first, count) for part, first, count in parts[1]]
+        parts = name(parts[0]), tuple(runs)
+    fence = tuple([write and name(write) for write in fence])
+    return short(name(born), name(changed), name(inner), parts, fence)
+
+
+def writes_in(node: Node) -> set[int]:
+    """Return all writes that a node names."""
+    found: set[int] = set()
+
+    def note(write: int) -> int:
+        found.add(write)
+        return write
+
+    renamed(node, note)
+    return found

@@ -1,0 +1,102 @@
+"""Marks the writes that replace the only entry of a key, without decoding that entry's marks."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from crdtmem.crdt.codec import pack
+from crdtmem.crdt.edits.marking import marked
+from crdtmem.crdt.edits.stored import (
+    LAST_ORDER,
+    MALFORMED,
+    MARKS,
+    MOST_LEVELS,
+    MOST_NODE_BYTES,
+    MOST_REPLICAS,
+    PLACE_BITS,
+    PLACE_MASK,
+    RULES,
+    UNITES,
+    begun_anew,
+    coarsened,
+    implied_marks,
+)
+from crdtmem.crdt.edits.stubs import is_stub
+from crdtmem.crdt.edits.values import is_edit, is_same
+from crdtmem.crdt.entries import Entry, Metadata, Stamp
+
+
+def marks_after(old: Entry, value: Any, replica: int, order: int) -> Any:
+    """Return the marks of a write that replaces the only entry of a key."""
+    stamp = old[2]
+    marks = stamp.metadata.get(MARKS)
+    if marks is None:
+        return _following(old, implied_marks(stamp), value, replica, order)
+    try:
+        return _following(old, marks, value, replica, order)
+    except MALFORMED:
+        if is_stub(old):
+            unites = UNITES in stamp.metadata
+            return begun_anew(marks[0], replica, min(order, LAST_ORDER), unites=unites)
+        return _following(old, implied_marks(stamp), value, replica, order)
+
+
+def _following(old: Entry, marks: Any, value: Any, replica: int, order: int) -> tuple[Any, ...]:
+    """Return the marks that follow others; damage in an unchanged part is left to the reader."""
+    created_us, rules, _, unites, replicas, seen, own, node = marks
+    if rules != RULES or type(created_us) is not int:
+        raise ValueError("malformed marks")
+    unites = unites is True or UNITES in old[2].metadata
+    orders = [*seen]
+    orders[own & PLACE_MASK] = own >> PLACE_BITS
+    if replica not in replicas:
+        replicas = (*replicas, replica)
+        orders.append(0)
+    place = replicas.index(replica)
+    if order <= orders[place]:
+        order = orders[place] + 1
+    if order > LAST_ORDER or len(orders) > MOST_REPLICAS:
+        return begun_anew(created_us, replica, min(order, LAST_ORDER), unites=unites)
+    own = order << PLACE_BITS | place
+    node = marked(old[1], node, value, own, MOST_LEVELS)
+    marks = created_us, RULES, 0, unites, replicas, tuple(orders), own, node
+    if len(pack(marks)) > MOST_NODE_BYTES:
+        return (*marks[:-1], coarsened(node, own))
+    return marks  # type: ignore[no-any-return]
+
+
+class RunMarks:
+    """Marks the overwrites of one transaction, and lasts no longer than that.
+
+    Entries with equal marks get the same dict, so that they can share a stamp.
+    """
+
+    __slots__ = ("_by_change", "_by_marks", "_order", "_replica")
+
+    def __init__(self, replica: int, order: int) -> None:
+        self._replica, self._order = replica, order
+        # Holding the stamp keeps its id from being reused.
+        self._by_change: dict[tuple[Any, ...], tuple[Metadata, Stamp]] = {}
+        self._by_marks: dict[bytes, Metadata] = {}
+
+    def after(self, old: Entry, value: Any) -> Metadata:
+        """Return the metadata of a write that replaces the only entry of a key."""
+        _, before, stamp = old
+        if type(value) is not dict or type(before) is not dict or before.keys() != value.keys():
+            return self._shared(old, value)
+        names: list[Any] = [id(stamp)]
+        for name, part in value.items():
+            previous = before[name]
+            if previous is not part and not is_same(previous, part):
+                if type(part) is not int and is_edit(previous, part):
+                    return self._shared(old, value)
+                names.append(name)
+        change = tuple(names)
+        found = self._by_change.get(change)
+        if found is None:
+            found = self._by_change[change] = self._shared(old, value), stamp
+        return found[0]
+
+    def _shared(self, old: Entry, value: Any) -> Metadata:
+        marks = marks_after(old, value, self._replica, self._order)
+        return self._by_marks.setdefault(pack(marks), {MARKS: marks})

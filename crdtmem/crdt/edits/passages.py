@@ -1,0 +1,97 @@
+"""Decides which lines of a text are read where versions have changed the same passage."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from crdtmem.crdt.edits.nodes import Key, long
+from crdtmem.crdt.edits.values import ABSENT
+from crdtmem.crdt.edits.versions import Contest, Member, Merged, Row, Version, is_common
+from crdtmem.crdt.edits.weaving import HEADING, WORD
+
+
+def read_passage(
+    rows: Sequence[Row], versions: Sequence[Version], new_keys: Iterator[Key]
+) -> tuple[list[Row], list[Contest]]:
+    """Return the lines between two unchanged ones, and the contests that no single line shows.
+
+    Of the variants of a line one is read, and of unrelated lines all. A line that is read in
+    addition takes its key from ``new_keys``.
+    """
+    clash = _Clash(rows, versions)
+    last_removed = max((at for at, row in enumerate(rows) if row.merged is None), default=-1)
+    lines: list[Row] = []
+    contests: list[Contest] = []
+    heading = remover = None
+    for at, row in enumerate(rows):
+        key, held, merged = row
+        if merged is None:
+            holders = [one.version for one in held]
+            remover = next(version for version in versions if version not in holders)
+            heading = held[0].value if HEADING.match(held[0].value) else heading
+            continue
+        if hidden := clash.hiding(key, merged):
+            contests += hidden
+            continue
+        added = [one.value for one in merged.losers if not clash.is_variant(one.value)]
+        if merged.value.strip():
+            if remover and not remover.sees(long(merged.node).changed):
+                # A line in a passage that another version removed would seem to belong elsewhere.
+                is_orphan = heading is not None and not HEADING.match(merged.value)
+                if is_orphan or at < last_removed:
+                    contests.append(Contest(remover, (Member(key, is_line=True),), ABSENT))
+                added = [heading, *added] if is_orphan else added
+            heading = remover = None
+        for line, new in zip(dict.fromkeys(added), new_keys, strict=False):
+            lines.append(Row(new, (), Merged(line, new[0])))
+        lines.append(row)
+    return lines, contests
+
+
+class _Clash:
+    """The first line of a passage that versions changed differently, and its leader's new words."""
+
+    def __init__(self, rows: Sequence[Row], versions: Sequence[Version]) -> None:
+        self._versions = versions
+        clashes = ((key, one.leader) for key, _, one in rows if one and one.losers)
+        self._key, self._leader = next(clashes, (None, None))
+        self._words = {
+            word
+            for row in rows
+            for one in row.held
+            if one.version is self._leader and not is_common(one.node.changed, versions)
+            for word in WORD.findall(one.value)
+        }
+
+    def is_variant(self, line: str) -> bool:
+        """Return whether the leader's new lines have at least half of a line's words."""
+        words = WORD.findall(line)
+        return 2 * sum([word in self._words for word in words]) >= len(words)
+
+    def hiding(self, key: Key, line: Merged) -> list[Contest]:
+        """Return the contests of a line that a loser added as a variant; none for other lines."""
+        if self._key is None or line.leader is None or line.leader is self._leader:
+            return []
+        if is_common(key[0], self._versions) or not line.value.strip():
+            return []
+        if not self.is_variant(line.value):
+            return []
+        step = Member(self._key, is_line=True)
+        return [one.below(step) for one in (Contest(line.leader, (), line.value), *line.contests)]
+
+
+def is_json(text: str) -> bool:
+    """Return whether a text is JSON in which no object has a name twice."""
+    try:
+        # Numbers stay text: how many digits an integer may have is a setting of the interpreter.
+        json.loads(text, object_pairs_hook=_check_names, parse_int=str)
+    except (ValueError, RecursionError):
+        return False
+    return True
+
+
+def _check_names(pairs: list[tuple[str, Any]]) -> None:
+    if len(dict(pairs)) < len(pairs):
+        raise ValueError("a name is repeated")

@@ -1,0 +1,95 @@
+"""Reads the siblings of a key as one value."""
+
+from __future__ import annotations
+
+import hashlib
+import threading
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+from crdtmem.crdt.codec import pack
+from crdtmem.crdt.edits.merging import chosen, merge
+from crdtmem.crdt.edits.nodes import short
+from crdtmem.crdt.edits.stored import LAST_ORDER, MARKS, UNITES, Sibling, decoded, latest_first
+from crdtmem.crdt.edits.stubs import is_stub, loss_of
+from crdtmem.crdt.edits.versions import Merged, write_name
+from crdtmem.crdt.entries import Entry
+
+MOST_MERGED_BYTES: Final = 1024 * 1024
+"""The default limit of a value. A merge that grows beyond it could not be written back."""
+
+MOST_CACHED: Final = 8
+"""How many merges of large siblings a process remembers."""
+
+_LEAST_CACHED_BYTES: Final = 2048
+_READER: Final = write_name(0, LAST_ORDER + 1)
+
+_cache: dict[bytes, tuple[Any, bool]] = {}
+_cache_lock: Final = threading.Lock()
+
+
+def are_marked(entries: Iterable[Entry]) -> bool:
+    """Return whether any entry has marks, or unites with values that were created apart."""
+    return any(MARKS in stamp.metadata or UNITES in stamp.metadata for _, _, stamp in entries)
+
+
+def merged_value(entries: Sequence[Entry]) -> Any:
+    """Return the value that live siblings make together, in whatever order they come."""
+    versions = [entry for entry in entries if not is_stub(entry)]
+    return _read(versions)[0] if versions else latest_stub(entries)[1]
+
+
+def has_clash(entries: Sequence[Entry]) -> bool:
+    """Return whether the merged value hides anything that live siblings hold."""
+    return len(entries) > 1 and (any(map(is_stub, entries)) or _read(entries)[1])
+
+
+def forget_merges() -> None:
+    """Drop the remembered merges, which may hold values that have been erased since."""
+    with _cache_lock:
+        _cache.clear()
+
+
+def latest_stub(stubs: Sequence[Entry]) -> Entry:
+    """Return the stub that is read where nothing else is left."""
+    return max(stubs, key=lambda one: ((loss := loss_of(one)) and loss.rank, pack(one[1])))
+
+
+def merge_siblings(siblings: Sequence[Sibling], write: int) -> Merged:
+    """Return the merge of siblings, which come latest first.
+
+    Those merge that descend from the same creation as the latest, or unite as it does.
+    """
+    first = siblings[0]
+    origins = {one.held.node.born for one in siblings if one is first or first.unites & one.unites}
+    kin = [one.held for one in siblings if one.held.node.born in origins]
+    merged = merge(kin, write)
+    if len(kin) > 1 and (size := len(pack(merged.value))) > MOST_MERGED_BYTES:
+        if all(len(pack(one.value)) < size for one in kin):
+            merged = chosen(Merged(first.held.value, short(*first.held.node)), kin[1:])
+    return chosen(merged, [one.held for one in siblings if one.held.node.born not in origins])
+
+
+def _read(entries: Sequence[Entry]) -> tuple[Any, bool]:
+    """Return the value of entries that are no stubs, and whether they clash."""
+    if len(entries) == 1:
+        return entries[0][1], False
+    content = b"".join([_content(entry) for entry in sorted(entries, key=lambda one: one[0])])
+    digest = hashlib.sha256(content).digest() if len(content) >= _LEAST_CACHED_BYTES else b""
+    if (found := _cache.get(digest)) is not None:
+        return found
+    merged = merge_siblings(latest_first([decoded(entry) for entry in entries]), _READER)
+    found = merged.value, bool(merged.contests)
+    if digest:
+        with _cache_lock:
+            _cache[digest] = found
+            if len(_cache) > MOST_CACHED:
+                del _cache[next(iter(_cache))]
+    return found
+
+
+def _content(entry: Entry) -> bytes:
+    """Return everything of an entry that a merge depends on."""
+    _, value, stamp = entry
+    marks, unites = stamp.metadata.get(MARKS), UNITES in stamp.metadata
+    return pack((value, marks, unites, stamp.replica, stamp.order, stamp.recorded_us))

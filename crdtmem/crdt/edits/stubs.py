@@ -1,0 +1,224 @@
+"""Keeps the contested parts of a losing sibling in a *stub*, until a write rewrites them.
+
+A stub's value has the shape of the loser's, without all other parts. Its marks are
+``(created_us, RULES, (written_us, order, replica), paths)``, and each path leads to one part.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from itertools import groupby
+from typing import Any, Final, NamedTuple
+
+from crdtmem.crdt.codec import MAX_DEPTH, pack
+from crdtmem.crdt.edits.nodes import Key, Node, long
+from crdtmem.crdt.edits.stored import (
+    LAST_ORDER,
+    MALFORMED,
+    MARKS,
+    MOST_NODE_BYTES,
+    RULES,
+    STUB_ITEMS,
+    are_ints,
+)
+from crdtmem.crdt.edits.values import ABSENT, id_of, is_edit, is_same, label_of, members
+from crdtmem.crdt.edits.versions import REPLICA_BITS, REPLICA_MASK, Member, Path, write_name
+from crdtmem.crdt.entries import Entry
+
+MOST_STUBS: Final = 8
+"""The most stubs that a write leaves at a key; those of the oldest losers go first."""
+
+_NOWHERE: Final = -1
+"""The place of a member that the loser has removed."""
+
+
+class Piece(NamedTuple):
+    """A loser's value for one contested part; ``ABSENT`` if it has removed the part."""
+
+    path: Path
+    value: Any
+
+
+class Loss(NamedTuple):
+    """The pieces of one loser. ``rank`` is its time, order and replica."""
+
+    rank: tuple[int, ...]
+    pieces: Sequence[Piece]
+
+
+def is_stub(entry: Entry) -> bool:
+    """Return whether an entry holds only the parts on which a sibling has lost."""
+    return loss_of(entry) is not None
+
+
+def loss_of(entry: Entry) -> Loss | None:
+    """Return what a stub holds; ``None`` for any other entry."""
+    marks = entry[2].metadata.get(MARKS)
+    if type(marks) is not tuple or len(marks) != STUB_ITEMS:
+        return None
+    created_us, rules, rank, paths = marks
+    if not (are_ints((created_us, rules)) and rules == RULES and are_ints(rank) and paths):
+        return None
+    try:
+        lines: dict[int, Sequence[Any]] = {}
+        return Loss(rank, [_piece(entry[1], path, lines) for path in paths])
+    except MALFORMED:
+        return None
+
+
+def _piece(value: Any, steps: Any, split: dict[int, Sequence[Any]]) -> Piece:
+    """Return the piece that a stored path leads to; ``split`` keeps the lines of texts by id."""
+    if type(steps) is not tuple or len(steps) > MAX_DEPTH + 1:
+        raise ValueError("malformed path")
+    path: list[str | Member] = []
+    for step in steps:
+        if type(step) is str:
+            path.append(step)
+            value = value.get(step, ABSENT)
+            continue
+        replica, order, number, place = step
+        is_line = type(value) is str
+        if not (are_ints(step) and replica >= 0 and 0 <= order <= LAST_ORDER):
+            raise ValueError("malformed step")
+        if not (type(value) is tuple or (is_line and len(path) == len(steps) - 1)):
+            raise ValueError("the step leads into no sequence")
+        if id(value) not in split:
+            split[id(value)] = members(value)
+        value = ABSENT if place < 0 else split[id(value)][place]
+        path.append(Member((write_name(replica, order), number), is_line, label_of(value)))
+    return Piece(tuple(path), value)
+
+
+def stub_of(loss: Loss, created_us: int) -> tuple[Any, tuple[Any, ...]]:
+    """Return the value and the marks of the stub that holds a loss."""
+    value, paths = _gathered(loss.pieces)
+    if len(pack(paths)) > MOST_NODE_BYTES:
+        # The value keeps all pieces, and stays until most of the whole is rewritten.
+        paths = [()]
+    return value, (created_us, RULES, loss.rank, tuple(paths))
+
+
+def _gathered(pieces: Sequence[Piece]) -> tuple[Any, list[tuple[Any, ...]]]:
+    """Return the smallest value that holds some pieces, and the stored paths into it."""
+    whole = next((piece for piece in pieces if not piece.path), None)
+    if whole is not None:
+        return whole.value, [()]
+    paths: list[tuple[Any, ...]] = []
+    first = pieces[0].path[0]
+    if not isinstance(first, Member):
+        by_name: dict[Any, list[Piece]] = {}
+        for path, value in pieces:
+            by_name.setdefault(path[0], []).append(Piece(path[1:], value))
+        record = {}
+        for name in sorted(by_name):
+            part, below = _gathered(by_name[name])
+            paths += [(name, *path) for path in below]
+            if part is not ABSENT:
+                record[name] = part
+        return record, paths
+    items: list[Any] = []
+    for step, inner in _by_member(pieces):
+        item, below = _gathered(inner)
+        if step.label and below != [()] and type(item) is dict:
+            item = dict(sorted({**step.label, **item}.items()))
+        (born, number), place = step.key, _NOWHERE if item is ABSENT else len(items)
+        paths += [((born & REPLICA_MASK, born >> REPLICA_BITS, number, place), *p) for p in below]
+        items += [] if item is ABSENT else [item]
+    return "\n".join(items) if first.is_line else tuple(items), paths
+
+
+def _by_member(pieces: Sequence[Piece]) -> list[tuple[Any, list[Piece]]]:
+    """Return pieces by the member that holds them; several whole ones may contest one member."""
+    found: list[tuple[Any, list[Piece]]] = []
+    for (step, is_whole), group in groupby(pieces, lambda one: (one.path[0], len(one.path) == 1)):
+        inner = [Piece(path[1:], value) for path, value in group]
+        found += [(step, [piece]) for piece in inner] if is_whole else [(step, inner)]
+    return found
+
+
+class Rewrite:
+    """What a write does to one part of the value, which says whether a contest there ends."""
+
+    def __init__(self, old: Any, node: Node, new: Any) -> None:
+        self._old, self._node, self._new = old, long(node), new
+        self._is_same = is_same(old, new)
+        self._below: dict[Any, Rewrite] = {}
+        self._is_mostly_new = False
+        self._keyed: dict[Key, tuple[Any, Node]] = {}
+        self._counts = Counter[bytes](), Counter[bytes]()
+        self._records: dict[bytes | None, Any] = {}
+        if self._is_same or not is_edit(old, new):
+            return
+        if type(old) is dict:
+            parts = [(old[name], new[name]) for name in old.keys() & new.keys()]
+            kept, size = sum([is_same(*two) or is_edit(*two) for two in parts]), len(old)
+        else:
+            before, after = members(old), members(new)
+            pairs = zip(self._node.keyed(len(before)), before, strict=True)
+            self._keyed = {key: (value, own) for (key, own), value in pairs}
+            self._counts = Counter(map(_name, before)), Counter(map(_name, after))
+            self._records = {id_of(item): item for item in after}
+            kept, size = (self._counts[0] & self._counts[1]).total(), len(before)
+        self._is_mostly_new = 2 * kept < size
+
+    def ends(self, piece: Piece) -> bool:
+        """Return whether the write rewrites the part that a piece contests, or adopts the piece."""
+        if self._is_same:
+            return False
+        if not is_edit(self._old, self._new):
+            return True
+        if not piece.path:
+            return self._is_mostly_new or is_same(self._new, piece.value)
+        step, rest = piece.path[0], Piece(piece.path[1:], piece.value)
+        if isinstance(step, Member) == (type(self._old) is dict):
+            return self._is_mostly_new
+        if isinstance(step, Member):
+            return self._ends_at_member(step.key, rest)
+        old, new = self._old.get(step, ABSENT), self._new.get(step, ABSENT)
+        if old is ABSENT and new is ABSENT:
+            return self._is_mostly_new
+        return self._part(step, old, self._node.child(step), new).ends(rest)
+
+    def _ends_at_member(self, key: Key, piece: Piece) -> bool:
+        before, after = self._counts
+        if not piece.path and piece.value is not ABSENT:
+            own = _name(piece.value)
+            if after[own] < before[own] or (after[own] and not before[own]):
+                return True
+        if key not in self._keyed:
+            return self._is_mostly_new
+        old, node = self._keyed[key]
+        if (identity := id_of(old)) is None:
+            return after[_name(old)] < before[_name(old)]
+        return self._part(key, old, node, self._records.get(identity, ABSENT)).ends(piece)
+
+    def _part(self, step: Any, old: Any, node: Node, new: Any) -> Rewrite:
+        if step not in self._below:
+            self._below[step] = Rewrite(old, node, new)
+        return self._below[step]
+
+
+def _name(member: Any) -> bytes:
+    return id_of(member) or pack(member)
+
+
+def rekeyed(pieces: Sequence[Piece], value: Any, node: Node, other: Node) -> list[Piece]:
+    """Return pieces with the keys that another node of the same value gives to their members."""
+    found: list[Piece] = []
+    own, theirs = long(node), long(other)
+    places: dict[Key, tuple[Any, Node, tuple[Key, Node]]] = {}
+    if type(value) in (str, tuple) and any(piece.path for piece in pieces):
+        items = members(value)
+        triples = zip(own.keyed(len(items)), items, theirs.keyed(len(items)), strict=True)
+        places = {key: (item, part, new) for (key, part), item, new in triples}
+    for head, group in groupby(pieces, lambda piece: piece.path[:1]):
+        inner = [Piece(path[1:], part) for path, part in group]
+        step = head[0] if head else None
+        if isinstance(step, Member) and step.key in places:
+            item, part, (key, new) = places[step.key]
+            head, inner = (step._replace(key=key),), rekeyed(inner, item, part, new)
+        elif isinstance(step, str):
+            inner = rekeyed(inner, value[step], own.child(step), theirs.child(step))
+        found += [Piece((*head, *path), part) for path, part in inner]
+    return found

@@ -1,0 +1,190 @@
+"""Plans a write over any siblings: its value, its marks, and the stubs that stay beside it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+from crdtmem.crdt.codec import pack
+from crdtmem.crdt.edits.marking import marked
+from crdtmem.crdt.edits.merging import merge_edits
+from crdtmem.crdt.edits.nodes import short, writes_in
+from crdtmem.crdt.edits.reading import are_marked, latest_stub, merge_siblings
+from crdtmem.crdt.edits.stored import (
+    LAST_ORDER,
+    MARKS,
+    MOST_LEVELS,
+    Sibling,
+    decoded,
+    encoded,
+    latest_first,
+)
+from crdtmem.crdt.edits.stubs import (
+    MOST_STUBS,
+    Loss,
+    Piece,
+    Rewrite,
+    is_stub,
+    loss_of,
+    rekeyed,
+    stub_of,
+)
+from crdtmem.crdt.edits.versions import REPLICA_BITS, REPLICA_MASK, Merged, Version, write_name
+from crdtmem.crdt.entries import Entry
+
+NO_BASE: Final[Any] = object()
+"""The ``base`` of a write that replaces whatever is there."""
+
+
+class Stub(NamedTuple):
+    """A new entry with the contested parts of ``loser``, which the write supersedes."""
+
+    value: Any
+    marks: Any
+    loser: Entry
+
+
+class Written(NamedTuple):
+    """What a write stores; ``kept`` has the dots of the held stubs that it does not supersede."""
+
+    value: Any
+    marks: Any
+    kept: frozenset[int]
+    stubs: Sequence[Stub]
+
+
+class _Listed(NamedTuple):
+    """A loss that outlives the write; ``is_held`` says that its entry is its stub already."""
+
+    entry: Entry
+    loss: Loss
+    is_held: bool
+
+
+def plan_write(
+    value: Any,
+    replica: int,
+    order: int,
+    now_us: int,
+    read: Sequence[Entry],
+    beside: Sequence[Entry],
+    *,
+    settles: bool = False,
+    unites: bool = False,
+    base: Any = NO_BASE,
+) -> Written:
+    """Return what a write stores that supersedes the live entries ``read`` and leaves ``beside``.
+
+    A write that ``settles`` ends all clashes of ``read``. With a ``base``, the value is merged with
+    what has changed since, and leads where the two clash.
+    """
+    siblings = latest_first([decoded(entry) for entry in read if not is_stub(entry)])
+    staying = [decoded(entry) for entry in beside if not is_stub(entry)]
+    version = _version(replica, order, siblings, staying)
+    write, created_us = version.write, min([one.created_us for one in siblings], default=now_us)
+    if not read:
+        return Written(value, encoded(created_us, version, write, unites=unites), frozenset(), ())
+    shown = siblings[0].entry if siblings else latest_stub(read)
+    present = _present(siblings, write, unites=unites) if siblings else Merged(shown[1], write)
+    edited = Merged(value, write) if base is NO_BASE else merge_edits(base, present.value, value)
+    value = edited.value
+    node = marked(present.value, present.node, value, write, MOST_LEVELS) if siblings else write
+    listed: list[_Listed] = []
+    if not settles:
+        others = [entry for entry in read if entry[0] != shown[0]]
+        rewrite = Rewrite(present.value, present.node, value)
+        listed = _outliving(rewrite, [*_new_losses(present, siblings), *_held_losses(others)])
+    for loser in dict.fromkeys([contest.loser for contest in edited.contests]):
+        pieces = [Piece(one.path, one.value) for one in edited.contests if one.loser is loser]
+        loss = Loss(_rank(now_us, write), rekeyed(pieces, value, edited.node, node))
+        listed.append(_Listed(shown, loss, is_held=False))
+    unites = unites or (bool(siblings) and siblings[0].unites)
+    marks = encoded(created_us, version, node, unites=unites)
+    room = max(MOST_STUBS - (len(beside) - len(staying)), 0)
+    return Written(value, marks, *_stubs(listed, created_us, room))
+
+
+def exported_marks(entry: Entry) -> Any:
+    """Return the marks with which an entry merges alike under another stamp."""
+    if is_stub(entry):
+        return entry[2].metadata[MARKS]
+    _, (version, _, node), created_us, written_us, unites = decoded(entry)
+    return encoded(created_us, version, short(*node), unites=unites, written_us=written_us)
+
+
+def _version(
+    replica: int, order: int, read: Sequence[Sibling], staying: Sequence[Sibling]
+) -> Version:
+    """Return the name of a write, and what it has seen."""
+    seen = _last_orders(read)
+    order = max(order, _last_orders([*read, *staying]).get(replica, 0) + 1)
+    for one in staying:
+        # The changes of a sibling that the writer has not read must not count as seen.
+        for write in writes_in(one.held.node) | {one.held.version.write}:
+            writer = write & REPLICA_MASK
+            if writer in seen and not any(other.held.version.sees(write) for other in read):
+                seen[writer] = min(seen[writer], (write >> REPLICA_BITS) - 1)
+    return Version(write_name(replica, min(order, LAST_ORDER)), seen)
+
+
+def _last_orders(siblings: Sequence[Sibling]) -> dict[int, int]:
+    orders: dict[int, int] = {}
+    for one in siblings:
+        version = one.held.version
+        own = version.write & REPLICA_MASK, version.write >> REPLICA_BITS
+        for replica, order in (*version.seen.items(), own):
+            orders[replica] = max(order, orders.get(replica, 0))
+    return orders
+
+
+def _present(siblings: Sequence[Sibling], write: int, *, unites: bool) -> Merged:
+    """Return what the writer has read."""
+    entries = [one.entry for one in siblings]
+    if unites and len(entries) > 1 and not are_marked(entries):
+        from crdtmem.crdt.name_changes import merge_dicts
+
+        # Whoever unites reads unmarked siblings name by name. The latest stands for all of them.
+        if (value := merge_dicts(entries)) is not None:
+            return Merged(value, siblings[0].held.version.write)
+    return merge_siblings(siblings, write)
+
+
+def _rank(written_us: int, write: int) -> tuple[int, ...]:
+    return written_us, write >> REPLICA_BITS, write & REPLICA_MASK
+
+
+def _new_losses(present: Merged, siblings: Sequence[Sibling]) -> list[_Listed]:
+    found = []
+    for one in siblings:
+        version = one.held.version
+        pieces = [Piece(path, value) for loser, path, value in present.contests if loser is version]
+        loss = Loss(_rank(one.written_us, version.write), pieces)
+        found.append(_Listed(one.entry, loss, is_held=False))
+    return found
+
+
+def _held_losses(entries: Sequence[Entry]) -> list[_Listed]:
+    return [_Listed(one, loss, is_held=True) for one in entries if (loss := loss_of(one))]
+
+
+def _outliving(rewrite: Rewrite, listed: Sequence[_Listed]) -> list[_Listed]:
+    """Return the losses without the pieces whose part the write rewrites."""
+    found = []
+    for entry, (rank, pieces), is_held in listed:
+        if left := [piece for piece in pieces if not rewrite.ends(piece)]:
+            found.append(_Listed(entry, Loss(rank, left), is_held and len(left) == len(pieces)))
+    return found
+
+
+def _stubs(
+    listed: Sequence[_Listed], created_us: int, room: int
+) -> tuple[frozenset[int], list[Stub]]:
+    """Return the dots of the stubs that stay, and the new stubs; equal ones count once."""
+    distinct: dict[bytes, tuple[_Listed, Stub]] = {}
+    # Every writer keeps the least dot of equal stubs, so concurrent writers never remove them all.
+    for one in sorted(listed, key=lambda one: (not one.is_held, one.entry[0])):
+        value, marks = stub_of(one.loss, created_us)
+        distinct.setdefault(pack((value, marks[-1])), (one, Stub(value, marks, one.entry)))
+    latest = sorted(distinct.values(), key=lambda pair: pair[0].loss.rank, reverse=True)[:room]
+    kept = frozenset([one.entry[0] for one, _ in latest if one.is_held])
+    return kept, [stub for one, stub in latest if not one.is_held]

@@ -1,0 +1,213 @@
+"""What two concurrent edits read as, rule by rule, and which parts stay listed."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+import pytest
+
+from crdtmem.crdt.codec import freeze
+from crdtmem.crdt.edits import three_way
+from tests.crdt.edits.registers import NOTHING, healed
+
+
+class Case(NamedTuple):
+    base: Any
+    earlier: Any
+    later: Any
+    read: Any
+    stub: Any = NOTHING
+
+
+def todo(text: str, status: str = "open") -> dict[str, str]:
+    return {"content": text, "status": status}
+
+
+ANN = {"name": "Ann", "city": "Rome", "allergies": []}
+TASK = {"id": 7, "owner": "ann", "due": 1, "note": "call"}
+FENCED = "a\n```\nx\n```\n\nb\n```\ny\n```\n\nc\n"
+
+CASES = {
+    "different names": Case(
+        ANN,
+        {**ANN, "allergies": ["nuts"]},
+        {**ANN, "city": "Oslo"},
+        {**ANN, "city": "Oslo", "allergies": ["nuts"]},
+    ),
+    "two cities": Case(
+        ANN,
+        {**ANN, "city": "Lima", "allergies": ["nuts"]},
+        {**ANN, "city": "Oslo"},
+        {**ANN, "city": "Oslo", "allergies": ["nuts"]},
+        {"city": "Lima"},
+    ),
+    "one and true": Case(
+        {**ANN, "n": 0}, {**ANN, "n": 1}, {**ANN, "n": True}, {**ANN, "n": True}, {"n": 1}
+    ),
+    "two addresses": Case(
+        {"city": "Rome", "street": "A"},
+        {"city": "Oslo", "street": "B", "door": 4711},
+        {"city": "Rome", "street": "C"},
+        {"city": "Rome", "street": "C"},
+        {"city": "Oslo", "street": "B", "door": 4711},
+    ),
+    "lease taken and renewed": Case(
+        {"owner": "us", "until": 1},
+        {"owner": "eu", "until": 2},
+        {"owner": "us", "until": 3},
+        {"owner": "us", "until": 3},
+        {"owner": "eu", "until": 2},
+    ),
+    "two orders": Case(
+        {"id": 1, "items": []},
+        {"id": 2, "items": ["a"]},
+        {"id": 3, "items": ["b"]},
+        {"id": 3, "items": ["b"]},
+        {"id": 2, "items": ["a"]},
+    ),
+    "two creations": Case(NOTHING, {"a": 1}, {"b": 2}, {"b": 2}, {"a": 1}),
+    "equal creations": Case(NOTHING, {"a": 1}, {"a": 1}, {"a": 1}),
+    "two positions": Case(
+        {"at": [1.0, 2.0], "n": 1},
+        {"at": [5.0, 2.0], "n": 1},
+        {"at": [1.0, 7.0], "n": 1},
+        {"at": [1.0, 7.0], "n": 1},
+        {"at": [5.0, 2.0]},
+    ),
+    "time of change": Case(
+        {"a": 1, "b": 1, "updated_at": 1},
+        {"a": 2, "b": 1, "updated_at": 2},
+        {"a": 1, "b": 2, "updated_at": 3},
+        {"a": 2, "b": 2, "updated_at": 3},
+    ),
+    "items without ids": Case(
+        [todo("a"), todo("b")],
+        [todo("a", "done"), todo("b"), todo("c")],
+        [todo("a"), todo("b", "done"), todo("d")],
+        [todo("a", "done"), todo("b", "done"), todo("c"), todo("d")],
+    ),
+    "item replaced and ticked": Case(
+        [todo("a"), 1, 2],
+        [todo("a", "done"), 1, 2],
+        [todo("b"), 1, 2],
+        [todo("b"), 1, 2],
+        [todo("a", "done")],
+    ),
+    "two names of an item with an id": Case(
+        [TASK], [{**TASK, "due": 2}], [{**TASK, "owner": "bo"}], [{**TASK, "due": 2, "owner": "bo"}]
+    ),
+    "one name of an item with an id": Case(
+        [1, TASK],
+        [1, {**TASK, "due": 2}],
+        [1, {**TASK, "due": 3}],
+        [1, {**TASK, "due": 3}],
+        [{"id": 7, "due": 2}],
+    ),
+    "one item twice": Case(["a"], ["a", "nuts"], ["a", "nuts", "b"], ["a", "nuts", "b"]),
+    "cleared and added": Case(["a", "b"], ["a", "b", "c"], [], ["c"]),
+    "moved and changed": Case([1, 2, TASK], [TASK, 1, 2], [1, 5, TASK], [TASK, 1, 5]),
+    "two moves": Case([1, 2, 3, 4], [2, 1, 3, 4], [1, 3, 2, 4], [1, 3, 2, 4], [2, 1, 3]),
+    "record removed and edited": Case(
+        {"x": {"a": 1, "b": 1}, "n": 1},
+        {"x": {"a": 2, "b": 1}, "n": 1},
+        {"n": 1},
+        {"x": {"a": 2, "b": 1}, "n": 1},
+        {},
+    ),
+    "two doses": Case(
+        "# Dog\nGive 5 mg daily\n",
+        "# Dog\nGive 2 mg daily\n",
+        "# Dog\nGive 100 mg daily\n",
+        "# Dog\nGive 100 mg daily\n",
+        "Give 2 mg daily",
+    ),
+    "two allergies": Case(
+        "# Health\n- none\n",
+        "# Health\n- peanuts\n",
+        "# Health\n- penicillin\n",
+        "# Health\n- peanuts\n- penicillin\n",
+        "- peanuts",
+    ),
+    "a line and a section": Case(
+        "# Ann\n- tea\n",
+        "# Ann\n- tea\n\n# Bob\n- beer\n",
+        "# Ann\n- tea\n- nuts\n",
+        "# Ann\n- tea\n- nuts\n\n# Bob\n- beer\n",
+    ),
+    "a line in a removed section": Case(
+        "# Ann\n- tea\n# Bob\n- beer\n",
+        "# Ann\n- tea\n# Bob\n- beer\n- nuts\n",
+        "# Ann\n- tea\n",
+        "# Ann\n- tea\n# Bob\n- nuts\n",
+        "",
+    ),
+    "one block removed twice": Case(
+        FENCED,
+        "A\n```\nx\n```\n\nc\n",
+        "a\n```\nx\n```\n\nc\nd\n",
+        "A\n```\nx\n```\n\nc\nd\n",
+    ),
+    "two summaries": Case(
+        "a one\n\na two\n",
+        "b uno\n\nb dos\n\nb tres\n",
+        "c eins\n",
+        "c eins\n",
+        "b uno\n\nb dos\n\nb tres\n",
+    ),
+    "JSON text with a name twice": Case(
+        '{\n"a": 1,\n"z": 1\n}',
+        '{\n"b": 1,\n"a": 1,\n"z": 1\n}',
+        '{\n"a": 1,\n"b": 2,\n"z": 1\n}',
+        '{\n"a": 1,\n"b": 2,\n"z": 1\n}',
+        '{\n"b": 1,\n"a": 1,\n"z": 1\n}',
+    ),
+    "unseen: amount and currency": Case(
+        {"amount": 100, "currency": "EUR"},
+        {"amount": 120, "currency": "EUR"},
+        {"amount": 100, "currency": "USD"},
+        {"amount": 120, "currency": "USD"},
+    ),
+    "unseen: a move and a door code": Case(
+        {"city": "Rome", "street": "A"},
+        {"city": "Rome", "street": "A", "door": 4711},
+        {"city": "Oslo", "street": "B"},
+        {"city": "Oslo", "street": "B", "door": 4711},
+    ),
+    "unseen: both count": Case({"n": 5}, {"n": 6}, {"n": 6}, {"n": 6}),
+}
+
+
+@pytest.mark.parametrize("case", CASES.values(), ids=CASES)
+def test_siblings_read_by_rule_and_stub_outlives_puts(case: Case) -> None:
+    register = healed(case.base, case.earlier, case.later)
+    stubs = [] if case.stub is NOTHING else [case.stub]
+    assert (register.read(), register.is_listed) == (case.read, bool(stubs))
+    value = case.read
+    for now in (40, 41, 42):
+        more = {dict: {"z": now}, list: [now], str: f"line {now}\n"}[type(value)]
+        value = value | more if type(value) is dict else value + more
+        register.put(value, now)
+        assert (register.read(), register.stubs) == (value, stubs)
+    register.put(value, 50, settles=True)
+    assert (register.read(), len(register.entries)) == (value, 1)
+
+
+@pytest.mark.parametrize("name", [name for name in CASES if CASES[name].base is not NOTHING])
+def test_three_way_follows_same_rules(name: str) -> None:
+    base, earlier, later, read, stub = CASES[name]
+    found = three_way(freeze(base), freeze(earlier), freeze(later))
+    assert found == (freeze(read), stub is not NOTHING)
+
+
+def test_uniting_values_merge_though_created_apart() -> None:
+    earlier = {"content": "# Notes\n- a\n", "created_at": "1"}
+    later = {"content": "# Notes\n- b\n", "created_at": "2"}
+    register = healed(NOTHING, earlier, later, unites=True)
+    assert register.read() == {"content": "# Notes\n- a\n- b\n", "created_at": "2"}
+    assert not register.is_listed
+
+
+def test_uniting_records_that_clash_stay_whole() -> None:
+    later = {"city": "Oslo", "street": "B"}
+    register = healed(NOTHING, {"city": "Rome", "door": 1}, later, unites=True)
+    assert (register.read(), register.is_listed) == (later, True)
