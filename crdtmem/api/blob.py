@@ -22,6 +22,7 @@ from crdtmem.api.backend import CommitSteps, InternalBackend
 from crdtmem.api.handles import Map, Register
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import MAP, REGISTER
+from crdtmem.crdt.own_records import BLOB
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.version_vector import AnyContext
 from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue, LimitExceeded, Unreachable
@@ -31,7 +32,6 @@ from crdtmem.replica.transaction import Committed, Operation
 BLOB_BYTES: Final = 256 * 1024 * 1024
 """The largest blob, in bytes. Every node holds it in memory."""
 
-_TAG: Final = "$blob"
 _WRITES, _PARTS = "writes", "parts"
 """Names in the map: the writes with the time of their beginning, 0 once complete; and the parts."""
 
@@ -54,7 +54,7 @@ _ABANDONED_US: Final = 24 * 3_600 * 1_000_000
 def is_of_blob(conflict: Conflict) -> bool:
     """Return whether a conflict is in the register that describes a blob."""
     values = [sibling["value"] for sibling in conflict.siblings]
-    return any(type(value) is dict and _TAG in value for value in values)
+    return any(type(value) is dict and BLOB in value for value in values)
 
 
 class StoredBlob(NamedTuple):
@@ -216,7 +216,7 @@ class Blob:
         else:
             described = {"size": size, "id": name, "parts": written + len(held)}
             end = self._map.set([_WRITES, name], 0, ttl_ms=ttl_ms)
-            register = self._register.set({_TAG: described}, ttl_ms=ttl_ms)
+            register = self._register.set({BLOB: described}, ttl_ms=ttl_ms)
             steps = [end, *self._parts(name, written, held, ttl_ms), register]
         done = await self._commit(steps)
         await self._remove_unused_parts()
@@ -323,7 +323,7 @@ async def _cut(pieces: AsyncIterator[bytes], part_bytes: int) -> AsyncIterator[b
 
 def small_blob(data: bytes) -> dict[str, Any]:
     """Return the register of a blob that fits one value, to write many in one transaction."""
-    return {_TAG: {"size": len(data), "data": data}}
+    return {BLOB: {"size": len(data), "data": data}}
 
 
 def _unwrap_list(value: Any) -> Any:
@@ -339,7 +339,7 @@ def blob_descriptor(value: Any) -> dict[str, Any] | None:
 
     The descriptor holds the size, and either the bytes themselves or a reference to the parts.
     """
-    found = value.get(_TAG) if type(value) is dict and len(value) == 1 else None
+    found = value.get(BLOB) if type(value) is dict and len(value) == 1 else None
     return found if type(found) is dict and "size" in found else None
 
 

@@ -7,9 +7,6 @@ from typing import Final
 
 from crdtmem.crdt.entries import Entry
 
-BRIDGES: Final = "bridges"
-"""The label of the space, below that of the data, in which bridges keep their own records."""
-
 RECORD: Final = {"bridge": True}
 """The metadata of such a record."""
 

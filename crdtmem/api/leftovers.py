@@ -20,7 +20,7 @@ from typing import Any, Final
 from crdtmem.api.checkpoints.chains import tips_of
 from crdtmem.api.checkpoints.keys import plain_keys
 from crdtmem.api.checkpoints.old_forms import ALL_HEADS, ALL_REMAINDERS, unwrapped
-from crdtmem.api.checkpoints.threads import CHANNELS, THREADS, TRANSCRIPTS
+from crdtmem.api.checkpoints.threads import TRANSCRIPTS
 from crdtmem.api.checkpoints.transcript_parts import PARTS, Transcripts
 from crdtmem.api.files.records import blob_key, is_record, link_key, linked_id
 from crdtmem.crdt.batch import SpaceName
@@ -30,6 +30,7 @@ from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.datatypes.stream import begin_of
 from crdtmem.crdt.entries import Entry, Field, Siblings, Slot, as_siblings
 from crdtmem.crdt.file_keys import file_of
+from crdtmem.crdt.own_records import CHANNELS, THREADS
 from crdtmem.crdt.streams.fields import EVENT, STREAM
 from crdtmem.crdt.table_walks import TableViews
 from crdtmem.replica.read_results import SpaceReader

@@ -12,8 +12,9 @@ from collections.abc import AsyncIterator, Sequence
 from heapq import nsmallest
 from typing import TYPE_CHECKING, Final
 
-from crdtmem.api.checkpoints.threads import CHANNELS, ONCE, THREADS
+from crdtmem.api.checkpoints.threads import ONCE
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.own_records import CHANNELS, THREADS
 from crdtmem.crdt.space_names import space_text
 
 if TYPE_CHECKING:

@@ -16,11 +16,11 @@ from crdtmem.api.places import page_size
 from crdtmem.api.session import Session
 from crdtmem.api.tasks.tasks import Task
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.own_records import FAILED_TURN
 from crdtmem.crdt.text.counted import counted
 from crdtmem.crdt.turns import LEARNED, LEARNING
 from crdtmem.learning.backlog import QueuedTurn, tasks_in
 
-RECORD_PREFIX: Final = "failed:"
 _PAGE: Final = 100
 
 
@@ -46,7 +46,7 @@ async def set_aside(session: Session, space: SpaceName, task: Task) -> None:
     if (turn := await _unlearned(session, space, task.value)) is not None:
         writer = session if turn.context is None else session.made_from(turn.context)
         queue = writer.session(about=turn.about).space(*space, LEARNING)
-        await queue.put(RECORD_PREFIX + turn.id, {**task.value, "task": task.id})
+        await queue.put(FAILED_TURN + turn.id, {**task.value, "task": task.id})
 
 
 async def has_failed(session: Session, space: SpaceName, ended: Task) -> bool:
@@ -54,7 +54,7 @@ async def has_failed(session: Session, space: SpaceName, ended: Task) -> bool:
     if ended.state == "done":
         if not (isinstance(ended.result, dict) and "error" in ended.result):
             return False
-        key = RECORD_PREFIX + QueuedTurn.of(ended.value).id
+        key = FAILED_TURN + QueuedTurn.of(ended.value).id
         if not (await session.space(*space, LEARNING).register(key).read()).exists:
             return False
     return await _unlearned(session, space, ended.value) is not None
@@ -62,8 +62,8 @@ async def has_failed(session: Session, space: SpaceName, ended: Task) -> bool:
 
 async def failed_in(session: Session, space: SpaceName) -> AsyncIterator[FailedTurn]:
     """Yield the turns of a space that were set aside, or whose task has used up its claims."""
-    queue, after = session.space(*space, LEARNING), RECORD_PREFIX
-    while keys := await queue.keys(prefix=RECORD_PREFIX, after=after, limit=_PAGE):
+    queue, after = session.space(*space, LEARNING), FAILED_TURN
+    while keys := await queue.keys(prefix=FAILED_TURN, after=after, limit=_PAGE):
         for key in keys:
             for record in (await queue.register(key).read()).siblings[:1]:
                 if turn := await _unlearned(session, space, record.value):

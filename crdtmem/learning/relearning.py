@@ -15,6 +15,7 @@ from crdtmem.api.facts.fact import began_us
 from crdtmem.api.session import Session
 from crdtmem.api.tasks.tasks import Task
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.own_records import FAILED_TURN
 from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.crdt.turns import LEARNED, LEARNING, USER_TURN
 from crdtmem.errors import CrdtmemError
@@ -28,7 +29,7 @@ from crdtmem.learning.backlog import (
     tasks_in,
 )
 from crdtmem.learning.corrections import intact_facts
-from crdtmem.learning.failed_turns import RECORD_PREFIX, failed_in
+from crdtmem.learning.failed_turns import failed_in
 from crdtmem.learning.own_turns import MOST_CLAIMS
 
 _LOW_PRIORITY: Final = -1
@@ -89,7 +90,7 @@ async def _queue(session: Session, space: SpaceName, listed: Fact, asked: str) -
     try:
         async with writer.transaction() as together:
             queue = together.space(*space, LEARNING, about=turn.about)
-            queue.register(RECORD_PREFIX + turn.id).delete()
+            queue.register(FAILED_TURN + turn.id).delete()
             if is_intact:
                 task = await queue.tasks.add(value, max_claims=MOST_CLAIMS, priority=_LOW_PRIORITY)
     except CrdtmemError as error:

@@ -20,8 +20,8 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem import Context, CrdtmemError
-from crdtmem.api.facts.judge_lease import KEY as LEASE_KEY
 from crdtmem.cli.demo.cluster import REGIONS, until
+from crdtmem.crdt.own_records import JUDGE_LEASE
 from simulations.desk.accidents import (
     ADMIN_TASKS,
     NODE_ACCIDENTS,
@@ -389,13 +389,13 @@ class DeskRun:
 
             async def has_all() -> bool:
                 await asyncio.sleep(1)
-                lease = await desk.space.get(LEASE_KEY)
+                lease = await desk.space.get(JUDGE_LEASE)
                 if lease is None or lease["cursor"] is None:
                     return False
                 covers = Context.parse(lease["cursor"]).vector.covers
                 dots = [dot for fact in await all_facts(desk) for dot in fact.observed.dots]
                 await asyncio.sleep(_JUDGE_RESTS_S)
-                return all(map(covers, dots)) and lease == await desk.space.get(LEASE_KEY)
+                return all(map(covers, dots)) and lease == await desk.space.get(JUDGE_LEASE)
 
             await until(has_all, "end of the judge's work", timeout_s=2 * PATIENCE_S)
 

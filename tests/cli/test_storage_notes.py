@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from crdtmem import Policy, attach_sync
-from crdtmem.api.checkpoints.threads import ONCE, THREADS
+from crdtmem.api.checkpoints.threads import ONCE
 from crdtmem.cli import storage_notes
+from crdtmem.crdt.own_records import THREADS
 
 
 @pytest.mark.slow

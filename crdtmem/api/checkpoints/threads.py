@@ -35,12 +35,11 @@ from crdtmem.api.checkpoints.transcript_parts import PARTS, TranscriptPart, Tran
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import backend_of, joined_at
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.own_records import CHANNELS, THREADS
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import ConditionFailed
-
-THREADS, CHANNELS = "threads", "channels"
 
 SHORTENED: Final = "shortened"
 """Marks a record whose metadata has long values, which lie beside those of the channels."""

@@ -28,7 +28,6 @@ from crdtmem.api.checkpoints.plain_data import (
 )
 from crdtmem.api.checkpoints.threads import (
     BRANCH,
-    CHANNELS,
     DELTA_COUNTERS,
     ERROR,
     HISTORIES,
@@ -40,6 +39,7 @@ from crdtmem.api.checkpoints.threads import (
 )
 from crdtmem.api.checkpoints.transcript_parts import TranscriptPart
 from crdtmem.api.facts.messages import message_of
+from crdtmem.crdt.own_records import CHANNELS
 from crdtmem.errors import InvalidValue, LimitExceeded, MalformedFrame
 
 READ_BYTES: Final = 64 << 20

@@ -20,15 +20,13 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.fact_ids import fact_id
 from crdtmem.crdt.folds import awaited_context
+from crdtmem.crdt.own_records import JUDGE_LEASE
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, InvalidValue
 from crdtmem.replica.transaction import Operation, Options
 
 if TYPE_CHECKING:
     from crdtmem.api.backend import Backend
-
-KEY: Final = "judge:lease"
-"""The key of the register; with a scope, a hash of the scope follows."""
 
 _log = logging.getLogger("crdtmem.judge")
 
@@ -58,7 +56,7 @@ class Lease:
         write: Callable[[Operation], Awaitable[Any]],
         takeover_ms: int,
         *,
-        key: str = KEY,
+        key: str = JUDGE_LEASE,
         kept_ms: int | None = None,
     ) -> None:
         if type(takeover_ms) is not int or takeover_ms < 1:

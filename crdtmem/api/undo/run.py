@@ -16,7 +16,7 @@ from functools import cache, partial
 from typing import Any, Final, Protocol
 
 from crdtmem.api.backend import InternalBackend
-from crdtmem.api.bridge_records import BRIDGES, is_record
+from crdtmem.api.bridge_records import is_record
 from crdtmem.api.places import AnySpace, moment_us, space_name
 from crdtmem.api.policies import find_policy
 from crdtmem.api.shards.tenants import backends_of, tenant_of
@@ -42,6 +42,7 @@ from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import UNDOES
 from crdtmem.crdt.file_keys import file_of, is_file_key
+from crdtmem.crdt.own_records import BRIDGES
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_space
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.space_names import space_text

@@ -10,8 +10,9 @@ that is noted only by its round.
 
 from __future__ import annotations
 
-from crdtmem.api.bridge_records import BRIDGES, is_record
+from crdtmem.api.bridge_records import is_record
 from crdtmem.api.session import MemoryProtocol, Session
+from crdtmem.crdt.own_records import BRIDGES
 from crdtmem.integrations.bridge.sink import Sink
 
 

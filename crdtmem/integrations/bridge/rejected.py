@@ -13,11 +13,11 @@ from collections.abc import AsyncIterator, Sequence
 from itertools import groupby
 from typing import Any, Final
 
-from crdtmem.api.bridge_records import BRIDGES
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import tenant_of
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import parse_dot
+from crdtmem.crdt.own_records import BRIDGES
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.subjects import persons_of

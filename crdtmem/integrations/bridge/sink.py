@@ -7,7 +7,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
-from crdtmem.api.bridge_records import BRIDGES
 from crdtmem.api.facts.claim_input import Said
 from crdtmem.api.facts.facts import Facts
 from crdtmem.api.session import MemoryProtocol, OpenTransaction, Session
@@ -16,6 +15,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.fact import SCOPES
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import SUBJECTS, WRITTEN, ascending
+from crdtmem.crdt.own_records import BRIDGES
 from crdtmem.crdt.subjects import CHANGED_AT_SOURCE, subjects_of
 from crdtmem.errors import InvalidValue, UnknownName
 from crdtmem.integrations.bridge.source import SourceItem

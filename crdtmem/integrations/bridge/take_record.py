@@ -16,9 +16,10 @@ import logging
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
-from crdtmem.api.bridge_records import BRIDGES, RECORD
+from crdtmem.api.bridge_records import RECORD
 from crdtmem.api.lost_writes import log_loss, lost_of, without_lost
 from crdtmem.api.session import MemoryProtocol, OpenTransaction, Session
+from crdtmem.crdt.own_records import BRIDGES
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import ConditionFailed, ConfigError, LeaseLost, NotCovered
 from crdtmem.integrations.bridge.comparing import checksum_of

@@ -23,10 +23,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
-from crdtmem.api.bridge_records import BRIDGES
 from crdtmem.api.lost_writes import goes_on
 from crdtmem.api.session import MemoryProtocol, OpenTransaction, Session
 from crdtmem.crdt.entries import WRITTEN
+from crdtmem.crdt.own_records import BRIDGES
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.subjects import is_refused_as_erased

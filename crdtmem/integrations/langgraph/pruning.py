@@ -21,12 +21,10 @@ from crdtmem.api.checkpoints.chains import Tip, difference_in, tips_of, value_of
 from crdtmem.api.checkpoints.keys import REMAINDERS, plain_keys, replica_of
 from crdtmem.api.checkpoints.old_forms import ALL_HEADS, ALL_REMAINDERS, unwrapped
 from crdtmem.api.checkpoints.threads import (
-    CHANNELS,
     DELTA_COUNTERS,
     KEYS_AT_ONCE,
     ONCE,
     PAGE,
-    THREADS,
     TRANSCRIPTS,
     Namespace,
     Record,
@@ -34,6 +32,7 @@ from crdtmem.api.checkpoints.threads import (
     places_of,
 )
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.own_records import CHANNELS, THREADS
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.errors import ConditionFailed, LimitExceeded

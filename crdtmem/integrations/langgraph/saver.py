@@ -38,7 +38,6 @@ from langgraph.checkpoint.base import (
 from langgraph.checkpoint.serde.types import RESUME
 
 from crdtmem.api.checkpoints.threads import (
-    CHANNELS,
     PAGE,
     Namespace,
     PendingWrite,
@@ -49,6 +48,7 @@ from crdtmem.api.checkpoints.threads import (
 from crdtmem.api.lost_writes import lost_of
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning, with_answering_shards
+from crdtmem.crdt.own_records import CHANNELS
 from crdtmem.errors import ConditionFailed, InvalidValue, NotCovered
 from crdtmem.integrations.langgraph import pruning
 from crdtmem.integrations.langgraph.runs import RUNTIME, LoadedThread, Run, run_of

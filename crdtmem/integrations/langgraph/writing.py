@@ -28,13 +28,11 @@ from crdtmem.api.checkpoints import old_forms
 from crdtmem.api.checkpoints.chains import SHARED_BYTES, Tip, extended, tips_of
 from crdtmem.api.checkpoints.keys import head_key, plain_key
 from crdtmem.api.checkpoints.threads import (
-    CHANNELS,
     DELTA_COUNTERS,
     HISTORIES,
     NO_HISTORY,
     ONCE,
     SHORTENED,
-    THREADS,
     TRANSCRIPTS,
     Namespace,
     Record,
@@ -46,6 +44,7 @@ from crdtmem.api.checkpoints.threads import (
 )
 from crdtmem.api.checkpoints.transcript_parts import PARTS, Transcripts
 from crdtmem.crdt.codec import freeze, pack
+from crdtmem.crdt.own_records import CHANNELS, THREADS
 from crdtmem.crdt.subjects import is_refused_as_erased, persons_of
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import ConditionFailed

@@ -11,11 +11,11 @@ from typing import Any, Final, NamedTuple
 from aiohttp import web
 from pydantic import Field
 
-from crdtmem.api.checkpoints.threads import CHANNELS, THREADS
 from crdtmem.api.facts import Fact, Facts, Found
 from crdtmem.api.streams.audit import events_at
 from crdtmem.api.streams.prompts import RebuiltPrompt, rebuilt_prompt
 from crdtmem.crdt.fact_ids import citation, cited_facts
+from crdtmem.crdt.own_records import CHANNELS, THREADS
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.turns import SPEAKERS, USER_TURN
 from crdtmem.errors import HistoryGap, InvalidValue, LimitExceeded

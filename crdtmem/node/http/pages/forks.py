@@ -14,7 +14,6 @@ from typing import Any, Final, NamedTuple
 from aiohttp import web
 
 from crdtmem.api.checkpoints.plain_data import Allowance, Unreadable
-from crdtmem.api.checkpoints.threads import CHANNELS, THREADS
 from crdtmem.api.checkpoints.view import (
     READ_BYTES,
     CheckpointView,
@@ -27,6 +26,7 @@ from crdtmem.api.conflicts import forked_thread
 from crdtmem.api.session import Session
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.entries import parse_dot
+from crdtmem.crdt.own_records import CHANNELS, THREADS
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.node.http.pages.conflicts import STILL_OPEN, SettlingForm

@@ -11,10 +11,11 @@ from aiohttp import web
 from pydantic import Field
 
 from crdtmem.api.checkpoints.plain_data import Unreadable
-from crdtmem.api.checkpoints.threads import CHANNELS, THREADS, Namespace, namespace_of
+from crdtmem.api.checkpoints.threads import Namespace, namespace_of
 from crdtmem.api.checkpoints.view import CheckpointView, shown_message, view_of
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.own_records import CHANNELS, THREADS
 from crdtmem.crdt.space_names import LAST_CHARACTER
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.errors import UnknownName

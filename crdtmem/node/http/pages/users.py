@@ -13,10 +13,10 @@ from typing import Final, NamedTuple
 from aiohttp import web
 from pydantic import Field
 
-from crdtmem.api.checkpoints.threads import THREADS
 from crdtmem.api.facts import Fact
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.own_records import THREADS
 from crdtmem.crdt.turns import NO_TURNS
 from crdtmem.node.http.pages.conversations import SEARCHED, latest_turns
 from crdtmem.node.http.pages.parts import path_to, value_text

@@ -1,0 +1,77 @@
+"""Recognises the registers in which crdtmem keeps its own records, such as tasks and leases.
+
+The fields of such a record belong together: a task that had the state of one version and the worker
+of another would be handed out twice. So their writes get no marks (see ``crdt.edits``), and
+concurrent versions stay whole. A record that is written only once needs no rule here, because a
+first write has no marks anyway.
+
+Each rule names the key or the shape of the value too, so that a program's own space called
+``tasks`` or ``threads`` still merges.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.file_keys import file_of
+from crdtmem.crdt.policy import HIDDEN_SPACES
+from crdtmem.crdt.streams.summary import is_summary
+from crdtmem.crdt.table_index import JOBS_LABEL, REQUEST_PREFIX, TASK_PREFIX, TASKS_LABEL
+from crdtmem.crdt.turns import FEED_LEASE, LEARNING
+
+BLOB: Final = "$blob"
+"""The only name of the dict that describes a blob."""
+
+BRIDGES: Final = "bridges"
+"""The label of the space, below that of the data, in which bridges keep their own records."""
+
+FAILED_TURN: Final = "failed:"
+"""The prefix of the keys of turns that a learner has set aside."""
+
+JUDGE_LEASE: Final = "judge:lease"
+"""The key of a judge's lease; with a scope, a hash of the scope follows."""
+
+THREADS, CHANNELS = "threads", "channels"
+"""The second of the four labels of the spaces of a LangGraph thread."""
+
+_OF_BRIDGES: Final = frozenset({(BRIDGES, "parts"), (BRIDGES, "scopes")})
+_PREFIXES_BY_LABEL: Final = {
+    TASKS_LABEL: (JUDGE_LEASE, TASK_PREFIX, REQUEST_PREFIX),
+    LEARNING: (JUDGE_LEASE, FEED_LEASE, FAILED_TURN),
+}
+_THREAD_LABELS: Final = 4
+
+
+class OwnRecords:
+    """Tells crdtmem's records from a program's values in one space."""
+
+    __slots__ = ("_is_of_thread", "_prefixes", "fill_space")
+
+    def __init__(self, space: SpaceName) -> None:
+        self.fill_space = (
+            space in HIDDEN_SPACES or space[-1] == JOBS_LABEL or space[-2:] in _OF_BRIDGES
+        )
+        """Whether all registers of the space are such records."""
+        self._prefixes = _PREFIXES_BY_LABEL.get(space[-1], (JUDGE_LEASE,))
+        self._is_of_thread = len(space) == _THREAD_LABELS and space[1] in (THREADS, CHANNELS)
+
+    def include(self, key: str, value: Any) -> bool:
+        """Return whether a frozen value, in a register or a map with this key, is a record."""
+        if self.fill_space or key.startswith(self._prefixes):
+            return True
+        if "/" in key and (file_of(key) is not None or is_summary(value)):
+            return True
+        if type(value) is dict and BLOB in value:
+            return True
+        return self._is_of_thread and _is_of_checkpoint(value)
+
+
+def _is_of_checkpoint(value: Any) -> bool:
+    """Return whether a value is the record of a checkpoint, a head, or a pending write."""
+    match value:
+        case {"token": str(), "tips": dict()} | {"token": str(), "id": str()}:
+            return True
+        case (str(), str(), bytes() | None):
+            return True
+    return False
