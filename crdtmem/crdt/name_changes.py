@@ -25,6 +25,7 @@ from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.codec import pack
+from crdtmem.crdt.edits import MARKS
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Entry, pack_dot
 
 CHANGES: Final = "$n"
@@ -59,8 +60,16 @@ def merge_dicts(entries: Iterable[Entry]) -> dict[str, Any] | None:
     return None if merged is None else merged.values
 
 
+def have_changes(entries: Iterable[Entry]) -> bool:
+    """Return whether any entry records which write changed each of its names."""
+    return any(CHANGES in stamp.metadata for _, _, stamp in entries)
+
+
 def first_written_us(entry: Entry) -> int:
-    """Return when the key of an entry was first written; without ``CHANGES``, the entry's time."""
+    """Return when the key of an entry was first written; the entry's time unless it says so."""
+    marks = entry[2].metadata.get(MARKS)
+    if type(marks) is tuple and marks and type(marks[0]) is int:
+        return marks[0]
     recorded = _recorded_changes(entry)
     return entry[2].recorded_us if recorded is None else int(recorded[0])
 

@@ -15,8 +15,9 @@ from typing import Any, Final
 from crdtmem.common.html_tables import Row, Tabular
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
-from crdtmem.crdt.datatypes.base import live_entries
+from crdtmem.crdt.datatypes.base import is_conflict, live_entries, most_trusted
 from crdtmem.crdt.datatypes.member import parse_field
+from crdtmem.crdt.edits import MARKS, UNITES, are_marked, has_clash, is_stub
 from crdtmem.crdt.entries import (
     OPERATION_ID,
     VECTOR,
@@ -30,14 +31,14 @@ from crdtmem.crdt.moves import as_original
 from crdtmem.crdt.name_changes import CHANGES, first_written_us
 from crdtmem.crdt.policy import DEFAULT_POLICY, Policy
 from crdtmem.crdt.prolonging import PROLONGS, Span, prolonged, spans_of_key
-from crdtmem.crdt.resolvers import MERGE, SUPPORT, find_resolver
+from crdtmem.crdt.resolvers import EDITS, MERGE, SUPPORT, find_resolver
 from crdtmem.crdt.slices import finish, sliced, sorted_in_slices
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.version_vector import Context, Observed
 
-_INTERNAL: Final = frozenset({VECTOR, CHANGES, OPERATION_ID})
-"""Metadata of no use to a reader: embeddings, changes of names, and operation ids (bytes)."""
+_INTERNAL: Final = frozenset({VECTOR, CHANGES, MARKS, UNITES, OPERATION_ID})
+"""Metadata of no use to a reader: embeddings, records of changes, and operation ids (bytes)."""
 
 _SHORT: Final = Repr()
 _SHORT.maxstring = _SHORT.maxother = 100
@@ -144,7 +145,8 @@ class SpaceReader:
     def _live_among(self, entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
         """Return those of one place's entries that have not expired.
 
-        Versions that are merged expire together: else a merged dict would lose single changes.
+        Versions that are merged expire together: else a merged dict would lose single changes. A
+        stub expires by itself, and keeps no version alive.
         """
         now_us = self.now_us
         live = tuple(
@@ -154,7 +156,22 @@ class SpaceReader:
                 if entry[2].expires_at_us is None or entry[2].expires_at_us > now_us
             ]
         )
-        return entries if live and self.policy.resolver == MERGE else live
+        if len(live) in (0, len(entries)):
+            return live
+        if self.policy.resolver == MERGE:
+            return entries
+        if self.policy.resolver != EDITS or not are_marked(entries) or all(map(is_stub, live)):
+            return live
+        return tuple([entry for entry in entries if entry in live or not is_stub(entry)])
+
+    def hides_any(self, entries: tuple[Entry, ...]) -> bool:
+        """Return whether the live entries of a register are a conflict, and did not just merge."""
+        if not is_conflict(entries):
+            return False
+        if self.policy.resolver != EDITS or not are_marked(entries):
+            return True
+        is_by_trust = self.policy.trust_ordered is not False
+        return (is_by_trust and len(most_trusted(entries)) < len(entries)) or has_clash(entries)
 
     def weighs_claims(self, predicate: str | None) -> bool:
         """Return whether the resolver for facts is ``support``, which needs whole claims."""
@@ -168,7 +185,7 @@ class SpaceReader:
         ``predicate`` selects the resolver of a fact, where the policy names one.
         """
         resolve = self._resolve
-        if self.policy.resolver != MERGE or predicate is not None:
+        if self.policy.resolver not in (EDITS, MERGE) or predicate is not None:
             # Copies of a change may be based on different values, so a merge needs all of them.
             entries = without_copies(entries)
         if predicate is not None and self.policy.predicates:
@@ -269,8 +286,8 @@ class Reading:
     def created_us(self) -> int | None:
         """When the key was first written, ``None`` if there is nothing.
 
-        This is known of a register whose space has the resolver ``merge``, or that is written with
-        ``base=``. Else it is the time of the oldest entry that is still there.
+        This is known of a dict, list or text whose writes are merged. Else it is the time of the
+        oldest entry that is still there.
         """
         return min(map(first_written_us, self._entries), default=None)
 

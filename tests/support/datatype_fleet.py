@@ -26,6 +26,7 @@ from crdtmem.crdt.batch import (
 )
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes import DATATYPES, NESTED, SHAPES, DataType
+from crdtmem.crdt.datatypes.base import is_conflict
 from crdtmem.crdt.entries import (
     NO_METADATA,
     SEQUENCE_BITS,
@@ -39,7 +40,7 @@ from crdtmem.crdt.entries import (
     pack_dot,
 )
 from crdtmem.crdt.field_order import begins_with
-from crdtmem.crdt.resolvers import DEFAULT_RESOLVER
+from crdtmem.crdt.resolvers.pick_one import latest
 from crdtmem.crdt.table import Overlay, State, Table
 from crdtmem.crdt.version_vector import VersionVector
 
@@ -66,12 +67,15 @@ class HarnessReader:
             if entry[2].expires_at_us is None or entry[2].expires_at_us > self.now_us
         )
 
+    def hides_any(self, entries: tuple[Entry, ...]) -> bool:
+        return is_conflict(entries)
+
     def weighs_claims(self, predicate: str | None) -> bool:
         return False
 
     def resolve(self, entries: tuple[Entry, ...], predicate: str | None = None) -> Any:
         """Return the latest value."""
-        return DEFAULT_RESOLVER.resolve(entries)
+        return latest(entries)
 
 
 class HarnessView:

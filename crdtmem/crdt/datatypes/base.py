@@ -189,6 +189,9 @@ class Reader(Protocol):
     def live(self, slot: Slot | None) -> tuple[Entry, ...]:
         """Return the slot's entries that have not expired, in dot order."""
 
+    def hides_any(self, entries: tuple[Entry, ...]) -> bool:
+        """Return whether the live entries of a register are a conflict, and did not just merge."""
+
     def weighs_claims(self, predicate: str | None) -> bool:
         """Return whether the resolver for facts is ``support``, which needs whole claims."""
 

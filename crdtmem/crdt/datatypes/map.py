@@ -375,7 +375,9 @@ class MapType(NestedType):
             member = parse_field(field)
             datatype = None if member is None else self.members_by_code.get(member.datatype)
             if datatype is not None and datatype.conflicting:
-                if is_conflict(entries := reader.live(slot)):
+                entries = reader.live(slot)
+                is_plain = datatype.code == RegisterType.code
+                if reader.hides_any(entries) if is_plain else is_conflict(entries):
                     yield field, entries
 
     def value(self, place: FieldSlots | None, reader: Reader) -> dict[str, Any]:

@@ -13,12 +13,12 @@ et al., "Dotted Version Vectors".
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, ClassVar
 
 from crdtmem.crdt.codec import freeze, thaw
 from crdtmem.crdt.datatypes.base import ChangeView, FlatType, Reader, WriteView, most_trusted
-from crdtmem.crdt.entries import Slot, without_copies
+from crdtmem.crdt.entries import Entry, Field, Slot, without_copies
 from crdtmem.crdt.name_changes import merge_dicts
 from crdtmem.errors import InvalidValue
 
@@ -72,6 +72,13 @@ class RegisterType(_SingleField):
         """Return the resolved value, ``None`` if there is no entry."""
         entries = reader.live(place)
         return thaw(reader.resolve(entries)) if entries else None
+
+    def conflicts(
+        self, place: Slot | None, reader: Reader
+    ) -> Iterator[tuple[Field | None, tuple[Entry, ...]]]:
+        """Yield the key itself if the reading hides anything that a sibling holds."""
+        if reader.hides_any(entries := reader.live(place)):
+            yield None, entries
 
 
 class MultiValue(_SingleField):

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from crdtmem.crdt.entries import Entry
 from crdtmem.crdt.resolvers.base import Resolve, Resolver
-from crdtmem.crdt.resolvers.combine import keep_all, merge, union
+from crdtmem.crdt.resolvers.combine import edits, keep_all, merge, union
 from crdtmem.crdt.resolvers.order import order_key
 from crdtmem.crdt.resolvers.pick_one import (
     latest,
@@ -27,7 +27,7 @@ from crdtmem.crdt.resolvers.support import best_supported
 from crdtmem.errors import UnknownName
 
 __all__ = [
-    "DEFAULT_RESOLVER",
+    "EDITS",
     "MERGE",
     "RESOLVERS",
     "SUPPORT",
@@ -37,6 +37,9 @@ __all__ = [
     "order_key",
     "require_resolver",
 ]
+
+EDITS: Final = "edits"
+"""The resolver for which a node marks the parts that a write changes: see ``crdt.edits``."""
 
 MERGE: Final = "merge"
 """The resolver for which a node records the changes of names: see ``crdt.name_changes``."""
@@ -48,6 +51,7 @@ _ORDER: Final = "in the order None, bool, number, text, bytes, list, dict"
 _THEN_LATEST: Final = "; the latest wins a tie"
 
 _TABLE: Final = (
+    Resolver(EDITS, 1, edits, "all edits of a dict, list or text; else the latest value"),
     Resolver("latest", 1, latest, "the value written last, by its writer's clock"),
     Resolver("keep_all", 1, keep_all, "all values as a list, also if there is only one"),
     Resolver("maximum", 1, maximum, f"the greatest value, {_ORDER}"),
@@ -82,8 +86,6 @@ RESOLVERS: Final[dict[tuple[str, int], Resolver]] = {
     (resolver.name, resolver.version): resolver for resolver in (*_TABLE, *map(_by_trust, _TABLE))
 }
 """Every resolver that this program knows, by name and version."""
-
-DEFAULT_RESOLVER: Final = RESOLVERS["latest", 1]
 
 
 def find_resolver(name: str, version: int) -> Resolver | None:

@@ -1,16 +1,17 @@
 """Resolvers that combine all siblings into one value.
 
 Their results do not depend on the order of the siblings: ``keep_all`` lists values in dot order,
-``union`` in the total order of values, and ``merge`` takes each name of a dict from the sibling
-that changed it last.
+``union`` in the total order of values, ``merge`` takes each name of a dict from the sibling that
+changed it last, and ``edits`` does so at any depth, and for lists and texts.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
-from crdtmem.crdt.entries import Entry
-from crdtmem.crdt.name_changes import merge_dicts
+from crdtmem.crdt.edits import are_marked, merged_value
+from crdtmem.crdt.entries import Entry, without_copies
+from crdtmem.crdt.name_changes import have_changes, merge_dicts
 from crdtmem.crdt.resolvers.base import recency
 from crdtmem.crdt.resolvers.order import order_key
 
@@ -18,6 +19,18 @@ from crdtmem.crdt.resolvers.order import order_key
 def keep_all(entries: tuple[Entry, ...]) -> Any:
     """Return all values as a list in dot order; a single value is a list too."""
     return tuple([entry[1] for entry in sorted(entries, key=lambda entry: entry[0])])
+
+
+def edits(entries: tuple[Entry, ...]) -> Any:
+    """Return the value with the changes of all siblings: see ``crdt.edits``.
+
+    Siblings without marks merge by name if they record their changes, and otherwise not at all.
+    """
+    if len(entries) == 1:
+        return entries[0][1]
+    if are_marked(entries):
+        return merged_value(entries)
+    return merge(entries) if have_changes(entries) else max(without_copies(entries), key=recency)[1]
 
 
 def merge(entries: tuple[Entry, ...]) -> Any:

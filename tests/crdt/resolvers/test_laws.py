@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from crdtmem.crdt.codec import freeze, pack
 from crdtmem.crdt.entries import NO_METADATA, Entry, Stamp, pack_dot
-from crdtmem.crdt.resolvers import DEFAULT_RESOLVER, RESOLVERS, Resolver, find_resolver
+from crdtmem.crdt.resolvers import RESOLVERS, Resolver, find_resolver
 from tests.support.depth import examples
 from tests.support.strategies import VALUES
 
@@ -79,6 +79,7 @@ def test_resolver_returns_single_sibling_unchanged(resolver: Resolver, value: An
 
 def test_table_has_every_resolver() -> None:
     assert {name for name, _ in RESOLVERS} == {
+        "edits",
         "latest",
         "keep_all",
         "maximum",
@@ -91,7 +92,6 @@ def test_table_has_every_resolver() -> None:
         "manual",
         "merge",
     }
-    assert DEFAULT_RESOLVER.name == "latest"
     for (name, version), resolver in RESOLVERS.items():
         assert find_resolver(name, version) is resolver
         assert resolver.description
