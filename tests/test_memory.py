@@ -356,21 +356,6 @@ def test_invalid_lifetime_is_refused(ttl_ms: Any) -> None:
     with_memory(fresh_url(), body)
 
 
-def test_map_shows_dict_beside_the_members_written_below_it() -> None:
-    async def body(memory: Memory) -> None:
-        trip = memory.space("team").map("trip")
-        await trip.set("hotel", {"name": "Ritz"})
-        await trip.set(["hotel", "stars"], 5)
-        await trip.apply(["hotel", "visits"], "counter", "increment", 1)
-        shown = {"hotel": {"stars": 5, "visits": 1}, "hotel (register)": {"name": "Ritz"}}
-        assert await trip.get() == shown
-        assert (await trip.read()).also == ("hotel (register)",)
-        await trip.remove("hotel")
-        assert await trip.get() == {}
-
-    with_memory(fresh_url(), body)
-
-
 def test_empty_transaction_is_committed_without_a_change() -> None:
     async def body(memory: Memory) -> None:
         async with memory.transaction() as transaction:

@@ -18,10 +18,13 @@ from typing import Any, Final
 
 from sortedcontainers import SortedList
 
+from crdtmem.crdt.prolonging import WHOLE_KEY
+
 _ARRAY_OF_ONE: Final = 0x91
 """The first byte of MessagePack's array of one element."""
 
 _LONE: Final = frozenset({_ARRAY_OF_ONE})
+_NO_PATHS: Final = _LONE | {WHOLE_KEY[0]}
 _HEAD_BYTES: Final = 2
 _first_of: Final = itemgetter(0)
 
@@ -36,6 +39,11 @@ class FieldOrder:
         self._fields = SortedList(_listed(held))
         # The first bytes of all fields: a search for any other prefix ends at once.
         self._heads = {field[:_HEAD_BYTES] for field in self._fields}
+
+    @property
+    def holds_paths(self) -> bool:
+        """Whether the order may hold a field of a map's nested or typed member."""
+        return bool(self._fields) and are_any_paths(self._heads)
 
     def note(self, changes: Mapping[Any, Any]) -> None:
         """Note slots that ``held`` is about to be updated with; an empty slot is a removal."""
@@ -88,6 +96,11 @@ def first_bytes(fields: Collection[Any]) -> frozenset[Any]:
 def are_lone(fields: Collection[Any]) -> bool:
     """Return whether each of a map's fields is a path of one name: a plain value at the top."""
     return first_bytes(fields) <= _LONE
+
+
+def are_any_paths(fields: Collection[Any]) -> bool:
+    """Return whether any of a map's fields may be that of a nested or a typed member."""
+    return not first_bytes(fields) <= _NO_PATHS
 
 
 def _listed(fields: Collection[Any]) -> list[bytes]:

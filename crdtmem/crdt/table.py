@@ -34,7 +34,7 @@ from crdtmem.crdt.chunks import Shape, decode_chunk
 from crdtmem.crdt.columns import Distances
 from crdtmem.crdt.digest import DotDigest, SpaceDigests
 from crdtmem.crdt.entries import EMPTY, Entry, Field, Siblings, Slot, as_siblings
-from crdtmem.crdt.field_order import FieldOrder, begins_with
+from crdtmem.crdt.field_order import FieldOrder, are_any_paths, begins_with
 from crdtmem.crdt.folds import Folds
 from crdtmem.crdt.join import join_bulk, join_column, join_slot
 from crdtmem.crdt.packed import Packed
@@ -175,10 +175,20 @@ class Table:
         held = self.slots.get(key, _ABSENT)
         if len(held) < _FEW_FIELDS:
             return iter([field for field in held if begins_with(field, prefixes)])
+        return self._order_of(key, held).below(prefixes)
+
+    def holds_paths(self, key: str) -> bool:
+        """Return whether a map may hold nested or typed members, at a cost that does not grow."""
+        held = self.slots.get(key, _ABSENT)
+        if len(held) < _FEW_FIELDS:
+            return are_any_paths(held)
+        return self._order_of(key, held).holds_paths
+
+    def _order_of(self, key: str, held: dict[Any, Slot]) -> FieldOrder:
         order = self.orders.get(key)
         if order is None or order.held is not held:
             order = self.orders[key] = FieldOrder(held)
-        return order.below(prefixes)
+        return order
 
     def slot(self, key: str, field: Field | None = None) -> Slot | None:
         """Return the slot of one place, or ``None``."""
@@ -433,13 +443,25 @@ class Overlay:
         if len(over) < _FEW_FIELDS:
             staged = [field for field in over if begins_with(field, prefixes)]
         else:
-            order, taken = self._orders.get((table, key)) or (FieldOrder(_ABSENT), 0)
-            if taken < len(over):
-                # Staged fields are only ever added, at the end: see ``forget_orders``.
-                order.add(list(islice(reversed(over), len(over) - taken)))
-                self._orders[table, key] = order, len(over)
-            staged = list(order.below(prefixes))
+            staged = list(self._staged_order(table, key, over).below(prefixes))
         return published + [field for field in staged if field not in base]
+
+    def holds_paths(self, table: Table, key: str) -> bool:
+        """Return whether a map may hold nested or typed members, staged ones included."""
+        over, base = self.fields(table, key)
+        if are_any_paths(base) if len(base) < _FEW_FIELDS else table.holds_paths(key):
+            return True
+        if len(over) < _FEW_FIELDS:
+            return bool(over) and are_any_paths(over)
+        return self._staged_order(table, key, over).holds_paths
+
+    def _staged_order(self, table: Table, key: str, over: dict[Any, Slot]) -> FieldOrder:
+        order, taken = self._orders.get((table, key)) or (FieldOrder(_ABSENT), 0)
+        if taken < len(over):
+            # Staged fields are only ever added, at the end: see ``forget_orders``.
+            order.add(list(islice(reversed(over), len(over) - taken)))
+            self._orders[table, key] = order, len(over)
+        return order
 
     def forget_orders(self) -> None:
         """Drop what was derived from the staged fields, since a rollback removed some."""

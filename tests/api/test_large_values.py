@@ -8,9 +8,12 @@ from typing import Any
 
 import pytest
 
+from crdtmem.crdt.datatypes.codes import MAP
+from crdtmem.crdt.entries import ORIGIN
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.errors import InvalidValue
 from crdtmem.memory import Memory
+from crdtmem.replica.transaction import Operation, Options, Transaction
 from tests.support.faces import FACES, open_face
 from tests.support.memories import fresh_url, with_memory
 from tests.support.processes import NodeProcess, crdtmem
@@ -111,7 +114,12 @@ def test_member_reads_as_in_the_whole_map() -> None:
         tree = memory.space("s").map("k")
         await tree.set("city", {"name": {"short": "Rome"}, "": 1})
         await tree.set("visits", "many")
-        await tree.apply("visits", "counter", "increment", 2)
+        # A write that an import repeats leaves the other form in place.
+        counted, repeated = ("visits", "counter", "increment", 2), Options(metadata={ORIGIN: "x"})
+        transaction = Transaction()
+        transaction.add(Operation(("s",), MAP, "k", "apply", counted, repeated))
+        await memory.commit(transaction)
+        assert await tree.get("visits (counter)") == 2
         await tree.apply(["deep", "er"], "set", "update", ["x", "y"])
         for number in range(100):
             await tree.set(["deep", str(number)], number)

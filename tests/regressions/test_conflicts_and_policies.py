@@ -120,7 +120,7 @@ def writes(node: EngineNode, random: Random) -> None:
             ("register", key, "set", (node.name,)),
             ("multi_value", key, "set", ([node.name, {"k": 1}],)),
             ("map", key, "set", (["x", "y"], node.name)),
-            ("map", key, "set", ("x", node.name)),
+            ("map", key, "set", ("z", node.name)),
             ("set", key, "add", (node.name,)),
             ("counter", key, "increment", (1,)),
         ]

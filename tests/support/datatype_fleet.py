@@ -113,6 +113,21 @@ class HarnessView:
     def field_count(self) -> int:
         return sum(map(len, self._overlay.fields(self._table, self.key)))
 
+    @property
+    def holds_paths(self) -> bool:
+        return self._overlay.holds_paths(self._table, self.key)
+
+    def reader(self) -> HarnessReader:
+        return HarnessReader(self.now_us)
+
+    def is_like(self, entries: tuple[Entry, ...]) -> bool:
+        return True
+
+    def put_like(
+        self, entries: tuple[Entry, ...], value: Any, superseded: Iterable[int], field: Field
+    ) -> int:
+        return self.put(value, superseded, field)
+
     def next_dot(self) -> int:
         return self._first + len(self.deltas)
 

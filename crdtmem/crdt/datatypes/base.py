@@ -167,6 +167,25 @@ class ChangeView(WriteView, Protocol):
         """
 
 
+class MapView(ChangeView, Protocol):
+    """The view of an operation that writes members of a map: see ``member_forms``."""
+
+    @property
+    def holds_paths(self) -> bool:
+        """Whether the map may hold more than plain values at its top, known without reading it."""
+
+    def reader(self) -> Reader:
+        """Return the reader of the key."""
+
+    def is_like(self, entries: tuple[Entry, ...]) -> bool:
+        """Return whether a new entry would have the expiry and the subjects of these live ones."""
+
+    def put_like(
+        self, entries: tuple[Entry, ...], value: Any, superseded: Iterable[int], field: Field
+    ) -> int:
+        """Stage an entry with the expiry and the subjects of these live ones; returns its dot."""
+
+
 class Reader(Protocol):
     """The inputs of a reading besides the entries."""
 

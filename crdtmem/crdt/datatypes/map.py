@@ -6,39 +6,50 @@ entries. A typed member has any other datatype, and ``apply`` carries out its op
 removes the observed entries at a path and below it, each member by the delete of its datatype, so
 that concurrent and unobserved changes survive.
 
-A dict given to ``set`` is one value and is replaced as a whole; members written below it are shown
-in its place. ``update`` and paths write members that merge one by one.
+A write leaves each name in one form: it replaces the members below its path, and a path into a dict
+changes that dict (see ``member_forms``).
 
-One name may hold several things: members below it, a plain value, a counter. All are kept and
-shown. The name shows members below it first, then the datatype with the lowest code (plain values
+After concurrent writes, one name may hold several things: members below it, a plain value, a
+counter. All are kept and shown.
+The name shows members below it first, then the datatype with the lowest code (plain values
 have the lowest). The rest appears as ``"name (counter)"``, with a prime where that name is taken,
 and ``also`` lists these names.
 
-A change of one member changes no other. A delete without ``Observed`` removes the entries that its
-replica held. A map without members is absent.
+A delete without ``Observed`` removes the entries that its replica held. A map without members
+is absent.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from dataclasses import replace
-from itertools import repeat
-from typing import Any, ClassVar, Final
+from itertools import compress, repeat
+from typing import Any, ClassVar, Final, cast
 
 from crdtmem.crdt.batch import Segment
 from crdtmem.crdt.codec import SCALARS, freeze, thaw
-from crdtmem.crdt.datatypes.base import DataType, NestedType, Places, Reader, WriteView, is_conflict
+from crdtmem.crdt.datatypes.base import (
+    DataType,
+    MapView,
+    NestedType,
+    Places,
+    Reader,
+    WriteView,
+    is_conflict,
+)
 from crdtmem.crdt.datatypes.document import DocumentType
 from crdtmem.crdt.datatypes.member import (
     ARRAY_OF_ONE,
     MemberView,
     Path,
     check_path,
+    group_fields,
     lone_name,
     member_field,
     parse_field,
     prefixes_below,
 )
+from crdtmem.crdt.datatypes.member_forms import Forms, has_parts, put_plain
 from crdtmem.crdt.datatypes.register import RegisterType
 from crdtmem.crdt.entries import Entry, Field, FieldSlots, Siblings, Slot, as_siblings
 from crdtmem.crdt.field_order import are_lone
@@ -86,30 +97,32 @@ class MapType(NestedType):
     def touches(
         self, view: WriteView, operation: str, arguments: tuple[Any, ...]
     ) -> tuple[Entry, ...]:
-        """Return the entries of the addressed member, or of all members that a delete removes."""
-        if operation == "set" and arguments:
-            return view.slot(member_field(check_path(arguments[0]), RegisterType.code))
+        """Return the entries that show the addressed members, in any form."""
+        forms = Forms(cast("MapView", view), self.members_by_code)
         if operation == "apply" and len(arguments) >= 3:
             path, datatype = check_path(arguments[0]), self._member(arguments[1])
-            inner = MemberView(view, path, datatype.code)
-            return datatype.touches(inner, arguments[2], tuple(arguments[3:]))
-        if operation == "update" and arguments:
-            paths = self.update_paths(*arguments[:2])
-            return tuple(
-                [e for path in paths for e in view.slot(member_field(path, RegisterType.code))]
-            )
-        prefix = _prefix(*arguments[:1]) if operation == "delete" else ()
+            if not self._is_plain_write(view, path, datatype, arguments[2]):
+                inner = MemberView(view, path, datatype.code)
+                return datatype.touches(inner, arguments[2], tuple(arguments[3:]))
+            operation = "set"
         found: list[Entry] = []
+        if operation in ("set", "update") and arguments:
+            is_set = operation == "set"
+            for path in [check_path(arguments[0])] if is_set else self.update_paths(*arguments[:2]):
+                found += view.slot(member_field(path, RegisterType.code))
+                found += forms.entries_above(path) + forms.entries_in_place_of(path)
+            return tuple({entry[0]: entry for entry in found}.values())
+        prefix = _prefix(*arguments[:1]) if operation == "delete" else ()
         for kind, member in self.members_below(view, prefix):
             found += kind.touches(member, "delete", ())
-        return tuple(found)
+        return (*found, *forms.entries_above(prefix))
 
     def in_held_forms(
         self, view: WriteView, operation: str, arguments: tuple[Any, ...]
     ) -> tuple[Any, ...]:
         """Return the arguments with paths in the Unicode form of the existing members."""
         if operation == "update" and arguments and type(arguments[0]) is dict:
-            above = self._held_path(view, _prefix(*arguments[1:2]), typed=True)
+            above = self._held_path(view, _prefix(*arguments[1:2]))
             values = {
                 name
                 if type(name) is str and name.isascii()
@@ -119,7 +132,9 @@ class MapType(NestedType):
             return (values, above) if above else (values,)
         if operation not in ("set", "apply", "delete") or not arguments or arguments[0] == ():
             return arguments
-        path = self._held_path(view, check_path(arguments[0]), typed=operation != "set")
+        if operation == "set" and type(arguments[0]) is str and arguments[0].isascii():
+            return arguments
+        path = self._held_path(view, check_path(arguments[0]))
         if operation != "apply" or len(arguments) < 3:
             return (path, *arguments[1:])
         datatype = self._member(arguments[1])
@@ -128,17 +143,19 @@ class MapType(NestedType):
         )
         return (path, *arguments[1:3], *inner)
 
-    def _held_path(self, view: WriteView, path: Path, *, typed: bool = False) -> Path:
+    def _held_path(self, view: WriteView, path: Path) -> Path:
         """Return a path in the Unicode form that the map holds, or as given if it holds none.
 
-        With ``typed``, members of other datatypes count too, which may take a scan of all members.
+        Nested and typed members count too, which may take a scan of all members.
         """
 
         def is_plain(form: Path) -> bool:
             return bool(view.slot(member_field(form, RegisterType.code)))
 
         held = held_form(path, is_plain)
-        if not other_forms(path) or is_plain(held) or (len(path) == 1 and not typed):
+        if not other_forms(path) or is_plain(held):
+            return held
+        if len(path) == 1 and not cast("MapView", view).holds_paths:
             return held
         if view.field_count > _FIELDS_LOOKED_AT:
             return held
@@ -191,32 +208,44 @@ class MapType(NestedType):
             for path in paths:
                 yield from datatype.contests(MemberView(view, path, code), operation, arguments)
 
-    def set(self, view: WriteView, path: Any, value: Any) -> int:
-        """Write a plain value at a path, over its observed entries; returns its dot."""
+    def set(self, view: MapView, path: Any, value: Any) -> int:
+        """Write a plain value at a path, in place of what was observed there; returns its dot."""
         names, frozen = check_path(path), freeze(value)
-        self._remove_empty_dicts(view, [names])
-        return self._set(view, names, frozen)
+        if (len(names) > 1 or view.holds_paths) and not view.restores:
+            forms = Forms(view, self.members_by_code)
+            if (dot := forms.write_into_dict(names[:-1], {names[-1]: frozen})) is not None:
+                return dot
+        if len(names) > 1:
+            self._remove_empty_dicts(view, names)
+        return put_plain(view, names, frozen)
 
-    def _remove_empty_dicts(self, view: WriteView, paths: Iterable[Path]) -> None:
-        """Remove empty dicts above these paths, which would hide the new members."""
-        for prefix in dict.fromkeys(path[:size] for path in paths for size in range(1, len(path))):
-            field = member_field(prefix, RegisterType.code)
+    def _remove_empty_dicts(self, view: MapView, path: Path) -> None:
+        """Remove empty dicts above a path, which would be shown beside the new member."""
+        for size in range(1, len(path)):
+            field = member_field(path[:size], RegisterType.code)
             view.remove(view.supersede([e for e in view.slot(field) if e[1] == {}]), field)
 
-    def _set(self, view: WriteView, path: Path, frozen: Any) -> int:
-        field = member_field(path, RegisterType.code)
-        return view.put(frozen, view.supersede(view.slot(field)), field)
-
-    def update(self, view: WriteView, values: Any, path: Any = ()) -> int:
+    def update(self, view: MapView, values: Any, path: Any = ()) -> int:
         """Write a plain value under each name of a dict; returns the number of values.
 
         With ``path`` the names are written below it. Raises before any value is written.
         """
         paths = self.update_paths(values, path)
         frozen = [freeze(value) for value in values.values()]
-        self._remove_empty_dicts(view, paths)
+        if paths and (len(paths[0]) > 1 or view.holds_paths) and not view.restores:
+            named = {names[-1]: value for names, value in zip(paths, frozen, strict=True)}
+            if Forms(view, self.members_by_code).write_into_dict(paths[0][:-1], named) is not None:
+                return len(frozen)
+        self._remove_empty_dicts(view, paths[0] if paths else ())
         fields = [member_field(names, RegisterType.code) for names in paths]
-        view.put_each(dict(zip(fields, frozen, strict=True)))
+        at_once: dict[Field, Any] = dict(zip(fields, frozen, strict=True))
+        for names, field, value in compress(
+            zip(paths, fields, frozen, strict=True), map(has_parts, frozen)
+        ):
+            if view.slot(field):
+                put_plain(view, names, value)
+                at_once.pop(field, None)
+        view.put_each(at_once)
         return len(frozen)
 
     @staticmethod
@@ -230,13 +259,29 @@ class MapType(NestedType):
         return [check_path([*above, name]) for name in values]
 
     def apply_member(
-        self, view: WriteView, path: Any, type_name: Any, operation: str, *arguments: Any
+        self, view: MapView, path: Any, type_name: Any, operation: str, *arguments: Any
     ) -> Any:
         """Carry out an operation of a typed member; returns its result."""
         datatype, names = self._member(type_name), check_path(path)
+        if self._is_plain_write(view, names, datatype, operation) and len(arguments) == 1:
+            return self.set(view, names, *arguments)
         if operation != "delete":
-            self._remove_empty_dicts(view, [names])
+            self._remove_empty_dicts(view, names)
+            if not view.restores:
+                forms = Forms(view, self.members_by_code)
+                return forms.apply(datatype, names, operation, arguments)
         return datatype.apply(MemberView(view, names, datatype.code), operation, arguments)
+
+    @staticmethod
+    def _is_plain_write(view: WriteView, path: Path, datatype: DataType, operation: Any) -> bool:
+        """Return whether an operation of a member is the same as ``set`` of the map.
+
+        A write over observed entries of a register is not: it settles just these.
+        """
+        if datatype.code != RegisterType.code or operation != "set":
+            return False
+        held = view.slot(member_field(path, RegisterType.code))
+        return not any(entry[0] in (view.observed or ()) for entry in held)
 
     def _member(self, type_name: Any) -> DataType:
         datatype = self.members.get(type_name) if type(type_name) is str else None
@@ -247,13 +292,15 @@ class MapType(NestedType):
             )
         return datatype
 
-    def delete(self, view: WriteView, path: Any = ()) -> None:
+    def delete(self, view: MapView, path: Any = ()) -> None:
         """Remove the observed entries at a path and below it; without a path, in the whole map.
 
         Raises the errors of a typed member that may not be deleted.
         """
-        if _prefix(path):
-            members = self.members_below(view, _prefix(path))
+        if prefix := _prefix(path):
+            if not view.restores:
+                Forms(view, self.members_by_code).remove_from_dicts(prefix)
+            members = self.members_below(view, prefix)
         else:
             held = list(view.fields())
             view.remove_each([one for one in held if lone_name(one[0]) is not None])
@@ -310,15 +357,9 @@ class MapType(NestedType):
         self, view: WriteView, fields: Iterable[Field]
     ) -> list[tuple[DataType, MemberView]]:
         """Return the members to which some fields belong."""
-        found: dict[tuple[Path, int], list[Field]] = {}
-        for field in fields:
-            if (member := parse_field(field)) is not None:
-                inner = found.setdefault((member.path, member.datatype), [])
-                if member.field is not None:
-                    inner.append(member.field)
         return [
-            (self.members_by_code[code], MemberView(view, path, code, found[path, code]))
-            for path, code in sorted(found)
+            (self.members_by_code[code], MemberView(view, path, code, inner))
+            for (path, code), inner in group_fields(fields)
             if code in self.members_by_code
         ]
 

@@ -17,7 +17,7 @@ Each place has exactly one field. Fields that this program cannot read are ignor
 from __future__ import annotations
 
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.batch import array_header
@@ -88,10 +88,36 @@ def member_field(path: Path, datatype: int, field: Field | None = None) -> bytes
 
 def prefixes_below(path: Path) -> tuple[bytes, ...]:
     """Return the prefixes of all fields at or below a path, except the plain value's own field."""
+    return prefixes_inside(path) + prefixes_at(path)
+
+
+def prefixes_inside(path: Path) -> tuple[bytes, ...]:
+    """Return the prefixes of the fields of all members with a longer path that begins with this."""
     names = b"".join(map(pack, path))
-    longer = [array_header(size) + names for size in range(len(path) + 1, MAX_DEPTH + 1)]
-    typed = [tag + body for body in (pack(path), *longer) for tag in _TYPED]
-    return (*longer, *typed)
+    return tuple([head + names for head in _heads_of_longer(len(path))])
+
+
+@cache
+def _heads_of_longer(size: int) -> list[bytes]:
+    headers = map(array_header, range(size + 1, MAX_DEPTH + 1))
+    return [tag + header for header in headers for tag in (b"", *_TYPED)]
+
+
+def prefixes_at(path: Path, datatype: int | None = None) -> tuple[bytes, ...]:
+    """Return the prefixes of the fields of the typed members at a path, or of one of them."""
+    body = pack(path) if datatype is None else pack(path) + pack(datatype)
+    return _TYPED[0] + body, _TYPED[1] + body
+
+
+def group_fields(fields: Iterable[Field]) -> list[tuple[tuple[Path, int], list[Field]]]:
+    """Return the path and datatype of the members of some fields, sorted, with their own fields."""
+    found: dict[tuple[Path, int], list[Field]] = {}
+    for field in fields:
+        if (member := parse_field(field)) is not None:
+            inner = found.setdefault((member.path, member.datatype), [])
+            if member.field is not None:
+                inner.append(member.field)
+    return sorted(found.items())
 
 
 def lone_name(field: Field) -> str | None:

@@ -214,6 +214,11 @@ class StagedView:
         """The approximate number of fields of the key; staged fields may count twice."""
         return sum(map(len, self._stage.overlay.fields(self._table, self.key)))
 
+    @property
+    def holds_paths(self) -> bool:
+        """Whether a map may hold nested or typed members."""
+        return self._stage.overlay.holds_paths(self._table, self.key)
+
     def _holds_any(self) -> bool:
         """Return whether a key with fields holds any entry, staged changes included."""
         over, base = self._stage.overlay.fields(self._table, self.key)
@@ -253,10 +258,10 @@ class StagedView:
 
     def live(self, field: Field | None = None) -> tuple[Entry, ...]:
         """Return the entries of one place that readers see, staged changes included."""
-        live = self._reader().live(self._stage.overlay.slot(self._table, self.key, field))
+        live = self.reader().live(self._stage.overlay.slot(self._table, self.key, field))
         return most_trusted(live) if self.trust_ordered else live
 
-    def _reader(self) -> SpaceReader:
+    def reader(self) -> SpaceReader:
         """Return the reader of this key, with prolongations that are staged."""
         return SpaceReader(self.now_us, self._policy, self.spans())
 
@@ -273,7 +278,7 @@ class StagedView:
         since_us: int | None = None
         dots: list[int] = []
         if field is None:
-            held = self._reader().live(self._stage.overlay.slot(self._table, self.key, None))
+            held = self.reader().live(self._stage.overlay.slot(self._table, self.key, None))
             if self.trust_ordered:
                 held = tuple([entry for entry in held if entry[2].trust <= self.trust])
             if not any(_ends_before(stamp, until_us) for _, _, stamp in held):
@@ -320,7 +325,7 @@ class StagedView:
 
     def last(self) -> Entry | None:
         """Return the last entry of a log that readers see, staged changes included."""
-        return self._log().last(self._reader())
+        return self._log().last(self.reader())
 
     def retried(self, identities: set[bytes]) -> list[tuple[Field, tuple[Entry, ...]]]:
         """Return the fields of a log that may hold what retries of these operations wrote."""
@@ -399,6 +404,26 @@ class StagedView:
             metadata = {name: item for name, item in metadata.items() if name != SUBJECTS}
         if self._records_changes:
             metadata = self._with_changes(value, dots, field, metadata)
+        return self._stage.append(self._table, self.key, field, value, dots, (False, metadata))
+
+    def is_like(self, entries: tuple[Entry, ...]) -> bool:
+        """Return whether a new entry would have the expiry and the subjects of these live ones."""
+        own_us, held_us = self._options.expires_at_us, _last_expiry(entries)
+        if own_us and held_us and self._options.whole_key:
+            # The write prolongs them.
+            held_us = max(held_us, own_us)
+        named = self._metadata.get(SUBJECTS) or self._stage.transaction.metadata.get(SUBJECTS, ())
+        return own_us == held_us and persons_of(entries) == set(named)
+
+    def put_like(
+        self, entries: tuple[Entry, ...], value: Any, superseded: Iterable[int], field: Field
+    ) -> int:
+        """Stage an entry with the expiry and the subjects of these live ones; returns its dot."""
+        own: Metadata = {SUBJECTS: ()} if SUBJECTS in self._stage.transaction.metadata else {}
+        if (expires_at_us := _last_expiry(entries)) is not None:
+            own[EXPIRY] = expires_at_us
+        metadata = self._stage.interned(ascending(with_persons(own, persons_of(entries))))
+        dots = tuple(superseded)
         return self._stage.append(self._table, self.key, field, value, dots, (False, metadata))
 
     def _has_subjects(self, metadata: Metadata, persons: Collection[str]) -> bool:
@@ -521,6 +546,12 @@ def _with_copies(observed: frozenset[int], held: Sequence[Entry]) -> frozenset[i
         and writers.get(identity, stamp.replica) != stamp.replica
     ]
     return observed.union(copies) if copies else observed
+
+
+def _last_expiry(entries: Iterable[Entry]) -> int | None:
+    """Return when the last of some entries expires; ``None`` if one never does."""
+    times_us = [stamp.expires_at_us for _, _, stamp in entries]
+    return None if None in times_us else max(filter(None, times_us), default=None)
 
 
 def _ends_before(stamp: Stamp, time_us: int) -> bool:

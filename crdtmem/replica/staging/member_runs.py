@@ -8,8 +8,9 @@ the datatype.
 
 The deltas, and the results of each operation, are those of the single operations; a test compares
 them. Any other operation stays as it is. So do all operations on tables with conflicts, where the
-limit on siblings applies, events to which a rule applies, and operations in spaces whose policy
-does not allow this path: see ``fast_paths``.
+limit on siblings applies, writes to maps with nested or typed members, which they may have to
+replace, texts of several lines in maps, events to which a rule applies, and operations in spaces
+whose policy does not allow this path: see ``fast_paths``.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import SCALARS, freeze, pack
 from crdtmem.crdt.datatypes.base import OWN_DOT
 from crdtmem.crdt.datatypes.codes import COUNTER, LOG, MAP, MULTI_VALUE, REGISTER, SET
+from crdtmem.crdt.datatypes.member_forms import has_parts
 from crdtmem.crdt.entries import Field, Slot
 from crdtmem.crdt.policy import DEFAULT_POLICY, SYSTEM_SPACE, Policy
 from crdtmem.crdt.slices import sliced
@@ -99,14 +101,17 @@ def _is_storable(value: Any) -> bool:
     return kind in _SIMPLE
 
 
-def _are_storable(values: Collection[Any]) -> bool:
-    """Return whether no value needs a check or copy before it is stored."""
+def _are_storable(values: Collection[Any], *, whole: bool = False) -> bool:
+    """Return whether no value needs a check or copy before it is stored.
+
+    With ``whole``, none may have parts that merge.
+    """
     kinds = set(map(type, values))
     if kinds == _INTEGERS:
         return bool(min(values) >= _LOWEST and max(values) <= _HIGHEST)
     if kinds == _TEXT:
-        return "".join(values).isascii()
-    return all(map(_is_storable, values))
+        return (text := "".join(values)).isascii() and not (whole and has_parts(text))
+    return all(map(_is_storable, values)) and not (whole and any(map(has_parts, values)))
 
 
 def _is_plain(step: Operation) -> bool:
@@ -145,6 +150,7 @@ def _of_set(arguments: tuple[Any, ...]) -> _Write | None:
         and name.isascii()
         and 0 < len(name) <= _LONGEST_NAME
         and _is_storable(value)
+        and not has_parts(value)
     ):
         return pack((name,)), value
     return None
@@ -204,6 +210,7 @@ _Place = tuple[Any, ...]
 """Space and datatype of a table; for events also the stream and their kind."""
 
 _SlotOf = Callable[[Table, str, Field], "Slot | None"]
+_HoldsPaths = Callable[[Table, str], bool]
 
 
 def _place_of(step: Operation) -> _Place:
@@ -213,6 +220,13 @@ def _place_of(step: Operation) -> _Place:
     kind = step.arguments[1] if len(step.arguments) > 1 else ""
     # ``event_parts`` refuses a kind that is no text.
     return step.space, STREAM, step.key, kind if type(kind) is str else ""
+
+
+def _may_add_paths(step: Operation) -> bool:
+    """Return whether an operation of a map may write a nested or a typed member."""
+    if step.name == "update":
+        return len(step.arguments) > 1
+    return step.name != "set" or not step.arguments or type(step.arguments[0]) is not str
 
 
 def _fields_of_update(step: Operation) -> Iterator[_Write] | None:
@@ -230,7 +244,7 @@ def _fields_of_update(step: Operation) -> Iterator[_Write] | None:
         return None if "" in members else zip(dict.fromkeys(members), repeat(True), strict=False)
     if "" in members or len(max(members, key=len)) > _LONGEST_NAME:
         return None
-    if not _are_storable(members.values()):
+    if not _are_storable(members.values(), whole=True):
         return None
     return zip(map(pack, zip(members, strict=True)), members.values(), strict=True)
 
@@ -249,7 +263,9 @@ class GatheredSteps:
         contested: Callable[[Table], Collection[Any]] = attrgetter("contested"),
         policy_of: Callable[[SpaceName], Policy] = lambda _: DEFAULT_POLICY,
         slot_of: _SlotOf = Table.slot,
+        holds_paths: _HoldsPaths = Table.holds_paths,
     ) -> None:
+        self._holds_paths = holds_paths
         self._slot_of = slot_of
         self._steps = steps
         self._contested = contested
@@ -257,15 +273,23 @@ class GatheredSteps:
         self._policy_of = policy_of
         # Whether operations may be gathered, by their place.
         self._gathers: dict[_Place, bool] = {}
+        # Whether a map holds only plain values at its top, by space and key.
+        self._flat: dict[SpaceName, dict[str, bool]] = {}
 
     def allows(self, places: Collection[_Place]) -> bool:
         """Return whether the state allows to gather operations at all of these places."""
-        return all(map(self._may_gather, places))
+        return all(
+            self._may_gather(place[:2]) and self._are_flat(place[0], place[2:])
+            if place[1] == MAP
+            else self._may_gather(place)
+            for place in places
+        )
 
     @property
     def places(self) -> frozenset[_Place]:
-        """The places whose operations were gathered so far."""
-        return frozenset(self._gathers)
+        """The places whose operations were gathered so far; those of maps end in their keys."""
+        maps = [(space, MAP, *keys) for space, keys in self._flat.items()]
+        return frozenset([*self._gathers, *maps])
 
     def __len__(self) -> int:
         return len(self._steps)
@@ -284,6 +308,7 @@ class GatheredSteps:
                 and _is_plain(step)
                 and not (may_have_set_rule and step.datatype == STREAM)
                 and self._may_gather(_place_of(step))
+                and (step.datatype != MAP or self._is_flat(step.space, step.key))
             ):
                 write = _ONE.get((step.datatype, step.name))
                 written = None if write is None else write(step.arguments)
@@ -307,9 +332,24 @@ class GatheredSteps:
                 yield from _runs_of_extend(step, before)
             else:
                 before += type(step) is Operation
+                if type(step) is Operation and step.datatype == MAP and _may_add_paths(step):
+                    # The state does not show these paths yet.
+                    self._flat.setdefault(step.space, {})[step.key] = False
                 yield step
         if run is not None:
             yield run
+
+    def _is_flat(self, space: SpaceName, key: str) -> bool:
+        """Return whether a map holds no member that a write of one name would have to replace."""
+        flat = self._flat.get(space) or self._flat.setdefault(space, {})
+        known = flat.get(key)
+        if known is None:
+            known = flat[key] = self._are_flat(space, (key,))
+        return known
+
+    def _are_flat(self, space: SpaceName, keys: Collection[str]) -> bool:
+        table = None if self._state is None else self._state.tables.get((space, MAP))
+        return table is None or not any(map(self._holds_paths, repeat(table), keys))
 
     def _may_gather(self, place: _Place) -> bool:
         """Return whether the state allows to gather operations at a place."""
@@ -404,11 +444,12 @@ def gathered(
     *,
     policy_of: Callable[[SpaceName], Policy],
     slot_of: _SlotOf = Table.slot,
+    holds_paths: _HoldsPaths = Table.holds_paths,
 ) -> Transaction:
     """Return a transaction that writes the same, with plain writes in runs.
 
-    ``contested`` returns the places of a table that may have siblings, and ``slot_of`` the slot of
-    a field.
+    ``contested`` returns the places of a table that may have siblings, ``slot_of`` the slot of a
+    field, and ``holds_paths`` whether a map may have nested or typed members.
     """
     other = Transaction(
         author=transaction.author,
@@ -416,7 +457,7 @@ def gathered(
         operation_id=transaction.operation_id,
         metadata=transaction.metadata,
     )
-    steps = GatheredSteps(transaction.steps, state, contested, policy_of, slot_of)
+    steps = GatheredSteps(transaction.steps, state, contested, policy_of, slot_of, holds_paths)
     places, runs = transaction.gathered or ((), None)
     if runs is not None and steps.allows(places):
         other.steps = runs

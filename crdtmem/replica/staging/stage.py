@@ -102,6 +102,7 @@ class TransactionStage:
                 overlay.contested,
                 policy_of=policy_of,
                 slot_of=overlay.slot,
+                holds_paths=overlay.holds_paths,
             )
         self.order, self.physical_us = clock
         self.shared = transaction.shared_metadata()

@@ -104,15 +104,16 @@ def test_delete_spares_member_whose_name_begins_alike() -> None:
 
 
 def test_reading_shows_and_lists_all_values_of_one_name() -> None:
-    fleet = Fleet(2)
+    fleet = Fleet(4)
     fleet.act(0, "map", "apply", "n", "counter", "increment", 5)
     assert also(fleet) == ()
     fleet.act(1, "map", "set", "n", "plain")
-    fleet.act(1, "map", "apply", "n", "set", "add", "x")
+    fleet.act(2, "map", "apply", "n", "set", "add", "x")
+    fleet.act(3, "map", "set", ["n", "below"], 1)
     fleet.settle()
-    assert value(fleet) == {"n": "plain", "n (counter)": 5, "n (set)": ["x"]}
-    assert also(fleet) == ("n (counter)", "n (set)")
-    fleet.act(0, "map", "set", ["n", "below"], 1)
+    others = {"n (register)": "plain", "n (counter)": 5, "n (set)": ["x"]}
+    assert value(fleet) == {"n": {"below": 1}, **others}
+    assert also(fleet) == tuple(others)
     fleet.act(0, "map", "set", "n (register)", "taken")
     assert value(fleet)["n"] == {"below": 1}
     assert value(fleet)["n (register)"] == "taken"
