@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
 from crdtmem.common.html_tables import Row, Tabular
+from crdtmem.replica.read_results import Conflict
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,3 +26,10 @@ class DocumentConflict(Tabular):
 
     def _rows(self) -> Iterator[Row]:
         yield {"path": self.path, "value": repr(self.value), "displaced": self.displaced}
+
+
+def of_document(conflict: Conflict) -> DocumentConflict:
+    """Return a document's item of ``Space.conflicts`` as ``Document.conflicts`` has it."""
+    values = [sibling["value"] for sibling in conflict.siblings]
+    displaced = [value for value in values if repr(value) != repr(conflict.value)]
+    return DocumentConflict(tuple(json.loads(conflict.field)), conflict.value, displaced)

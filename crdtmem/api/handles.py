@@ -17,7 +17,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from crdtmem.api.backend import InternalBackend
-from crdtmem.api.document_conflict import DocumentConflict
+from crdtmem.api.document_conflict import DocumentConflict, of_document
 from crdtmem.api.key_watch import KeyWatch
 from crdtmem.api.places import listed, page_size
 from crdtmem.api.shards.tenants import backend_of
@@ -35,7 +35,7 @@ from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.table_index import RIGHTS_LABEL
 from crdtmem.crdt.version_vector import AnyContext, AnyObserved, Context, Observed
 from crdtmem.errors import HistoryGap, InsufficientRights, InvalidValue
-from crdtmem.replica.read_results import Reading
+from crdtmem.replica.read_results import Conflict, Reading
 from crdtmem.replica.transaction import Committed, Operation, Options
 
 if TYPE_CHECKING:
@@ -595,15 +595,14 @@ class Map(Expiring[R]):
     ) -> R:
         """Write a plain value to the member at ``path``.
 
-        A dict is one value, and is replaced as a whole. To change its parts one by one, write each
-        with a path of its own: a member that is written below a dict does not change that dict, but
-        is shown in its place.
+        The value replaces whatever the map holds at ``path`` and below it. A path that leads into a
+        dict changes that dict, which keeps its other fields.
 
         ``observed`` and ``expect`` apply to this member only. With ``ttl_ms`` the member expires
         after so many milliseconds, and the other expiring members are prolonged to live as long.
 
-        If ``"hotel"`` is written both as a dict and by paths, the map shows the dict under the name
-        ``hotel (register)``.
+        If one region writes ``"hotel"`` as a dict while another writes members below it, the map
+        shows the dict as ``hotel (register)``, until ``"hotel"`` is written again.
         """
         return self._do(
             "set", (path, value), observed=observed, expect=expect, ttl_ms=ttl_ms, whole_key=True
@@ -622,6 +621,7 @@ class Map(Expiring[R]):
 
         ``datatype`` and ``operation`` are names, as in ``apply("seen", "set", "add", "harbour")``.
         Raises ``UnknownName`` for a datatype that a map cannot hold, or an operation that it lacks.
+        Raises ``InvalidValue`` if a value of another datatype is at ``path``: ``remove`` it first.
         """
         return self._do("apply", (path, datatype, operation, *arguments))
 
@@ -781,13 +781,16 @@ class Document(Handle[R]):
     async def load(self, *, at_least: AnyContext | None = None) -> pycrdt.Doc[Any]:
         """Return a private copy of the document; changes of the copy are not written.
 
-        ``at_least`` is a context to wait for first, as in ``read``.
+        Its texts count characters, as in ``edit``. ``at_least`` is a context to wait for first, as
+        in ``read``.
         """
         # Imported here, so that programs without documents do not load pycrdt.
         from crdtmem.api.open_document import open_document
+        from crdtmem.api.texts.counting import count_characters
 
         place = self._space, self.key
-        return (await open_document(self._backend, place, at_least=at_least)).document
+        opened = await open_document(self._backend, place, at_least=at_least)
+        return count_characters(opened.document)
 
     @asynccontextmanager
     async def edit(self) -> AsyncIterator[pycrdt.Doc[Any]]:
@@ -798,13 +801,22 @@ class Document(Handle[R]):
         times are kept, side by side. Do not use the document after the block: ``load`` returns a
         copy to keep.
 
-        The block gets pycrdt's own objects, which differ from Python's in two ways:
+        The block gets pycrdt's own objects. Positions and lengths of its texts count characters, as
+        in ``str(text)``, which shows an embedded object as U+FFFC. Only events of ``observe`` and
+        sticky indexes count bytes of UTF-8; a text that is not ASCII refuses a sticky index.
 
-        - Positions in a ``pycrdt.Text`` count bytes of UTF-8, so one from ``str.index`` garbles a
-          text with an umlaut. ``replace_text`` and ``splice_text`` count characters.
-        - A ``pycrdt.Map`` shows one value per name. If two agents each put a new list under one
-          name, the other list is in ``conflicts``. Roots of one name and type merge.
+        A ``pycrdt.Map`` shows one value per name. If two agents each put a new list under one name,
+        the other list is in ``conflicts``. Roots of one name and type merge.
         """
+        from crdtmem.api.texts.counting import counting_characters
+
+        async with self._edit() as document:
+            with counting_characters(document):
+                yield document
+
+    @asynccontextmanager
+    async def _edit(self, *, may_replace: bool = True) -> AsyncIterator[pycrdt.Doc[Any]]:
+        """Edit the document with pycrdt's own positions."""
         from crdtmem.api.open_document import (
             has_replaced_value,
             open_document,
@@ -820,10 +832,10 @@ class Document(Handle[R]):
         changes = opened.take_changes()
         if changes is not None:
             whole: bytes | None = None
-            if has_replaced_value(before, texts_in(opened.document)):
+            if may_replace and has_replaced_value(before, texts_in(opened.document)):
                 reading = await self._backend.read_updates(self._space, self.key)
                 held = filter(opened.holds, reading.entries)
-                whole = whole_value_update(held, before, opened.document)
+                whole = whole_value_update(held, before, opened.document, changes)
             written: Any = self._do(
                 "update", (opened.superseding(changes, whole or changes),), read=opened.context
             )
@@ -843,7 +855,7 @@ class Document(Handle[R]):
         """
         from crdtmem.api.texts.characters import splice, text_at
 
-        async with self.edit() as document:
+        async with self._edit(may_replace=False) as document:
             found = text_at(document, path)
             end = len(str(found))
             splice(found, end, end, text)
@@ -855,7 +867,7 @@ class Document(Handle[R]):
         """
         from crdtmem.api.texts.characters import span_of, splice, text_at
 
-        async with self.edit() as document:
+        async with self._edit() as document:
             found = text_at(document, path)
             splice(found, *span_of(found, old), new)
 
@@ -870,7 +882,7 @@ class Document(Handle[R]):
         """
         from crdtmem.api.texts.characters import splice, text_at
 
-        async with self.edit() as document:
+        async with self._edit() as document:
             splice(text_at(document, path), start, end, text)
 
     async def conflicts(self, *, at_least: AnyContext | None = None) -> list[DocumentConflict]:
@@ -881,7 +893,7 @@ class Document(Handle[R]):
 
         All regions show the same value, which need not be the latest. The document's reading is
         ``contested``, and its ``also`` lists up to 100 paths. ``Space.conflicts`` and the console
-        omit documents, because they would have to merge each one.
+        list the same conflicts, with their authors.
 
         Yjs resolves four cases without reporting a conflict. An edit inside a container is dropped
         if that container is concurrently deleted, replaced or settled. A root that is used with two
@@ -894,14 +906,16 @@ class Document(Handle[R]):
         reading = await self._backend.read_updates(self._space, self.key, at_least=at_least)
         return Results(conflicts_in(reading.entries))
 
-    async def settle(self, conflict: DocumentConflict) -> bool:
+    async def settle(self, conflict: DocumentConflict | Conflict) -> bool:
         """Drop the displaced values of one of ``conflicts``; return whether any was dropped.
 
         The value that readers see stays. So does a displaced value that has arrived or changed
-        since ``conflict`` was read.
+        since ``conflict`` was read. It may also be this document's item of ``Space.conflicts``.
         """
         from crdtmem.api.open_document import settling_update
 
+        if isinstance(conflict, Conflict) and conflict.datatype == "document":
+            conflict = of_document(conflict) if conflict.key == self.key else conflict
         if not isinstance(conflict, DocumentConflict):
             raise InvalidValue(
                 f"expected a DocumentConflict, got {type(conflict).__name__}",

@@ -8,7 +8,7 @@ many by one, and a delete removes them.
 An edit that changed letters of a value within a plain text is written as the replacement of that
 value, as in files (``api.texts.words``). Yjs merges letters: two agents that change 09:30 to 09:45
 and to 10:30 would get 10:45, which nobody wrote. So both stand side by side, and an equal edit
-counts once. All else is written as it was made: typed words, formatted texts, maps and arrays.
+counts once. All else is written as it was made: insertions, formatted texts, maps and arrays.
 
 A kept document must equal the stored one, because two different edits with the same client id and
 number would corrupt it. So after a change that was not written, and after a delete, a new document
@@ -18,12 +18,14 @@ with a new client id is built.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import Any, Final
 
 import pycrdt
 
 from crdtmem.api.backend import Backend
 from crdtmem.api.document_conflict import DocumentConflict
+from crdtmem.api.texts.made_edits import edits_made, edits_of_values, replacing
 from crdtmem.api.texts.updates import text_update
 from crdtmem.api.texts.words import Edit, edits
 from crdtmem.crdt.batch import SpaceName
@@ -246,7 +248,7 @@ def texts_in(document: pycrdt.Doc[Any]) -> dict[str, str]:
 
 
 def has_replaced_value(before: Mapping[str, str], after: Mapping[str, str]) -> bool:
-    """Return whether an edit in any of the texts replaced a value, such as a word or a number.
+    """Return whether an edit in any of the texts may have replaced a value, such as a number.
 
     Pure insertions and deletions do not count, nor does typing or deleting at the end of a word.
     """
@@ -294,25 +296,29 @@ def _largest_equal_size(most: int, is_equal: Callable[[int], bool]) -> int:
 
 
 def whole_value_update(
-    entries: Iterable[Entry], before: Mapping[str, str], edited: pycrdt.Doc[Any]
+    entries: Iterable[Entry], before: Mapping[str, str], edited: pycrdt.Doc[Any], changes: bytes
 ) -> bytes | None:
     """Return an update with the same result as the user's edits, but which replaces whole values.
 
     A value is a word, number or date: see ``api.texts.words``. ``entries`` are the updates with
     which the document was opened, and ``before`` its texts at that time. Returns ``None`` if
-    anything other than plain text was changed.
+    ``changes`` only insert, or change anything other than plain text.
     """
     held = updates_of(entries)
     if texts_in(materialise(held)) != before:
         return None
+    after = texts_in(edited)
+    steps = edits_made(held, changes, after)
+    if not any(replacing(before.get(name, ""), found) for name, found in steps.items()):
+        return None
     made: list[bytes] = []
-    for name, text in texts_in(edited).items():
+    for name, text in after.items():
         if any(
             form or type(part) is not str
             for part, form in edited.get(name, type=pycrdt.Text).diff()
         ):
             return None
-        update = text_update([*held, *made], text, name)
+        update = text_update([*held, *made], text, name, partial(edits_of_values, steps[name]))
         made += [update] if update is not None else []
     if not made or plain_value(materialise([*held, *made])) != plain_value(edited):
         return None

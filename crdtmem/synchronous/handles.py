@@ -410,15 +410,14 @@ class SyncMap(SyncExpiring[R]):
     ) -> R:
         """Write a plain value to the member at ``path``.
 
-        A dict is one value, and is replaced as a whole. To change its parts one by one, write each
-        with a path of its own: a member that is written below a dict does not change that dict, but
-        is shown in its place.
+        The value replaces whatever the map holds at ``path`` and below it. A path that leads into a
+        dict changes that dict, which keeps its other fields.
 
         ``observed`` and ``expect`` apply to this member only. With ``ttl_ms`` the member expires
         after so many milliseconds, and the other expiring members are prolonged to live as long.
 
-        If ``"hotel"`` is written both as a dict and by paths, the map shows the dict under the name
-        ``hotel (register)``.
+        If one region writes ``"hotel"`` as a dict while another writes members below it, the map
+        shows the dict as ``hotel (register)``, until ``"hotel"`` is written again.
         """
 
     def update(self, members: dict[str, Any], *, ttl_ms: int | None = None) -> R:
@@ -432,6 +431,7 @@ class SyncMap(SyncExpiring[R]):
 
         ``datatype`` and ``operation`` are names, as in ``apply("seen", "set", "add", "harbour")``.
         Raises ``UnknownName`` for a datatype that a map cannot hold, or an operation that it lacks.
+        Raises ``InvalidValue`` if a value of another datatype is at ``path``: ``remove`` it first.
         """
 
 
@@ -522,7 +522,8 @@ class SyncDocument(SyncHandle[R]):
     def load(self, *, at_least: AnyContext | None = None) -> pycrdt.Doc[Any]:
         """Return a private copy of the document; changes of the copy are not written.
 
-        ``at_least`` is a context to wait for first, as in ``read``.
+        Its texts count characters, as in ``edit``. ``at_least`` is a context to wait for first, as
+        in ``read``.
         """
 
     def edit(self) -> SyncBlock[pycrdt.Doc[Any]]:
@@ -533,12 +534,12 @@ class SyncDocument(SyncHandle[R]):
         times are kept, side by side. Do not use the document after the block: ``load`` returns a
         copy to keep.
 
-        The block gets pycrdt's own objects, which differ from Python's in two ways:
+        The block gets pycrdt's own objects. Positions and lengths of its texts count characters, as
+        in ``str(text)``, which shows an embedded object as U+FFFC. Only events of ``observe`` and
+        sticky indexes count bytes of UTF-8; a text that is not ASCII refuses a sticky index.
 
-        - Positions in a ``pycrdt.Text`` count bytes of UTF-8, so one from ``str.index`` garbles a
-          text with an umlaut. ``replace_text`` and ``splice_text`` count characters.
-        - A ``pycrdt.Map`` shows one value per name. If two agents each put a new list under one
-          name, the other list is in ``conflicts``. Roots of one name and type merge.
+        A ``pycrdt.Map`` shows one value per name. If two agents each put a new list under one name,
+        the other list is in ``conflicts``. Roots of one name and type merge.
         """
 
     def append_text(self, path: str | Sequence[str | int], text: str) -> None:
@@ -572,7 +573,7 @@ class SyncDocument(SyncHandle[R]):
 
         All regions show the same value, which need not be the latest. The document's reading is
         ``contested``, and its ``also`` lists up to 100 paths. ``Space.conflicts`` and the console
-        omit documents, because they would have to merge each one.
+        list the same conflicts, with their authors.
 
         Yjs resolves four cases without reporting a conflict. An edit inside a container is dropped
         if that container is concurrently deleted, replaced or settled. A root that is used with two
@@ -581,11 +582,11 @@ class SyncDocument(SyncHandle[R]):
         merged copy drops the displaced values, so send the updates from ``Doc.observe`` instead.
         """
 
-    def settle(self, conflict: DocumentConflict) -> bool:
+    def settle(self, conflict: DocumentConflict | Conflict) -> bool:
         """Drop the displaced values of one of ``conflicts``; return whether any was dropped.
 
         The value that readers see stays. So does a displaced value that has arrived or changed
-        since ``conflict`` was read.
+        since ``conflict`` was read. It may also be this document's item of ``Space.conflicts``.
         """
 
     def update(self, update: bytes) -> R:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import accumulate
 from typing import Any, Final
 
@@ -40,14 +40,19 @@ def text_in(document: pycrdt.Doc[Any], root: str = ROOT) -> str:
     return str(document.get(root, type=pycrdt.Text))
 
 
-def text_update(updates: Iterable[bytes], new: str, root: str = ROOT) -> bytes | None:
+def text_update(
+    updates: Iterable[bytes],
+    new: str,
+    root: str = ROOT,
+    compare: Callable[[str, str], list[Edit]] = edits,
+) -> bytes | None:
     """Return the update that makes the text ``new``; ``None`` if it is that already."""
     held = list(updates)
     document = materialise(held, PLACEHOLDER if held else _creator_id(new))
     # Opened before the transaction, in which pycrdt 0.12 would wait for the root for ever.
     text = document.get(root, type=pycrdt.Text)
     old = str(text)
-    changes = _widen_edits(old, edits(old, new))
+    changes = _widen_edits(old, compare(old, new))
     if not changes:
         return None
     taken = clients_of(document)

@@ -44,7 +44,7 @@ def test_replacement_keeps_formats_and_embedded_objects_beside_it() -> None:
         async with handle.edit() as document:
             text = document.get("text", type=pycrdt.Text)
             text.insert_embed(len(text), image)
-            text.format(1, 8, {"bold": True})
+            text.format(1, 7, {"bold": True})
         await handle.replace_text("text", "09:30", "10:45")
         parts = (await handle.load()).get("text", type=pycrdt.Text).diff()
         assert parts == [(image, None), ("Jürgen", {"bold": True}), (" 10:45", None), (image, None)]
