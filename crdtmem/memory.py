@@ -747,9 +747,9 @@ class Memory(MemoryBase):
     ) -> list[Conflict]:
         space = space_name(space)
         self.runtime.check_alive()
-        rows = self.engine.replica.conflicts(
-            self.local_reads.stored_name(space), self.runtime.wall_us()
-        )
+        replica, name = self.engine.replica, self.local_reads.stored_name(space)
+        await self.turns.run(replica.document_conflicts.catch_up(name))
+        rows = replica.conflicts(name, self.runtime.wall_us())
         found: list[Conflict] = []
         for row in rows:
             found.append(Conflict(*row))

@@ -127,4 +127,6 @@ def _way_out(shown: list[Conflict], topics: Container[tuple[Any, str]]) -> str:
         return f"to settle one: crdtmem team settle {first.space[-1]} TEXT --topic {first.key}"
     if first.datatype == _FACT:
         return f"to settle one: crdtmem facts resolve {space} {first.key} --claim DOT"
+    if first.datatype == "document":
+        return "to settle one: edit that name, or open /conflicts of a node in a browser"
     return "to settle one: write its value again, or open /conflicts of a node in a browser"

@@ -174,7 +174,7 @@ def _show(reading: Reading, datatype: str) -> None:
     for other in reading.also:
         click.echo(f"also held under this key: a {other}", err=True)
     if reading.contested and datatype == "document":
-        click.echo("contested: Document.conflicts() in Python shows the displaced values", err=True)
+        click.echo("contested: crdtmem conflicts shows the displaced values", err=True)
     elif reading.contested:
         click.echo(
             f"contested: {len(reading.entries)} concurrent values, shown by {reading.resolver}",

@@ -7,6 +7,7 @@ changed without changing the state.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Container, Generator, Iterator, Mapping
 from dataclasses import dataclass
 from reprlib import Repr
@@ -370,7 +371,9 @@ class Conflict(Tabular):
 
     @property
     def path(self) -> tuple[str, ...]:
-        """The path of the map member that holds the values, as ``map.set`` takes it."""
+        """The path of the values in a map, as ``map.set`` takes it, or in a document."""
+        if self.datatype == "document":
+            return tuple(map(str, json.loads(self.field)))
         member = parse_field(self.field) if self.datatype == "map" else None
         return () if member is None else tuple(member.path)
 

@@ -36,6 +36,7 @@ from crdtmem.crdt.verdicts import VERDICTS, may_conflict
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.replica.census import Census, entries_of, keys_of
 from crdtmem.replica.derived_state import Policies
+from crdtmem.replica.document_conflicts import DocumentConflicts
 from crdtmem.replica.facts.index import FactIndex, FactPage, FactQuery
 from crdtmem.replica.facts.listings import conflict_by_verdicts, contested_facts, fact_ids
 from crdtmem.replica.held_names import HeldNames
@@ -85,6 +86,7 @@ class ReadSide:
         self.key_orders = KeyOrders()
         self.state.packing.on_pack.append(self.key_orders.drop)
         self.log_orders = LogOrders()
+        self.document_conflicts = DocumentConflicts(self.views)
         self._contested: dict[tuple[SpaceName, int], ContestedKeys] = {}
         self.state.packing.on_pack.append(partial(_drop_order, self._contested))
 
@@ -483,6 +485,7 @@ class ReadSide:
         self.views.forget()
         self.key_orders.forget()
         self.log_orders.forget()
+        self.document_conflicts.forget()
         self._contested.clear()
 
     def find_facts(
@@ -524,6 +527,10 @@ class ReadSide:
         for table in tables:
             if table.contested and table.space != SYSTEM_SPACE:
                 held.setdefault((main_space_of(table.space), table.datatype), []).append(table)
+        finish(self.document_conflicts.catch_up(space))
+        for name in self.document_conflicts.held if space is None else [space]:
+            if name == space or name not in HIDDEN_SPACES:
+                held[name, DOCUMENT] = []
         return held
 
     def _contested_places(
@@ -572,6 +579,11 @@ class ReadSide:
             kind, reader = DATATYPES_BY_CODE[code], SpaceReader(now_us, self.policy(name))
             resolver = resolver_text(reader.policy.resolver, reader.policy.resolver_version)
             start = "" if begun is None else begun[2]
+            if code == DOCUMENT:
+                past = begun[3] if begun is not None and type(begun[3]) is str else ""
+                for key, row in self.document_conflicts.rows(name, (start, past)):
+                    yield name, kind.name, key, row.field, "", row.value, row.siblings
+                continue
             for key, place in self._contested_places(name, code, tables, start):
                 found = [*kind.conflicts(place, reader.of_key(place))]
                 if code == FactType.code and place is not None and may_conflict(place):

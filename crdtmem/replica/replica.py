@@ -26,7 +26,7 @@ from operator import attrgetter, itemgetter
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.batch import Batch
-from crdtmem.crdt.datatypes.codes import FACT, REGISTER
+from crdtmem.crdt.datatypes.codes import DOCUMENT, FACT, REGISTER
 from crdtmem.crdt.entries import SUBJECTS, pack_dot, unpack_dot
 from crdtmem.crdt.hybrid_clock import HybridClock
 from crdtmem.crdt.limits import Limits
@@ -741,6 +741,8 @@ class Replica(ReadSide):
                 self._policies.note_space(space)
             self.key_orders.note(segment)
             self.log_orders.note(segment)
+            if segment.datatype == DOCUMENT:
+                self.document_conflicts.note(segment)
             has_facts |= segment.datatype == FACT
             if not recovering:
                 if SUBJECTS in segment.stamp.metadata:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pycrdt
+
 from crdtmem import connect_sync
 from crdtmem.crdt.version_vector import Observed
 from tests.cli.conftest import Run
@@ -26,6 +28,16 @@ def test_competing_values_are_listed_with_their_authors(ask: Run, node: NodeProc
     assert "there is more: --limit 2" in ask("conflicts", "disputed", "--limit", "1").err
     ask("set", "disputed", "city", '"Paris"')
     assert [c["key"] for c in ask("conflicts", "disputed", "--json").json["conflicts"]] == ["trip"]
+
+
+def test_displaced_values_of_a_document_are_listed(ask: Run, node: NodeProcess) -> None:
+    with connect_sync(node.url) as memory:
+        for allergy in ("nuts", "latex"):
+            document = pycrdt.Doc({"card": pycrdt.Map({"allergy": allergy})})
+            memory.space("cards").document("record").update(document.get_update())
+    shown = ask("conflicts", "cards")
+    assert all(text in shown.out for text in ("record/card/allergy", "nuts", "latex"))
+    assert "edit that name" in shown.err
 
 
 def test_competing_claims_name_the_command_that_settles_them(ask: Run, node: NodeProcess) -> None:

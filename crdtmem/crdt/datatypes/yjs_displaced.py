@@ -52,6 +52,7 @@ class DisplacedValue(NamedTuple):
     value: Any
     shown: Any
     item: Item
+    rivals: frozenset[ItemId]
 
     @property
     def is_conflict(self) -> bool:
@@ -129,8 +130,8 @@ def take_aliased(
             yield from take_aliased(inner, aliases, (*path, index))
     elif type(value) is dict:
         for alias in [name for name in value if name in aliases]:
-            item, _, name, _ = aliases[alias]
-            yield DisplacedValue((*path, name), value.pop(alias), value.get(name), item)
+            item, _, name, rivals = aliases[alias]
+            yield DisplacedValue((*path, name), value.pop(alias), value.get(name), item, rivals)
         for name, inner in value.items():
             yield from take_aliased(inner, aliases, (*path, name))
 

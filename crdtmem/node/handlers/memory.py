@@ -843,6 +843,7 @@ class _MemoryVerbs:
         """Stream all conflicts, and return their number; other requests are served in between."""
         replica, grant = self._memory.engine.replica, request.grant
         name = None if space is None else replica.names.space(space)
+        await self._memory.turns.run(replica.document_conflicts.catch_up(name))
         rows = replica.conflicts(name, now_us(), among=shown_spaces(self._memory, grant))
         found = (encode_conflict(Conflict(*row)) for row in rows)
         count = 0
@@ -861,6 +862,7 @@ class _MemoryVerbs:
     ) -> ConflictPosition | None:
         replica, grant = self._memory.engine.replica, request.grant
         name = None if space is None else replica.names.space(space)
+        await self._memory.turns.run(replica.document_conflicts.catch_up(name))
         rows = replica.conflicts(name, now_us(), after, shown_spaces(self._memory, grant))
         found = map(encode_conflict, open_conflicts(Conflict(*row) for row in rows))
         # A part ends at the limit or at its size in bytes; a further conflict means another page.

@@ -279,6 +279,7 @@ async def memory_status(
 def _count_conflicts(replica: Replica, grant: Grant | None) -> Generator[None, None, int]:
     """Update the census and count the open conflicts, in slices."""
     yield from replica.census.catch_up()
+    yield from replica.document_conflicts.catch_up()
     count, forks = 0, set[tuple[str, str]]()
     for row in replica.conflicts(None, now_us(), among=partial(may_see, grant)):
         count += len(list(one_per_fork(open_conflicts([Conflict(*row)]), forks)))

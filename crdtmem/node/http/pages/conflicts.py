@@ -53,7 +53,7 @@ STILL_OPEN: Final = "still open"
 """The result in the audit log of a settlement whose trust was too low."""
 
 _PATH: Final = "/conflicts/{space}/{key}"
-_Settled = Literal["register", "multi_value", "map"]
+_Settled = Literal["register", "multi_value", "map", "document"]
 
 
 class AllConflictsQuery(OfSpaceQuery):
@@ -277,6 +277,15 @@ async def _file_under_key(visit: Visit, options: WriteOptions) -> tuple[Files, s
     return None if held is None else (files, held.record.path)
 
 
+async def _under_key(visit: Visit) -> list[Conflict]:
+    """Return the first conflicts within the map or the document of the request."""
+    space, key, datatype = visit.space, visit.key, visit.query().datatype
+    # The position without a field comes before all conflicts of the key.
+    begun = (space, DATATYPES[datatype].code, key, None)
+    found, _ = await visit.items("conflicts", space, begun, _MOST_FORMS)
+    return [one for one in found if (one.datatype, one.key) == (datatype, key)]
+
+
 async def _conflicts(visit: Visit) -> web.StreamResponse:
     """Return the page with the conflicts under a key."""
     space, key, datatype = visit.space, visit.key, visit.query().datatype
@@ -284,11 +293,12 @@ async def _conflicts(visit: Visit) -> web.StreamResponse:
         versions = await file[0].reader.versions(key)
         choices = [_file_choice(versions)] if versions else []
     elif datatype == "map":
-        # The position without a field comes before all members of the map.
-        begun = (space, DATATYPES[datatype].code, key, None)
-        found, _ = await visit.items("conflicts", space, begun, _MOST_FORMS)
-        found = [one for one in found if (one.datatype, one.key) == (datatype, key)]
-        choices = [_choice(one.siblings, one.value, one.field) for one in found]
+        choices = [_choice(one.siblings, one.value, one.field) for one in await _under_key(visit)]
+    elif datatype == "document":
+        choices = [
+            _choice(one.siblings, one.value)._replace(member=one.path)
+            for one in await _under_key(visit)
+        ]
     else:
         reading = await visit.memory.read(space, datatype, key)
         siblings = [sibling.as_value() for sibling in reading.siblings]
@@ -307,6 +317,8 @@ async def _settle(visit: Visit) -> web.StreamResponse:
         file = await _file_under_key(visit, replace(options, operation_id=None))
         if file:
             await _settle_file(visit, sent, *file)
+        elif visit.query().datatype == "document":
+            await _settle_document(visit, sent, replace(options, operation_id=None))
         elif not await _settle_value(visit, sent, options):
             outcome.result = STILL_OPEN
             return redirect(visit.path_with(unsettled="true"))
@@ -353,6 +365,14 @@ async def _shown_entries(
         past = await read(as_of=await memory.moment(dot=str(unpack_dot(dot))))
         entries.update({entry[0]: entry for entry in past.entries})
     return [entry for dot, entry in entries.items() if dot in dots]
+
+
+async def _settle_document(visit: Visit, sent: SettleValue, options: WriteOptions) -> None:
+    """Drop the displaced values of the form, unless their name has got other values meanwhile."""
+    for one in await _under_key(visit):
+        observed = _choice(one.siblings, one.value).observed
+        if [*one.path] == _parsed_json(sent.member) and observed == Observed.parse(sent.observed):
+            await visit.opened(options).document(visit.key).settle(one)
 
 
 async def _settle_file(visit: Visit, sent: SettleValue, files: Files, path: str) -> None:
