@@ -639,3 +639,21 @@ def test_exported_stream_is_imported_with_its_latest_event_and_rules(tmp_path: P
         assert (await import_events(there, read_events(lines), ("imported",))).operations == 0
 
     with_memories(2, scenario)
+
+
+def test_import_keeps_every_form_of_a_member(tmp_path: Path) -> None:
+    async def scenario(memory: Memory, other: Memory, third: Memory) -> None:
+        await memory.space(*NOTES).map("trip").set("hotel", {"name": "Ritz"})
+        await memory.space(*NOTES).map("trip").set("visits", "many")
+        await other.space(*NOTES).map("trip").set(["hotel", "stars"], 5)
+        await other.space(*NOTES).map("trip").apply("visits", "counter", "increment", 2)
+        await imported(other, await exported(memory, tmp_path / "one.jsonl"))
+        await imported(third, await exported(other, tmp_path / "both.jsonl"))
+        assert await third.space(*NOTES).map("trip").get() == {
+            "hotel": {"stars": 5},
+            "hotel (register)": {"name": "Ritz"},
+            "visits": "many",
+            "visits (counter)": 2,
+        }
+
+    with_memories(3, scenario)
