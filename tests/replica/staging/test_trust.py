@@ -46,7 +46,7 @@ TABLE: dict[str, tuple[list[Any], list[Any]]] = {
     "map": (
         [("set", "a", 1), ("apply", "s", "set", "add", "x")],
         [("set", "a", 2), ("set", ["a", "b"], 2), ("set", "s", 2), ("update", {"s": 2}),
-         ("update", {"b": 2}, ["a"]), ("apply", "s", "flag", "enable"), ("delete", "a")],
+         ("update", {"b": 2}, ["a"]), ("apply", "s", "register", "set", 2), ("delete", "a")],
     ),
     "stream": (
         [("publish", 1), ("set", "a", 1), ("commit", "g", START)],
