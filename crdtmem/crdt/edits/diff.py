@@ -36,12 +36,29 @@ def equal_blocks(old: Sequence[Any], new: Sequence[Any]) -> list[Block]:
     """Return the equal stretches in order; the first and last touch the ends, even if empty."""
     blocks = _blocks(old, new, _MOST_SPLITS)
     for at in range(len(blocks) - 1):
-        # Each change slides down as far as it can, or two writers could mean different twins by it.
         (a, b, size), (c, d, following) = blocks[at : at + 2]
-        while following and (a + size == c or b + size == d) and old[a + size] == new[b + size]:
-            size, c, d, following = size + 1, c + 1, d + 1, following - 1
-        blocks[at : at + 2] = (a, b, size), (c, d, following)
+        if (a + size == c) != (b + size == d):
+            changed, start, end = (new, b + size, d) if a + size == c else (old, a + size, c)
+            shift = _slide(changed, start, end, size, following)
+            blocks[at : at + 2] = (a, b, size + shift), (c + shift, d + shift, following - shift)
     return blocks
+
+
+def _slide(members: Sequence[Any], start: int, end: int, above: int, below: int) -> int:
+    """Return how far to move an insertion or a removal whose neighbours repeat its members.
+
+    It goes to the last place where it ends a paragraph, or else as far down as it can. Without one
+    rule, two writers could mean different twins by one removal, and remove both.
+    """
+    lowest = 0
+    while lowest < below and members[start + lowest] == members[end + lowest]:
+        lowest += 1
+    shift = lowest
+    while members[end + shift - 1] != "":
+        if shift == -above or members[start + shift - 1] != members[end + shift - 1]:
+            return lowest
+        shift -= 1
+    return shift
 
 
 def hunks_between(blocks: Sequence[Block]) -> list[Hunk]:

@@ -14,7 +14,7 @@ from crdtmem.crdt.edits.nodes import Long, Node, Run, add_runs, long, sealed, sh
 from crdtmem.crdt.edits.values import ABSENT, id_of, is_edit, is_same, members
 
 MOST_CHANGED: Final = 10_000
-"""A write that removes or replaces more members of one sequence seals it."""
+"""A write that changes more members of one sequence seals it, unless it only inserts."""
 
 _count_of: Final = itemgetter(2)
 
@@ -75,7 +75,8 @@ def _marked_members(
     contents = (old, new) if type(new_value) is str else ([*map(pack, old)], [*map(pack, new)])
     blocks = equal_blocks(*contents)
     hunks = hunks_between(blocks)
-    if sum([len(before) for before, _ in hunks]) > MOST_CHANGED:
+    kept = sum(map(_count_of, blocks))
+    if len(old) > kept and max(len(old), len(new)) - kept > MOST_CHANGED:
         return None
     continued = sources(old, new, contents, hunks)
     ordered, old_runs = node.runs(len(old))

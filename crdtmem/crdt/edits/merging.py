@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.codec import MAX_DEPTH
 from crdtmem.crdt.edits.marking import marked
-from crdtmem.crdt.edits.nodes import Long, Node, Run, add_runs, long, short
+from crdtmem.crdt.edits.nodes import MOST_REJECTED, Long, Node, Run, add_runs, long, short
 from crdtmem.crdt.edits.passages import is_json, read_passage
 from crdtmem.crdt.edits.values import ABSENT, ID_NAMES, has_parts, is_same, label_of, members
 from crdtmem.crdt.edits.versions import (
@@ -33,9 +33,6 @@ from crdtmem.crdt.edits.versions import (
     write_name,
 )
 from crdtmem.crdt.edits.weaving import with_twins_joined, woven
-
-MOST_REJECTED: Final = 8
-"""The most losing wholes that a node's fence names."""
 
 _TIME_OF_CHANGE: Final = re.compile(
     r"(last_?)?(created|updated|modified|edited|accessed)(_?(at|on|time))?", re.IGNORECASE
@@ -265,11 +262,11 @@ def _order(
         if ordered[at] != live[at].node.inner:
             own = [key for key in sides[at] if key in sides[lead]]
             leading = [key for key in sides[lead] if key in sides[at]]
-            contests += [
-                Contest(versions[at], (Member(key, is_text),), sides[at][key].value)
-                for key, other in zip(own, leading, strict=True)
-                if key != other
-            ]
+            for key, other in zip(own, leading, strict=True):
+                if key != other:
+                    value = sides[at][key].value
+                    path = (Member(key, is_text),)
+                    contests.append(Contest(versions[at], path, label_of(value) or value))
     return lead, ordered[lead], contests
 
 

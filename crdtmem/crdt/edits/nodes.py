@@ -7,7 +7,10 @@ A write is a positive integer. A node has three forms: a write, if that made the
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
+
+MOST_REJECTED: Final = 8
+"""The most losing wholes that a node's fence names."""
 
 Node: TypeAlias = Any
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.edits.marking import marked
@@ -17,13 +17,17 @@ from crdtmem.crdt.edits.stored import (
     PLACE_MASK,
     RULES,
     UNITES,
+    are_ints,
     begun_anew,
     coarsened,
     implied_marks,
 )
 from crdtmem.crdt.edits.stubs import is_stub
-from crdtmem.crdt.edits.values import is_edit, is_same
+from crdtmem.crdt.edits.values import is_edit, is_same, members
 from crdtmem.crdt.entries import Entry, Metadata, Stamp
+
+_MOST_OUTLINED: Final = 24
+"""Up to so many old and new members, sequences with equal members at equal places share marks."""
 
 
 def marks_after(old: Entry, value: Any, replica: int, order: int) -> Any:
@@ -44,7 +48,7 @@ def marks_after(old: Entry, value: Any, replica: int, order: int) -> Any:
 def _following(old: Entry, marks: Any, value: Any, replica: int, order: int) -> tuple[Any, ...]:
     """Return the marks that follow others; damage in an unchanged part is left to the reader."""
     created_us, rules, _, unites, replicas, seen, own, node = marks
-    if rules != RULES or type(created_us) is not int:
+    if rules != RULES or type(created_us) is not int or len(replicas) != len(seen):
         raise ValueError("malformed marks")
     unites = unites is True or UNITES in old[2].metadata
     orders = [*seen]
@@ -61,6 +65,8 @@ def _following(old: Entry, marks: Any, value: Any, replica: int, order: int) -> 
     node = marked(old[1], node, value, own, MOST_LEVELS)
     marks = created_us, RULES, 0, unites, replicas, tuple(orders), own, node
     if len(pack(marks)) > MOST_NODE_BYTES:
+        if not (are_ints(replicas) and are_ints(seen)):
+            raise ValueError("malformed marks")
         return (*marks[:-1], coarsened(node, own))
     return marks  # type: ignore[no-any-return]
 
@@ -82,17 +88,10 @@ class RunMarks:
     def after(self, old: Entry, value: Any) -> Metadata:
         """Return the metadata of a write that replaces the only entry of a key."""
         _, before, stamp = old
-        if type(value) is not dict or type(before) is not dict or before.keys() != value.keys():
+        outline = _outline(before, value)
+        if outline is None:
             return self._shared(old, value)
-        names: list[Any] = [id(stamp)]
-        for name, part in value.items():
-            previous = before[name]
-            if previous is not part and not is_same(previous, part):
-                if type(part) is not int and is_edit(previous, part):
-                    return self._shared(old, value)
-                names.append(name)
-        change = tuple(names)
-        found = self._by_change.get(change)
+        found = self._by_change.get(change := (id(stamp), outline))
         if found is None:
             found = self._by_change[change] = self._shared(old, value), stamp
         return found[0]
@@ -100,3 +99,25 @@ class RunMarks:
     def _shared(self, old: Entry, value: Any) -> Metadata:
         marks = marks_after(old, value, self._replica, self._order)
         return self._by_marks.setdefault(pack(marks), {MARKS: marks})
+
+
+def _outline(old: Any, new: Any) -> tuple[Any, ...] | None:
+    """Return what tells a change from those with other marks; ``None`` if that takes a diff."""
+    if type(new) is dict and type(old) is dict:
+        changes: list[Any] = [] if old.keys() == new.keys() else [tuple(old), tuple(new)]
+        for name, part in new.items():
+            previous = old.get(name, part)
+            if previous is part or is_same(previous, part):
+                continue
+            below = () if type(part) is int else _outline(previous, part)
+            if below is None:
+                return None
+            changes += name, below
+        return (dict, *changes)
+    if not is_edit(old, new):
+        return ()
+    before, after = members(old), members(new)
+    if len(before) + len(after) > _MOST_OUTLINED or dict in map(type, after):
+        return None
+    contents = [*map(pack, before), *map(pack, after)]
+    return len(before), *map(contents.index, contents)

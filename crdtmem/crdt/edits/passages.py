@@ -56,7 +56,8 @@ class _Clash:
     def __init__(self, rows: Sequence[Row], versions: Sequence[Version]) -> None:
         self._versions = versions
         clashes = ((key, one.leader) for key, _, one in rows if one and one.losers)
-        self._key, self._leader = next(clashes, (None, None))
+        first: tuple[Key | None, Version | None] = next(clashes, (None, None))
+        self._key, self._leader = first
         self._words = {
             word
             for row in rows

@@ -41,7 +41,7 @@ def merged_value(entries: Sequence[Entry]) -> Any:
 
 def has_clash(entries: Sequence[Entry]) -> bool:
     """Return whether the merged value hides anything that live siblings hold."""
-    return len(entries) > 1 and (any(map(is_stub, entries)) or _read(entries)[1])
+    return any(map(is_stub, entries)) or (len(entries) > 1 and _read(entries)[1])
 
 
 def forget_merges() -> None:

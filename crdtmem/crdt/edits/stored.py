@@ -11,7 +11,16 @@ from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.codec import pack
-from crdtmem.crdt.edits.nodes import Long, Node, long, renamed, sealed, short, writes_in
+from crdtmem.crdt.edits.nodes import (
+    MOST_REJECTED,
+    Long,
+    Node,
+    long,
+    renamed,
+    sealed,
+    short,
+    writes_in,
+)
 from crdtmem.crdt.edits.values import members
 from crdtmem.crdt.edits.versions import REPLICA_BITS, REPLICA_MASK, Held, Version, write_name
 from crdtmem.crdt.entries import Entry, Stamp
@@ -118,7 +127,7 @@ def _check(node: Node, value: Any, levels: int) -> None:
         return
     _require(type(node) is tuple)
     _, _, _, parts, fence = long(node)
-    _require(are_ints(fence) and 0 not in fence[1:])
+    _require(are_ints(fence) and len(fence) <= 1 + MOST_REJECTED and 0 not in fence[1:])
     if parts is None:
         return
     _require(levels and parts)
@@ -130,9 +139,11 @@ def _check(node: Node, value: Any, levels: int) -> None:
     (_, runs), items, at, spans = parts, members(value), 0, []
     for part, first, size in runs:
         _require(are_ints((first, size)) and size > 0 and abs(first) < _MOST_NUMBER)
-        _require(size == 1 or long(part).parts is None)
-        _check(part, items[at], levels - 1)
-        spans.append((long(part).born, first, first + size))
+        _require(at + size <= len(items))
+        own = long(part)
+        for item in items[at : at + (size if own.parts else 1)]:
+            _check(part, item, levels - 1)
+        spans.append((own.born, first, first + size))
         at += size
     _require(at == len(items))
     _require(all(a[0] != b[0] or a[2] <= b[1] for a, b in pairwise(sorted(spans))))
@@ -188,6 +199,7 @@ def coarsened(node: Node, write: int) -> Node:
 
 
 def _with_largest_sealed(node: Long, size: int, write: int) -> Node:
+    _require(type(node.born) is int)
     if type(node.parts) is dict:
         largest, name = max((len(pack(part)), name) for name, part in node.parts.items())
         if 4 * largest > size > MOST_NODE_BYTES // 8:

@@ -29,6 +29,7 @@ from crdtmem.crdt.entries import Entry
 MOST_STUBS: Final = 8
 """The most stubs that a write leaves at a key; those of the oldest losers go first."""
 
+_RANK_ITEMS: Final = 3
 _NOWHERE: Final = -1
 """The place of a member that the loser has removed."""
 
@@ -60,11 +61,19 @@ def loss_of(entry: Entry) -> Loss | None:
     created_us, rules, rank, paths = marks
     if not (are_ints((created_us, rules)) and rules == RULES and are_ints(rank) and paths):
         return None
+    if len(rank) != _RANK_ITEMS or len(pack(paths)) > MOST_NODE_BYTES:
+        return None
     try:
         lines: dict[int, Sequence[Any]] = {}
-        return Loss(rank, [_piece(entry[1], path, lines) for path in paths])
+        pieces = [_piece(entry[1], path, lines) for path in paths]
     except MALFORMED:
         return None
+    places = [
+        tuple([step if type(step) is str else step[-1] for step in path])
+        for path, piece in zip(paths, pieces, strict=True)
+        if piece.value is not ABSENT
+    ]
+    return Loss(rank, pieces) if len(set(places)) == len(places) else None
 
 
 def _piece(value: Any, steps: Any, split: dict[int, Sequence[Any]]) -> Piece:

@@ -143,9 +143,10 @@ def _present(siblings: Sequence[Sibling], write: int, *, unites: bool) -> Merged
     if unites and len(entries) > 1 and not are_marked(entries):
         from crdtmem.crdt.name_changes import merge_dicts
 
-        # Whoever unites reads unmarked siblings name by name. The latest stands for all of them.
+        # Whoever unites reads unmarked siblings name by name.
         if (value := merge_dicts(entries)) is not None:
-            return Merged(value, siblings[0].held.version.write)
+            version, latest, _ = siblings[0].held
+            return Merged(value, marked(latest, version.write, value, write, MOST_LEVELS))
     return merge_siblings(siblings, write)
 
 

@@ -56,8 +56,9 @@ class Register:
                 value, self.replica, now, now, read, [], unites=self.unites, **options
             )
             self.remove(self.held.keys() - plan.kept)
-            for written in (plan, *plan.stubs):
-                self.add(written.value, written.marks, now)
+            self.add(plan.value, plan.marks, now)
+            for stub in plan.stubs:
+                self.add(stub.value, stub.marks, now)
 
     def add(self, value: Any, marks: Any, now: int) -> None:
         metadata = {} if marks is None else {MARKS: marks}
@@ -66,7 +67,10 @@ class Register:
         self.sequence += 1
         dot = pack_dot(self.replica, self.sequence)
         stamp = Stamp(self.replica, now, now + self.skew_us, metadata=unpack(pack(metadata)))
-        self.held[dot] = dot, value, stamp
+        self.held[dot] = entry = dot, value, stamp
+        # A reader that took the marks for malformed would find one write, not a node.
+        if marks is not None and not is_stub(entry) and type(marks[-1]) is not int:
+            assert type(exported_marks(entry)[-1]) is tuple
 
     def remove(self, dots: set[int]) -> None:
         self.gone |= dots

@@ -147,6 +147,18 @@ CASES = {
         "a\n```\nx\n```\n\nc\nd\n",
         "A\n```\nx\n```\n\nc\nd\n",
     ),
+    "a section above its namesake": Case(
+        "Notes\n- a\n",
+        "Notes\n- b\n\nNotes\n- a\n",
+        "Monday\n- a\n",
+        "Notes\n- b\n\nMonday\n- a\n",
+    ),
+    "one name of two items": Case(
+        [TASK, {**TASK, "id": 8}],
+        [{**TASK, "due": 2}, {**TASK, "id": 8, "due": 2}],
+        [TASK, {**TASK, "id": 8}, 1],
+        [{**TASK, "due": 2}, {**TASK, "id": 8, "due": 2}, 1],
+    ),
     "two summaries": Case(
         "a one\n\na two\n",
         "b uno\n\nb dos\n\nb tres\n",
@@ -177,6 +189,12 @@ CASES = {
 }
 
 
+def extended(value: Any, number: int) -> Any:
+    if isinstance(value, dict):
+        return {**value, "z": number}
+    return [*value, number] if isinstance(value, list) else f"{value}line {number}\n"
+
+
 @pytest.mark.parametrize("case", CASES.values(), ids=CASES)
 def test_siblings_read_by_rule_and_stub_outlives_puts(case: Case) -> None:
     register = healed(case.base, case.earlier, case.later)
@@ -184,8 +202,7 @@ def test_siblings_read_by_rule_and_stub_outlives_puts(case: Case) -> None:
     assert (register.read(), register.is_listed) == (case.read, bool(stubs))
     value = case.read
     for now in (40, 41, 42):
-        more = {dict: {"z": now}, list: [now], str: f"line {now}\n"}[type(value)]
-        value = value | more if type(value) is dict else value + more
+        value = extended(value, now)
         register.put(value, now)
         assert (register.read(), register.stubs) == (value, stubs)
     register.put(value, 50, settles=True)
