@@ -32,7 +32,7 @@ def read_passage(
             remover = next(version for version in versions if version not in holders)
             heading = held[0].value if HEADING.match(held[0].value) else heading
             continue
-        if hidden := clash.hiding(key, merged):
+        if hidden := clash.hiding(row, merged):
             contests += hidden
             continue
         added = [one.value for one in merged.losers if not clash.is_variant(one.value)]
@@ -71,13 +71,12 @@ class _Clash:
         words = WORD.findall(line)
         return 2 * sum([word in self._words for word in words]) >= len(words)
 
-    def hiding(self, key: Key, line: Merged) -> list[Contest]:
+    def hiding(self, row: Row, line: Merged) -> list[Contest]:
         """Return the contests of a line that a loser added as a variant; none for other lines."""
-        if self._key is None or line.leader is None or line.leader is self._leader:
+        holders = [one.version for one in row.held]
+        if self._key is None or self._leader in holders or is_common(row.key[0], self._versions):
             return []
-        if is_common(key[0], self._versions) or not line.value.strip():
-            return []
-        if not self.is_variant(line.value):
+        if not (line.leader and line.value.strip() and self.is_variant(line.value)):
             return []
         step = Member(self._key, is_line=True)
         return [one.below(step) for one in (Contest(line.leader, (), line.value), *line.contests)]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import threading
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
@@ -25,7 +24,6 @@ _LEAST_CACHED_BYTES: Final = 2048
 _READER: Final = write_name(0, LAST_ORDER + 1)
 
 _cache: dict[bytes, tuple[Any, bool]] = {}
-_cache_lock: Final = threading.Lock()
 
 
 def are_marked(entries: Iterable[Entry]) -> bool:
@@ -46,8 +44,7 @@ def has_clash(entries: Sequence[Entry]) -> bool:
 
 def forget_merges() -> None:
     """Drop the remembered merges, which may hold values that have been erased since."""
-    with _cache_lock:
-        _cache.clear()
+    _cache.clear()
 
 
 def latest_stub(stubs: Sequence[Entry]) -> Entry:
@@ -81,10 +78,10 @@ def _read(entries: Sequence[Entry]) -> tuple[Any, bool]:
     merged = merge_siblings(latest_first([decoded(entry) for entry in entries]), _READER)
     found = merged.value, bool(merged.contests)
     if digest:
-        with _cache_lock:
-            _cache[digest] = found
-            if len(_cache) > MOST_CACHED:
-                del _cache[next(iter(_cache))]
+        _cache[digest] = found
+        for oldest in list(_cache)[:-MOST_CACHED]:
+            # Another thread may have dropped it.
+            _cache.pop(oldest, None)
     return found
 
 

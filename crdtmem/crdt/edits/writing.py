@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.codec import pack
@@ -14,6 +14,7 @@ from crdtmem.crdt.edits.stored import (
     LAST_ORDER,
     MARKS,
     MOST_LEVELS,
+    NAME_CHANGES,
     Sibling,
     decoded,
     encoded,
@@ -34,6 +35,8 @@ from crdtmem.crdt.entries import Entry
 
 NO_BASE: Final[Any] = object()
 """The ``base`` of a write that replaces whatever is there."""
+
+_ByName = Callable[[Sequence[Entry]], Any]
 
 
 class Stub(NamedTuple):
@@ -72,11 +75,13 @@ def plan_write(
     settles: bool = False,
     unites: bool = False,
     base: Any = NO_BASE,
+    by_name: _ByName | None = None,
 ) -> Written:
     """Return what a write stores that supersedes the live entries ``read`` and leaves ``beside``.
 
     A write that ``settles`` ends all clashes of ``read``. With a ``base``, the value is merged with
-    what has changed since, and leads where the two clash.
+    what has changed since, and leads where the two clash. ``by_name`` merges unmarked dicts that
+    record their changes by name; without it, the latest of them leads as a whole.
     """
     siblings = latest_first([decoded(entry) for entry in read if not is_stub(entry)])
     staying = [decoded(entry) for entry in beside if not is_stub(entry)]
@@ -85,7 +90,7 @@ def plan_write(
     if not read:
         return Written(value, encoded(created_us, version, write, unites=unites), frozenset(), ())
     shown = siblings[0].entry if siblings else latest_stub(read)
-    present = _present(siblings, write, unites=unites) if siblings else Merged(shown[1], write)
+    present = _present(siblings, write, by_name) if siblings else Merged(shown[1], write)
     edited = Merged(value, write) if base is NO_BASE else merge_edits(base, present.value, value)
     value = edited.value
     node = marked(present.value, present.node, value, write, MOST_LEVELS) if siblings else write
@@ -137,16 +142,15 @@ def _last_orders(siblings: Sequence[Sibling]) -> dict[int, int]:
     return orders
 
 
-def _present(siblings: Sequence[Sibling], write: int, *, unites: bool) -> Merged:
+def _present(siblings: Sequence[Sibling], write: int, by_name: _ByName | None) -> Merged:
     """Return what the writer has read."""
     entries = [one.entry for one in siblings]
-    if unites and len(entries) > 1 and not are_marked(entries):
-        from crdtmem.crdt.name_changes import merge_dicts
-
-        # Whoever unites reads unmarked siblings name by name.
-        if (value := merge_dicts(entries)) is not None:
-            version, latest, _ = siblings[0].held
-            return Merged(value, marked(latest, version.write, value, write, MOST_LEVELS))
+    version, latest, _ = siblings[0].held
+    has_changes = any(NAME_CHANGES in stamp.metadata for _, _, stamp in entries)
+    if by_name and has_changes and type(latest) is dict and not are_marked(entries):
+        # What the latest sibling lacks counts as this write's, which no concurrent write has seen.
+        value = by_name(entries)
+        return Merged(value, marked(latest, version.write, value, write, MOST_LEVELS))
     return merge_siblings(siblings, write)
 
 

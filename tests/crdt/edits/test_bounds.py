@@ -26,8 +26,8 @@ from crdtmem.crdt.edits.marking import MOST_CHANGED
 from crdtmem.crdt.edits.reading import MOST_CACHED, MOST_MERGED_BYTES
 from crdtmem.crdt.edits.stored import MOST_LEVELS, MOST_NODE_BYTES, MOST_REPLICAS
 from crdtmem.crdt.entries import Stamp
+from tests.crdt.edits.histories import History
 from tests.crdt.edits.registers import Register, exchange, healed, parted
-from tests.crdt.edits.test_histories import History
 from tests.support.depth import examples
 
 JUNK: list[Any] = [

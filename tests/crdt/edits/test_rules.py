@@ -121,6 +121,13 @@ CASES = {
         "# Dog\nGive 100 mg daily\n",
         "Give 2 mg daily",
     ),
+    "two doses and one new line": Case(
+        "# Dog\nRex\nGive 5 mg daily\n",
+        "# Dog\nRex\nGive 2 mg daily\nGive water\n",
+        "# Dog\nRex\nGive 100 mg daily\nGive water\n",
+        "# Dog\nRex\nGive 100 mg daily\nGive water\n",
+        "Give 2 mg daily",
+    ),
     "two allergies": Case(
         "# Health\n- none\n",
         "# Health\n- peanuts\n",

@@ -21,7 +21,7 @@ from crdtmem.crdt.edits import (
 )
 from crdtmem.crdt.edits.stubs import MOST_STUBS
 from crdtmem.crdt.entries import Entry, Stamp, pack_dot
-from crdtmem.crdt.name_changes import CHANGES, changes_of_write
+from crdtmem.crdt.name_changes import CHANGES, changes_of_write, merge_dicts
 from tests.crdt.edits.registers import NOTHING, Register, exchange, healed, parted
 
 ANN = {"name": "Ann", "city": "Rome", "job": "cook", "phone": "123", "pet": "cat"}
@@ -207,7 +207,9 @@ def test_marked_write_follows_siblings_with_changes_by_name() -> None:
         entry(at, at, value, {CHANGES: changes_of_write(freeze(value), at, first, first, [])})
         for at, value in ((2, LIMA), (3, {**ANN, "pet": "dog"}))
     ]
-    plan = plan_write(freeze({**ANN, "z": 1}), 1, 9, 9, siblings, [], unites=True, base=freeze(ANN))
+    plan = plan_write(
+        freeze({**ANN, "z": 1}), 1, 9, 9, siblings, [], base=freeze(ANN), by_name=merge_dicts
+    )
     assert (plan.value, plan.marks[0], plan.stubs) == ({**LIMA, "pet": "dog", "z": 1}, 1, [])
     concurrent = after(siblings[1], 3, 10, {**ANN, "pet": "fish"})
     written = entry(1, 9, plan.value, {MARKS: plan.marks})
