@@ -52,7 +52,7 @@ STUB_ITEMS: Final = 4
 MALFORMED: Final = (TypeError, ValueError, LookupError, AttributeError, InvalidValue)
 """What is raised where marks do not have the format, or do not describe their value."""
 
-NAME_CHANGES: Final = "$n"
+_NAME_CHANGES: Final = "$n"
 """The metadata of ``crdt.name_changes``, which begins with the time of creation too."""
 
 _INT_ONLY: Final = frozenset({int})
@@ -81,7 +81,7 @@ def are_ints(items: Any) -> bool:
 
 def implied_marks(stamp: Stamp) -> tuple[Any, ...]:
     """Return the marks that an entry without any stands for."""
-    changes = stamp.metadata.get(NAME_CHANGES)
+    changes = stamp.metadata.get(_NAME_CHANGES)
     is_dated = type(changes) is tuple and changes and type(changes[0]) is int
     created_us = changes[0] if is_dated else stamp.recorded_us  # type: ignore[index]
     own = min(max(stamp.order, 1), LAST_ORDER) << PLACE_BITS

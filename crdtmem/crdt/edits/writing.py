@@ -14,7 +14,6 @@ from crdtmem.crdt.edits.stored import (
     LAST_ORDER,
     MARKS,
     MOST_LEVELS,
-    NAME_CHANGES,
     Sibling,
     decoded,
     encoded,
@@ -80,8 +79,8 @@ def plan_write(
     """Return what a write stores that supersedes the live entries ``read`` and leaves ``beside``.
 
     A write that ``settles`` ends all clashes of ``read``. With a ``base``, the value is merged with
-    what has changed since, and leads where the two clash. ``by_name`` merges unmarked dicts that
-    record their changes by name; without it, the latest of them leads as a whole.
+    what has changed since, and leads where the two clash. ``by_name`` is how the writer has
+    merged dicts of which none is marked; without it, the latest of them leads as a whole.
     """
     siblings = latest_first([decoded(entry) for entry in read if not is_stub(entry)])
     staying = [decoded(entry) for entry in beside if not is_stub(entry)]
@@ -146,8 +145,7 @@ def _present(siblings: Sequence[Sibling], write: int, by_name: _ByName | None) -
     """Return what the writer has read."""
     entries = [one.entry for one in siblings]
     version, latest, _ = siblings[0].held
-    has_changes = any(NAME_CHANGES in stamp.metadata for _, _, stamp in entries)
-    if by_name and has_changes and type(latest) is dict and not are_marked(entries):
+    if by_name and len(entries) > 1 and type(latest) is dict and not are_marked(entries):
         # What the latest sibling lacks counts as this write's, which no concurrent write has seen.
         value = by_name(entries)
         return Merged(value, marked(latest, version.write, value, write, MOST_LEVELS))
