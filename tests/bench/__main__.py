@@ -26,6 +26,7 @@ SUITES = (
     "recall",
     "prompts",
     "conflicts",
+    "merges",
     "simulator",
     "gossip",
     "fleet",
