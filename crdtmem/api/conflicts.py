@@ -2,10 +2,11 @@
 
 Each change of a file writes its record (see ``api.files.records``), so concurrent edits of a text
 leave several records although the text holds all the edits. These records are no disagreement. A
-file is in conflict only where one content replaced another: a binary file, a large one, or a text
-that became a binary file meanwhile. Records of tasks and of workers' requests are chosen by the
-rules of ``replica.tasks``, and a person's choice among them could hand a task out twice. The
-findings of a team need no decision if they differ only in spelling, or as older news.
+file is in conflict only where one content replaced another: a binary file, a large one, a text that
+became a binary file meanwhile, or editions that clash and have no conflict copy yet. Records of
+tasks and of workers' requests are chosen by the rules of ``replica.tasks``, and a person's choice
+among them could hand a task out twice. The findings of a team need no decision if they differ only
+in spelling, or as older news.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from crdtmem.crdt.datatypes.fact import CLAIM
+from crdtmem.crdt.file_keys import is_file_key
 from crdtmem.crdt.findings import FINDING
 from crdtmem.crdt.table_index import REQUEST_PREFIX, TASK_PREFIX
 from crdtmem.replica.read_results import Conflict
@@ -25,6 +27,8 @@ def open_conflicts(conflicts: Iterable[Conflict]) -> Iterator[Conflict]:
     """Yield conflicts without those of tasks, of files that merged, and of a team's news."""
     for conflict in conflicts:
         if conflict.field == CLAIM and conflict.datatype == "fact" and _is_undisputed(conflict):
+            continue
+        if conflict.datatype == "multi_value" and "//" in conflict.key and _are_editions(conflict):
             continue
         if conflict.datatype != "register" or not (
             _is_of_queue(conflict) or ("//" in conflict.key and _merged(conflict))
@@ -87,6 +91,13 @@ def file_version_text(key: str, value: Any) -> str | None:
     from crdtmem.api.files.records import version_text
 
     return version_text(key, value)
+
+
+def _are_editions(conflict: Conflict) -> bool:
+    """Return whether the siblings are editions of a file's text that merge without a clash."""
+    from crdtmem.api.files.editions import merge_cleanly
+
+    return is_file_key(conflict.key) and merge_cleanly(conflict.siblings)
 
 
 def _merged(conflict: Conflict) -> bool:

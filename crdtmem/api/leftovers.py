@@ -3,6 +3,7 @@
 Files, blobs, streams and LangGraph's threads keep such *leftovers* for concurrent writers:
 
 - the record, links and contents of a deleted file, and a file's contents of a former kind;
+- the editions of a text, unless they are needed to merge it;
 - the parts of a blob, or of a large item of a store, that its register does not name;
 - the latest event of a stream, once a cut has deleted it;
 - the channels of a thread without checkpoints, and the content that only remainders need.
@@ -26,6 +27,7 @@ from crdtmem.api.files.records import blob_key, is_record, link_key, linked_id
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack, thaw
 from crdtmem.crdt.datatypes.codes import DOCUMENT, MAP, MULTI_VALUE, REGISTER
+from crdtmem.crdt.datatypes.document import updates_of
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.datatypes.stream import begin_of
 from crdtmem.crdt.entries import Entry, Field, Siblings, Slot, as_siblings
@@ -84,7 +86,23 @@ class Leftovers:
         records = [value for trust, value in held if least in (None, trust)]
         needed = self._of_files.setdefault(file, set())
         needed.update(_places_of_file(file, records))
+        if (datatype, key) == (MULTI_VALUE, file) and self._needs_editions(file, records):
+            needed.add((datatype, key))
         return (datatype, key) not in needed
+
+    def _needs_editions(self, file: str, records: list[dict[str, Any]]) -> bool:
+        """Return whether a file's editions merge into anything else than its document's text."""
+        texts = [one for one in records if one.get("exists", True) and one.get("edition")]
+        if not texts or (len(records) == 1 and texts[0].get("hash")):
+            return False
+        from crdtmem.api.files.editions import editions_in, merge_editions
+        from crdtmem.api.texts.updates import text_of
+
+        held = as_siblings(self._views.slot(self._space, MULTI_VALUE, file))
+        fields: Any = self._views.slot(self._space, DOCUMENT, file) or {}
+        document = [entry for slot in fields.values() for entry in as_siblings(slot)]
+        editions = editions_in([(stamp.trust, thaw(value)) for _, value, stamp in held])
+        return bool(editions) and merge_editions(editions) != (text_of(updates_of(document)), ())
 
     def _without_unnamed_parts(self, key: str, place: Mapping[Field, Slot]) -> Any:
         """Return a map without the parts of writes that the register of its key does not name."""

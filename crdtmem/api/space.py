@@ -163,7 +163,7 @@ class Space(Generic[R]):
 
     @property
     def files(self) -> Files:
-        """The files of this space: texts that merge by words, and binary files."""
+        """The files of this space: texts that merge by lines, and binary files."""
         from crdtmem.api.files.files import Files
 
         return Files(self._backend, self.name, self._commit, trust=self._trust)

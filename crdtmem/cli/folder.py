@@ -42,7 +42,7 @@ _WAITING: Final = {
     "delete": "to delete in the space",
 }
 _OUTCOMES: Final = ("equal", "incomplete")
-_PRINTED_AT_ONCE: Final = ("waiting", "open elsewhere")
+_PRINTED_AT_ONCE: Final = ("waiting", "open elsewhere", "conflict")
 """The events that are printed even during the first comparison, which only counts others."""
 
 
@@ -94,9 +94,10 @@ def folder_command(
 ) -> None:
     """Keep the folder PATH and a space equal, until interrupted.
 
-    Edits of several machines merge by words, and nothing is overwritten whose content is not in the
-    history. Files with keys or tokens, links, and files over 64 MiB stay where they are; so does
-    what .crdtmemignore names, in the form of .gitignore.
+    Edits of several machines merge by lines. Where they clash, one version leads, and the other is
+    kept as a conflict copy. Nothing is overwritten whose content is not in the history. Files with
+    keys or tokens, links, and files over 64 MiB stay where they are; so does what .crdtmemignore
+    names, in the form of .gitignore.
 
     --node also takes a store, such as sqlite:///agents.db, which other programs of this machine may
     use at the same time. Without a node, a store of your own is used.

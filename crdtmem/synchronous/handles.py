@@ -1363,7 +1363,7 @@ class SyncSpreadFacts(Shell):
 
 @shell_of(Files)
 class SyncFiles(Shell):
-    """The files of a space, by path. Concurrent edits of a text merge by words.
+    """The files of a space, by path. Concurrent edits of a text merge by lines.
 
     ```python
     files = memory.space("team").files
@@ -1371,6 +1371,9 @@ class SyncFiles(Shell):
     files.str_replace("notes/trip.md", "09:30", "10:15")
     print(files.read("notes/trip.md"))  # Leave at 10:15.
     ```
+
+    If two writers change the same sentence, or their edits together would break a JSON text, the
+    later one leads. The other version is kept as a *conflict copy*, ``NAME (conflict HASH).EXT``.
 
     A content is ``str`` or ``bytes``, of at most 64 MiB, else ``LimitExceeded`` is raised. Binary
     files and texts above the limit of a value do not merge: the latest write is read. Folders exist
@@ -1414,9 +1417,10 @@ class SyncFiles(Shell):
         """Write a whole file, whether it exists or not.
 
         ``base`` is the content that the writer started from. With it, only the difference is
-        written to a text, so that the changes of other writers since then stay. If a binary file
-        has changed since ``base``, both versions stay: as a conflict, and the former one also as
-        ``NAME (conflict HASH).EXT``.
+        written to a text, so that the changes of other writers since then stay. Where the two
+        clash, ``content`` leads, and the former text is kept as ``NAME (conflict HASH).EXT``. If a
+        binary file has changed since ``base``, both versions stay: as a conflict, and the former
+        one also as such a copy.
 
         Raises ``ConditionFailed`` if the path is a folder, or leads through a file.
         """
@@ -2192,7 +2196,7 @@ class SyncSpace(Shell, Generic[R]):
 
     @property
     def files(self) -> SyncFiles:
-        """The files of this space: texts that merge by words, and binary files."""
+        """The files of this space: texts that merge by lines, and binary files."""
 
     def handle(self, datatype: str, key: str) -> SyncHandle[R]:
         """Return the handle of a key whose datatype is given by name, such as ``"counter"``.

@@ -30,6 +30,24 @@ def test_folders_become_equal_once_without_the_watcher(ask: Run, tmp_path: Path)
     assert not (tmp_path / "two" / "run.log").exists()
 
 
+def test_clash_is_reported_in_each_folder(run: Run, node: NodeProcess, tmp_path: Path) -> None:
+    def sync(name: str) -> str:
+        return run("folder", name, "--space=me/clash", "--once", "--node", node.url).err
+
+    one, two = tmp_path / "one", tmp_path / "two"
+    one.mkdir()
+    two.mkdir()
+    (one / "care.md").write_text("Give 5 mg.\n")
+    assert "conflict" not in sync("one") + sync("two")
+    (one / "care.md").write_text("Give 2 mg.\n")
+    (two / "care.md").write_text("Give 100 mg.\n")
+    sync("one")
+    for folder in (two, one):
+        assert "conflict: care (conflict " in sync(folder.name)
+        texts = [path.read_text() for path in sorted(folder.glob("*.md"))]
+        assert texts == ["Give 2 mg.\n", "Give 100 mg.\n"]
+
+
 def test_files_of_an_erased_person_leave_the_folders(ask: Run, tmp_path: Path) -> None:
     for name in ("hers", "ours"):
         (tmp_path / name).mkdir()

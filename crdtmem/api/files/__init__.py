@@ -1,4 +1,4 @@
-"""Files of a space: texts that merge by words, and binary files, under paths.
+"""Files of a space: texts that merge by lines, and binary files, under paths.
 
 ``space.files`` returns a ``Files``. It stores each file in existing datatypes (see ``records``), so
 nodes of any version replicate them.

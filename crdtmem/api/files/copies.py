@@ -16,11 +16,12 @@ from typing import Final, Literal, NamedTuple
 
 from crdtmem.api.files.files import Files, listing_entry
 from crdtmem.api.files.merge_anew import correct_merge
+from crdtmem.api.files.merging import merge_edits
 from crdtmem.api.files.reader import FileReader, StoredRecord
 from crdtmem.api.files.records import FileInfo, content_hash, file_id
 from crdtmem.api.files.writer import FileWriter, RecordChanged, record_value, retry_if_changed
 from crdtmem.api.texts.updates import text_in, text_of, text_update
-from crdtmem.api.texts.words import merge
+from crdtmem.crdt.datatypes.yjs_format import UpdateReader
 from crdtmem.crdt.datatypes.yjs_updates import absorb, compact, materialise
 from crdtmem.errors import Forbidden
 from crdtmem.replica.transaction import Operation
@@ -141,28 +142,27 @@ class Copies:
         existing = [one.record for one in held]
         if not existing:
             return None
+        if await correct_merge(self._reader, self._writer, held, settles=True):
+            return await self._fetch(path)
         if existing[0].hash is None:
-            await self._keep_conflict_copies(path, existing[0].id)
-        if len(existing) == 1 and existing[0].is_text and not existing[0].blobs:
-            updates = await self._reader.updates(existing[0].id)
-            if existing[0].hash is None:
-                updates += await correct_merge(
-                    self._reader, self._writer, held[0], updates, settles=True
-                )
-            document = compact(updates) if updates else b""
-            text = text_of(updates).encode()
-            return Fetched(
-                existing[0].id, text, CommonBase(content_hash(text), "document", document)
-            )
+            await self._keep_conflict_copies(path, held[0])
         content = await self._reader.content(existing)
+        if len(existing) == 1 and existing[0].merges:
+            updates = await self._reader.updates(existing[0].id)
+            # A machine that only reads cannot correct the document.
+            if text_of(updates) == content:
+                text, document = str(content).encode(), compact(updates) if updates else b""
+                return Fetched(
+                    existing[0].id, text, CommonBase(content_hash(text), "document", document)
+                )
         data = content.encode() if isinstance(content, str) else content
         return Fetched(existing[0].id, data, CommonBase.of(data))
 
-    async def _keep_conflict_copies(self, path: str, file: str) -> None:
+    async def _keep_conflict_copies(self, path: str, held: StoredRecord) -> None:
         """Save each concurrent version of a file, except the winning one, as a conflict copy."""
-        for other in (await self._reader.versions(file))[:-1]:
+        for other in (await self._reader.versions(held.record.id))[:-1]:
             try:
-                await self._writer.keep_conflict_copy(path, other.content)
+                await self._writer.keep_conflict_copy(path, other.content, [held])
             except Forbidden:
                 # This machine only reads: one that may write keeps them.
                 return
@@ -191,13 +191,23 @@ class Copies:
         new = content
         is_merged = is_short and isinstance(old, str) and base.kind != "binary"
         if is_merged:
-            new = merge(base.text, data.decode(), str(old))
+            new = await self._merged(existing, base, str(old), data.decode())
         if is_merged or old == new or content_hash(old) == base.hash:
             info = await self._writer.write(path, new, existing, held)
         else:
             info = await self._writer.write(path, new, existing, held, base=base.hash)
-            await self._writer.keep_conflict_copy(path, old)
+            await self._writer.keep_conflict_copy(path, old, existing)
         return WrittenCopy(info.id, CommonBase.of(data), info.hash)
+
+    async def _merged(
+        self, existing: Sequence[StoredRecord], base: CommonBase, old: str, text: str
+    ) -> str:
+        """Return a file's text ``old`` with the edits of a copy; on a clash, keep it first."""
+        merged, losers = merge_edits(base.text, [old, text])
+        for lost in losers:
+            path = existing[0].record.path
+            await self._writer.keep_conflict_copy(path, lost, existing, again=True)
+        return merged
 
     async def _add_edits(
         self, held: StoredRecord, text: str, base: CommonBase
@@ -210,31 +220,30 @@ class Copies:
         updates = await self._reader.updates(file)
         if base.hash == held.record.hash and base.kind == "text" and not held.record.blobs:
             base = CommonBase(base.hash, "document", compact(updates))
-        if base.kind != "document" or not held.record.is_text or held.record.blobs:
+        if base.kind != "document" or not held.record.merges:
             return None
         known = [base.data] if base.data else []
         update = text_update(known, text)
         if update is None:
             return WrittenCopy(file, base, held.record.hash)
         document = materialise(updates)
-        old = text_in(document)
+        before = document.get_state(), text_in(document)
         if not absorb(document, update):
             return None
-        merged = text_in(document)
-        written = update
-        if merged != old:
-            # The document weaves the edits of both sides together without knowing their lines.
-            wanted = merge(base.text, text, old)
-            correction = text_update([*updates, update], wanted)
-            if correction is not None and sorted(wanted) != sorted(merged):
-                merged, written = wanted, compact([update, correction])
+        merged = before[1]
+        if held.record.hash is None:
+            merged = (await self._reader.merged([held.record])).text
+        # Insertions that the document already has are those of a write that is repeated.
+        inserts = UpdateReader(update).number() > 0
+        if not inserts or before != (document.get_state(), text_in(document)):
+            merged = await self._merged([held], base, merged, text)
         if self._writer.is_large(merged):
             return None
-        operations = [
-            self._writer.record(held, record_value(path, merged, held)),
-            self._writer.update(file, written),
-        ]
-        await self._writer.commit(operations)
+        await self._writer.keep_losers(path, [held])
+        # The document weaves the edits of both sides together without knowing their lines.
+        correction = text_update([*updates, update], merged)
+        written = update if correction is None else compact([update, correction])
+        await self._writer.edit(held, merged, written)
         new_base = CommonBase(content_hash(text), "document", compact([*known, update]))
         return WrittenCopy(file, new_base, content_hash(merged))
 
@@ -248,9 +257,7 @@ class Copies:
             content = await self._reader.content([held.record for held in existing])
             if content_hash(content) != hashed:
                 return False
-        await self._writer.commit(
-            [self._writer.record(one, one.record.value(exists=False)) for one in existing]
-        )
+        await self._writer.commit([step for one in existing for step in self._writer.deleted(one)])
         return True
 
     @retry_if_changed

@@ -1,9 +1,8 @@
 """``space.files``: view, write, rename and delete the files of a space.
 
-A text that is written whole becomes the smallest edits by words, so concurrent writes merge. Each
-write names the entries that it was made from, and is made again if the node received others
-meanwhile. A deleted file keeps its content until ``purge``, so that a concurrent change brings the
-whole file back.
+Concurrent writes of a text merge by lines: see ``editions``. Each write names the entries that it
+was made from, and is made again if the node received others meanwhile.
+A deleted file keeps its content until ``purge``, so that a concurrent change brings it back whole.
 """
 
 from __future__ import annotations
@@ -14,12 +13,13 @@ from dataclasses import dataclass
 from typing import Final
 
 from crdtmem.api.backend import CommitSteps, InternalBackend
+from crdtmem.api.files.editions import MergedText
 from crdtmem.api.files.merge_anew import correct_merge
+from crdtmem.api.files.merging import merge_edits
 from crdtmem.api.files.paths import clean_path, file_path, is_below, parents_of
 from crdtmem.api.files.reader import FileReader, StoredRecord
 from crdtmem.api.files.records import FileInfo, FileRecord, RecordEntry, content_hash, resolve
 from crdtmem.api.files.writer import FileWriter, RecordChanged, retry_if_changed
-from crdtmem.api.texts.words import merge
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.slices import sliced
@@ -31,6 +31,8 @@ _LEVELS: Final = 2
 _NUMBER_WIDTH: Final = 6
 FILES_PER_WRITE: Final = 1_000
 """The most files of a folder that one transaction renames or deletes."""
+
+_Changed = str | bytes | MergedText
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +69,7 @@ class FileHistory(list[FileVersion]):
 
 
 class Files:
-    """The files of a space, by path. Concurrent edits of a text merge by words.
+    """The files of a space, by path. Concurrent edits of a text merge by lines.
 
     ```python
     files = memory.space("team").files
@@ -75,6 +77,9 @@ class Files:
     await files.str_replace("notes/trip.md", "09:30", "10:15")
     print(await files.read("notes/trip.md"))  # Leave at 10:15.
     ```
+
+    If two writers change the same sentence, or their edits together would break a JSON text, the
+    later one leads. The other version is kept as a *conflict copy*, ``NAME (conflict HASH).EXT``.
 
     A content is ``str`` or ``bytes``, of at most 64 MiB, else ``LimitExceeded`` is raised. Binary
     files and texts above the limit of a value do not merge: the latest write is read. Folders exist
@@ -130,7 +135,21 @@ class Files:
 
     async def list(self, folder: str = "") -> Sequence[FileInfo]:
         """Return the files in a folder, at any depth, sorted by path."""
-        return _listing(await self.reader.below(clean_path(folder)))
+        records = await self.reader.below(clean_path(folder))
+        if await self._keep_clashes(records):
+            records = await self.reader.below(clean_path(folder))
+        return _listing(records)
+
+    async def _keep_clashes(self, records: Sequence[FileRecord]) -> bool:
+        """Make the conflict copies that some texts still lack; return whether any may be new."""
+        merged = [one for one in records if one.exists and one.merges and one.hash is None]
+        if not merged or not self.writer.can_write:
+            return False
+        listed = {conflict.key for conflict in await self._backend.conflicts(self._space)}
+        paths = {one.path for one in merged if one.id in listed}
+        for path in sorted(paths):
+            await self._at(path)
+        return bool(paths)
 
     async def _page(self, folder: str, after: str, limit: int) -> Sequence[FileInfo]:
         """Return the first files of ``list`` after a path, without reading the later ones."""
@@ -181,15 +200,11 @@ class Files:
         raise _unknown(path)
 
     async def _at(self, path: str) -> Sequence[StoredRecord]:
-        """Return the files at a path; a text that two regions edited at once is merged first."""
+        """Return the files at a path; a merge of concurrent edits is written down first."""
         held = await self.reader.at(path)
         existing = [one for one in held if one.record.exists]
-        if len(existing) == 1 and self.writer.can_write:
-            record = existing[0].record
-            if record.hash is None and record.is_text and not record.blobs:
-                updates = await self.reader.updates(record.id)
-                if await correct_merge(self.reader, self.writer, existing[0], updates):
-                    return await self.reader.at(path)
+        if await correct_merge(self.reader, self.writer, existing):
+            return await self.reader.at(path)
         return held
 
     # ------------------------------------------------------------------ writing
@@ -204,9 +219,10 @@ class Files:
         """Write a whole file, whether it exists or not.
 
         ``base`` is the content that the writer started from. With it, only the difference is
-        written to a text, so that the changes of other writers since then stay. If a binary file
-        has changed since ``base``, both versions stay: as a conflict, and the former one also as
-        ``NAME (conflict HASH).EXT``.
+        written to a text, so that the changes of other writers since then stay. Where the two
+        clash, ``content`` leads, and the former text is kept as ``NAME (conflict HASH).EXT``. If a
+        binary file has changed since ``base``, both versions stay: as a conflict, and the former
+        one also as such a copy.
 
         Raises ``ConditionFailed`` if the path is a folder, or leads through a file.
         """
@@ -217,7 +233,7 @@ class Files:
     ) -> FileInfo:
         """Write as ``write`` does, but raise ``ConditionFailed`` where that makes a conflict."""
 
-        def changed(old: str | bytes | None) -> str | bytes:
+        def changed(old: str | bytes | None) -> _Changed:
             if old is None or base is None or not _overwrites_unseen_change(base, old, content):
                 return _merged(base, content, old)
             raise ConditionFailed(
@@ -253,7 +269,7 @@ class Files:
         def deleted(held: StoredRecord) -> Iterable[Operation]:
             if expect is not None and held.record.hash != expect:
                 raise ConditionFailed(f"{cleaned!r:.80} was changed", hint="read it again")
-            return [self.writer.record(held, held.record.value(exists=False))]
+            return self.writer.deleted(held)
 
         await self._change_all(cleaned, deleted)
 
@@ -341,7 +357,7 @@ class Files:
     async def _change(
         self,
         path: str,
-        change: Callable[[str | bytes | None], str | bytes],
+        change: Callable[[str | bytes | None], _Changed],
         base: str | bytes | None = None,
     ) -> FileInfo:
         """Write what ``change`` makes of the current content, which is ``None`` for a new file."""
@@ -349,11 +365,14 @@ class Files:
         existing = [one for one in held if one.record.exists]
         records = [one.record for one in existing]
         old = await self.reader.content(records) if existing else None
-        new = change(old)
+        changed = change(old)
+        new, losers = changed if isinstance(changed, MergedText) else (changed, ())
         if old is None:
             await self._check_no_parent_is_file(path)
             if await self.reader.is_folder(path):
                 raise ConditionFailed(f"{path!r:.80} is a folder", hint="name a file in it")
+        for lost in losers:
+            await self._keep_overwritten(path, lost, existing)
         if new == old and len(existing) == 1:
             is_repeated = base not in (None, old)
             if is_repeated or not await self._has_concurrent_records(records[0]):
@@ -361,13 +380,17 @@ class Files:
         if old is None or base is None or not _overwrites_unseen_change(base, old, new):
             return await self.writer.write(path, new, existing, held)
         written = await self.writer.write(path, new, existing, held, base=content_hash(base))
-        await self.writer.keep_conflict_copy(path, old)
+        await self.writer.keep_conflict_copy(path, old, existing)
         return written
 
+    async def _keep_overwritten(self, path: str, text: str, source: Sequence[StoredRecord]) -> None:
+        """Keep a text as a conflict copy, before the write that it clashes with."""
+        await self.writer.keep_conflict_copy(path, text, source, again=True)
 
-def _merged(base: str | bytes | None, content: str | bytes, old: str | bytes | None) -> str | bytes:
+
+def _merged(base: str | bytes | None, content: str | bytes, old: str | bytes | None) -> _Changed:
     if isinstance(base, str) and isinstance(old, str) and isinstance(content, str):
-        return merge(base, content, old)
+        return merge_edits(base, [old, content])
     return content
 
 

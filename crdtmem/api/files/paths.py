@@ -56,6 +56,11 @@ def conflict_path(path: str, hashed: str) -> str:
     return f"{folder}{slash}{stem} (conflict {hashed[:6]}){point}{ending}"
 
 
+def is_conflict_path(path: str) -> bool:
+    """Return whether a path is that of a conflict copy."""
+    return _CONFLICT.search(path.rpartition("/")[2]) is not None
+
+
 def is_below(path: str, folder: str) -> bool:
     """Return whether a clean path lies in a clean folder, at any depth."""
     return not folder or path.startswith(f"{folder}/")

@@ -2,7 +2,11 @@
 
 Several files may lie at one path after concurrent changes: two machines created it with different
 contents, or renamed two files to one name. They are read as one file, which holds the lines of all
-texts (``api.texts.words``). Of binary files the latest is read. The next write makes them one.
+texts (``merging``). Of binary files the latest is read. The next write makes them one.
+
+The document of a file is its text as long as the file has one record. After concurrent edits it is
+a weave of letters, and the text is the merge of the writers' ``editions``. If one of them stored
+none, their texts are taken from the history; if that has expired too, the document is read.
 
 In a ``trust_ordered`` space, only the most trusted files of a path count, and of each file only the
 most trusted records and binary contents.
@@ -11,6 +15,7 @@ most trusted records and binary contents.
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -18,13 +23,18 @@ from dataclasses import replace
 from functools import partial, reduce
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
+from cachetools import FIFOCache
+
 from crdtmem.api.backend import InternalBackend
+from crdtmem.api.files.editions import Edition, MergedText, editions_in, merge_editions
+from crdtmem.api.files.merging import merge_edits, merge_unrelated
 from crdtmem.api.files.paths import is_below
 from crdtmem.api.files.records import (
     FileRecord,
     RecordEntry,
     blob_key,
     content_hash,
+    edition_text,
     is_record,
     linked_id,
     resolve,
@@ -33,11 +43,10 @@ from crdtmem.api.listing import keys_of
 from crdtmem.api.policies import find_policy
 from crdtmem.api.shards.tenants import backend_of, concerning
 from crdtmem.api.texts.updates import ROOT, text_of
-from crdtmem.api.texts.words import union
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import DOCUMENT, MULTI_VALUE, REGISTER
 from crdtmem.crdt.datatypes.document import updates_of
-from crdtmem.crdt.entries import parse_dot
+from crdtmem.crdt.entries import UNDOES, parse_dot
 from crdtmem.crdt.file_keys import is_file_key
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.version_vector import AnyContext, Context, VersionVector
@@ -52,6 +61,7 @@ _CATCH_UP_MS: Final = 3_000
 _READS_AT_ONCE: Final = 50
 _USUAL_KEYS: Final = 3
 _MOST_KEYS: Final = 10_000
+_MOST_CHECKED: Final = 10_000
 
 
 class StoredRecord(NamedTuple):
@@ -69,6 +79,11 @@ class StoredRecord(NamedTuple):
 
 _Written = TypeVar("_Written", StoredRecord, "EntryView")
 
+_well_woven: Final = FIFOCache[tuple[StoredRecord, str], None](_MOST_CHECKED)
+"""The concurrent records, with the hash of their document, that merge into just that text."""
+
+_well_woven_lock: Final = threading.Lock()
+
 
 class CompetingContent(NamedTuple):
     """One of the competing contents of a file, and the entry that wrote it."""
@@ -80,15 +95,6 @@ class CompetingContent(NamedTuple):
     def hash(self) -> str:
         """The hash of the content."""
         return content_hash(self.content)
-
-
-class ConcurrentTexts(NamedTuple):
-    """The text of each concurrent writer (``written``), and their common ancestor (``base``)."""
-
-    base: str
-    joined: str
-    """The text that Yjs makes of all their edits."""
-    written: list[str]
 
 
 class FileReader:
@@ -134,9 +140,12 @@ class FileReader:
         record = resolve(file, [RecordEntry(one.order, one.dot, one.value) for one in trusted])
         if record is None:
             return None
-        if len(trusted) < len(reading.siblings) and record.is_text and not record.blobs:
+        if len(trusted) < len(reading.siblings) and record.merges:
             # The text may contain an edit that was concurrent with the first trusted one.
             record = replace(record, size=None, hash=None)
+        if any(UNDOES in one.metadata for one in trusted):
+            # An undo restores an earlier edition, which a concurrent edit would outdate.
+            record = replace(record, editions=None)
         dots = frozenset([entry[0] for entry in reading.entries])
         return StoredRecord(
             record, dots, persons_of(reading.entries), max(one.trust for one in trusted)
@@ -253,7 +262,7 @@ class FileReader:
         return updates_of(reading.entries)
 
     async def text(self, file: str) -> str:
-        """Return the text of one file."""
+        """Return the text in the document of one file."""
         if self._as_of is None:
             return text_of(await self.updates(file))
         reading = await self._backend.read(self._space, DOCUMENT, file, as_of=self._as_of)
@@ -267,27 +276,81 @@ class FileReader:
         if latest.blobs:
             return await self._blob(latest.id, latest.blobs[-1], is_text=latest.is_text)
         if latest.is_text:
-            texts = [record.id for record in listed if record.is_text]
-            return union(await asyncio.gather(*[self.text(file) for file in texts]))
-        found = await self.binary_versions(latest.id)
-        return found[-1].content if found else b""
+            return (await self.merged(listed)).text
+        if found := await self.binary_versions(latest.id):
+            return found[-1].content
+        # The latest record is of a rename, and a concurrent write has made the file a text.
+        return (await self._merged_text(latest)).text if latest.hash is None else b""
+
+    async def merged(self, records: Sequence[FileRecord]) -> MergedText:
+        """Return the text of the files at one path, and the versions that lost a clash."""
+        texts = [record for record in records if record.is_text]
+        found = await asyncio.gather(*map(self._merged_text, texts))
+        if not found:
+            return MergedText("")
+        latest = max(range(len(texts)), key=lambda at: texts[at].place)
+        text, losers = merge_unrelated([one.text for one in found], found[latest].text)
+        return MergedText(text, (*losers, *[lost for one in found for lost in one.losers]))
+
+    async def _merged_text(self, record: FileRecord) -> MergedText:
+        """Return the text of one file."""
+        woven = MergedText(await self.text(record.id))
+        if record.hash == content_hash(woven.text):
+            return woven
+        # Read after the document, which a concurrent edit may have reached just before.
+        held = await self.held(record.id)
+        if held is None:
+            return woven
+        if held.record.hash is not None:
+            return MergedText(await self.text(record.id))
+        checked = held, content_hash(woven.text)
+        if checked in _well_woven:
+            return woven
+        editions = await self.editions(held.record)
+        is_related = editions is not None and len({one.origin for one in editions}) < 2
+        merged = None if is_related else await self._merged_from_history(held, woven.text)
+        if merged is None and editions:
+            merged = merge_editions(editions)
+        if merged == woven:
+            with _well_woven_lock:
+                _well_woven[checked] = None
+        return merged or woven
+
+    async def _contents(self, file: str) -> Sequence[EntryView]:
+        """Return the entries with a file's binary contents and editions, the latest last."""
+        async with self._busy:
+            reading = await self._backend.read(self._space, BINARY, file, as_of=self._as_of)
+        return sorted(reading.siblings, key=_order_key)
+
+    async def has_contents(self, file: str) -> bool:
+        """Return whether a file has an edition or a binary content."""
+        return bool(await self._contents(file))
+
+    async def editions(self, record: FileRecord) -> list[Edition] | None:
+        """Return the editions of a text, the leading one last; ``None`` if a writer stored none."""
+        if record.editions is None:
+            return None
+        found = editions_in([(one.trust, one.value) for one in await self._contents(record.id)])
+        return found if record.editions <= {content_hash(one.text) for one in found} else None
 
     async def binary_versions(self, file: str) -> list[CompetingContent]:
         """Return the concurrent versions of a file's binary content, the latest last."""
-        reading = await self._backend.read(self._space, BINARY, file, as_of=self._as_of)
-        return [
-            CompetingContent(_as_bytes(entry.value), entry)
-            for entry in sorted(await self._trusted(reading.siblings), key=_order_key)
-        ]
+        binary = [one for one in await self._contents(file) if edition_text(one.value) is None]
+        return [CompetingContent(_as_bytes(one.value), one) for one in await self._trusted(binary)]
 
     async def versions(self, file: str) -> list[CompetingContent]:
         """Return the competing contents of a file, or none; the last one is the one that is read.
 
-        Texts merge, so they compete with binary and large contents only.
+        Texts merge, so they compete with binary and large contents, and where they clash.
         """
         reading = await self._backend.read(self._space, REGISTER, file, as_of=self._as_of)
+        entries = sorted(await self._trusted(reading.siblings), key=_order_key)
+        record = resolve(file, [RecordEntry(one.order, one.dot, one.value) for one in entries])
+        if record is None:
+            return []
         found: list[CompetingContent] = []
-        for entry in sorted(await self._trusted(reading.siblings), key=_order_key):
+        merged: MergedText | None = None
+        for entry in entries:
             value = entry.value
             if not is_record(value) or not value.get("exists", True):
                 continue
@@ -297,7 +360,8 @@ class FileReader:
                     CompetingContent(await self._blob(file, hashed, is_text=is_text), entry)
                 )
             elif value.get("text", True):
-                found.append(CompetingContent(await self.text(file), entry))
+                merged = merged or await self._merged_text(record)
+                found += [CompetingContent(one, entry) for one in (*merged.losers, merged.text)]
             else:
                 found += await self.binary_versions(file)
         latest: dict[str, CompetingContent] = {}
@@ -328,11 +392,12 @@ class FileReader:
         said = [one for one in sorted(reading.siblings, key=_order_key) if is_record(one.value)]
         return {one.dot: one.value.get("hash") for one in said}
 
-    async def concurrent_texts(self, file: str, dots: Iterable[str]) -> ConcurrentTexts | None:
-        """Return the texts of concurrent writers, by the dots of their records.
-
-        ``None`` if the history does not have them any more.
-        """
+    async def _merged_from_history(self, held: StoredRecord, woven: str) -> MergedText | None:
+        """Merge the texts of concurrent writers; ``None`` if the history does not have them."""
+        file = held.record.id
+        dots = await self.record_hashes(file)
+        if not dots:
+            return None
         try:
             with concerning([self._space]):
                 moments = [await self._backend.moment(dot=dot) for dot in dots]
@@ -346,7 +411,8 @@ class FileReader:
             base, joined, *written = [await one.text(file) for one in readers]
         except HistoryGap:
             return None
-        return ConcurrentTexts(base, joined, written)
+        # Other programs may have edited the document alone.
+        return merge_edits(base, written) if joined == woven else None
 
     async def _blob(self, file: str, hashed: str, *, is_text: bool) -> str | bytes:
         """Return a content that is a blob."""

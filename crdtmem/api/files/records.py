@@ -2,10 +2,11 @@
 
 Each file has an id that it keeps for ever, also when it is renamed. Three places have that id as
 their key: a register with the file's record, a document with its text, and a register
-(``multi_value``) with its bytes if it is binary. A content beyond the limit of a value is a blob,
-whose key follows from the hash in the record. An id is the path at which the file was created,
-``//``, and a hash, so the files of a path are found by the prefix of their keys. Where a file was
-renamed to, a *link* register names its id.
+(``multi_value``) with its bytes if it is binary, or with the editions of an edited text (see
+``editions``). A content beyond the limit of a value is a blob, whose key follows from the hash in
+the record. An id is the path at which the file was created, ``//``, and a hash, so the files of a
+path are found by the prefix of their keys. Where a file was renamed to, a *link* register names its
+id.
 
 Every change of a file writes its record in the same transaction. Concurrent changes therefore leave
 several records, and these rules, the same on every replica, read them as one:
@@ -15,6 +16,8 @@ several records, and these rules, the same on every replica, read them as one:
 - ``size`` and ``hash`` of a single record describe the content exactly. With several records the
   content is a merge that no writer has seen, and both are unknown; unless all are of writers that
   created the file with one content (``new``).
+- Editions describe the text if each record says so: its write stored one (``edition`` is ``own``),
+  or left the text as it was (``earlier``), or created the file.
 """
 
 from __future__ import annotations
@@ -22,11 +25,14 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from crdtmem.api.files.paths import clean_path
 from crdtmem.crdt.file_keys import HASH_LETTERS, ID_LETTERS, is_file_key
 from crdtmem.errors import InvalidValue
+
+OWN_EDITION: Final = "own"
+_EARLIER_EDITION: Final = "earlier"
 
 
 class RecordEntry(NamedTuple):
@@ -71,6 +77,13 @@ class FileRecord:
     """The latest entry's place in the canonical order."""
     blobs: tuple[str, ...] = ()
     """The hashes of contents that are blobs; the last one is the latest."""
+    editions: frozenset[str] | None = None
+    """The hashes of the texts that its entries stored as editions; ``None`` if one lacks it."""
+
+    @property
+    def merges(self) -> bool:
+        """Whether the content is a text within the limit of a value."""
+        return self.is_text and not self.blobs
 
     def info(self) -> FileInfo:
         """Return what a listing shows."""
@@ -86,6 +99,7 @@ class FileRecord:
             "hash": self.blobs[-1] if self.blobs else self.hash,
             "exists": self.exists,
             "large": True if self.blobs else None,
+            "edition": _EARLIER_EDITION if self.editions is not None and self.merges else None,
             **changes,
         }
         return {name: part for name, part in value.items() if part is not None}
@@ -105,6 +119,17 @@ def file_id(path: str, hashed: str, attempt: int = 0) -> str:
     if attempt:
         hashed = content_hash(f"{hashed} {attempt}")
     return f"{path}//{hashed[:ID_LETTERS]}"
+
+
+def is_first_content(file: str, hashed: object) -> bool:
+    """Return whether a hash is the one from which the id of a file was made."""
+    return isinstance(hashed, str) and file.endswith(f"//{hashed[:ID_LETTERS]}")
+
+
+def edition_text(value: Any) -> str | None:
+    """Return the text of a stored edition; ``None`` for any other value."""
+    text = value.get("text") if isinstance(value, Mapping) and "marks" in value else None
+    return text if isinstance(text, str) else None
 
 
 def blob_key(file: str, hashed: str) -> str:
@@ -140,6 +165,8 @@ def version_text(key: str, value: Any) -> str | None:
         return None
     if isinstance(value, bytes):
         return f"binary, {len(value):,} bytes, {content_hash(value)[:6]}"
+    if (text := edition_text(value)) is not None:
+        return f"text, {len(text.encode()):,} bytes, {content_hash(text)[:6]}"
     if not is_record(value):
         return None
     kind = "text" if value.get("text", True) else "binary"
@@ -168,7 +195,20 @@ def resolve(file: str, said: Iterable[RecordEntry]) -> FileRecord | None:
         hash=value.get("hash") if is_exact else None,
         place=(latest.order, latest.dot),
         blobs=_blobs([*entries, latest]) if latest.value.get("large") else (),
+        editions=_editions(file, [entry.value for entry in entries]),
     )
+
+
+def _editions(file: str, values: Iterable[Mapping[str, Any]]) -> frozenset[str] | None:
+    own: set[str] = set()
+    for value in values:
+        is_created = value.get("new") and is_first_content(file, value.get("hash"))
+        if value.get("edition") == OWN_EDITION:
+            own.add(str(value.get("hash")))
+        elif value.get("edition") != _EARLIER_EDITION and not is_created:
+            if value.get("text", True) and not value.get("large"):
+                return None
+    return frozenset(own)
 
 
 def _blobs(entries: Iterable[RecordEntry]) -> tuple[str, ...]:

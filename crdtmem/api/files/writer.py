@@ -13,25 +13,29 @@ from collections.abc import (
     Coroutine,
     Iterable,
     Iterator,
-    Mapping,
     Sequence,
 )
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, TypeVar
 
 from crdtmem.api.backend import CommitSteps, InternalBackend
+from crdtmem.api.files.editions import next_edition
 from crdtmem.api.files.paths import conflict_path
 from crdtmem.api.files.reader import BINARY, FileReader, StoredRecord
 from crdtmem.api.files.records import (
+    OWN_EDITION,
     FileInfo,
     FileRecord,
     blob_key,
     content_hash,
     file_id,
+    is_first_content,
     link_key,
 )
+from crdtmem.api.shards.tenants import backend_of
 from crdtmem.api.texts.updates import text_update
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.codes import DOCUMENT, REGISTER
 from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, LocalError
@@ -101,21 +105,23 @@ class FileWriter:
         held: Sequence[StoredRecord] = (),
         *,
         base: str | None = None,
+        about: Iterable[frozenset[str]] = (),
     ) -> FileInfo:
         """Write a content into the first of the files that exist at a path, and delete the others.
 
         Without any, a file is created. ``held`` are all records of the path that are known. With
         ``base``, the hash of the content that was edited, all other contents stay: as a conflict,
-        as if they had been written at once.
+        as if they had been written at once. ``about`` names further persons whose data it is.
         """
         self.check(path, content)
+        await self.keep_losers(path, existing)
         target = existing[0] if existing else None
         file = existing[0].record.id if existing else ""
         if target is None:
             file, target = await self._free_id(path, content_hash(content), held)
         value = record_value(path, content, target)
         known = [*existing, *([] if target is None else [target])]
-        about = frozenset[str]().union(*[one.about for one in known])
+        persons = frozenset[str]().union(*about, *[one.about for one in known])
         replaced = target.record.blobs if target is not None else ()
         seen: frozenset[int] | None = None
         if base is not None:
@@ -123,11 +129,8 @@ class FileWriter:
             seen = await self._reader.superseded_by_edit(file, base)
         if self.is_large(content):
             value["large"] = True
-            await self._write_blob(file, value["hash"], content, about)
-        operations = [self.record(target, value, file)]
-        if seen is not None:
-            beside = Options(observed=seen)
-            operations = [Operation(self._space, REGISTER, file, "set", (value,), beside)]
+            await self._write_blob(file, value["hash"], content, persons)
+        operations: list[Operation] = []
         if "large" in value:
             replaced = tuple([hashed for hashed in replaced if hashed != value["hash"]])
         elif isinstance(content, str):
@@ -136,37 +139,92 @@ class FileWriter:
                 operations.append(self.update(file, update))
         else:
             operations.append(self.binary(file, content, seen))
-        if seen is None and not self._is_binary(value) and target and not target.record.is_text:
-            # Whoever writes another kind of content settles the conflict of the former one.
-            former = [one.content for one in await self._reader.binary_versions(file)]
-            if len(former) > 1 and isinstance(former[-1], bytes):
-                operations.append(self.binary(file, former[-1]))
+        if target is not None and (isinstance(content, str) or "large" in value):
+            operations += await self.edition(target, content, value, seen)
+        record = self.record(target, value, file)
+        if seen is not None:
+            record = Operation(self._space, REGISTER, file, "set", (value,), Options(observed=seen))
+        operations.insert(0, record)
         others = [one for one in existing if one.record.id != file]
-        operations += [self.record(one, one.record.value(exists=False)) for one in others]
-        await self.commit([with_added_subjects(one, about) for one in operations])
+        operations += [step for one in others for step in self.deleted(one)]
+        await self.commit([with_added_subjects(one, persons) for one in operations])
         for hashed in replaced:
             # Earlier states are read out of the history.
             await self._blob(file, hashed).delete()
         return FileInfo(path, file, *_described(content))
 
-    async def keep_conflict_copy(self, path: str, content: str | bytes) -> None:
-        """Save an overwritten content as a conflict copy next to ``path``.
+    async def edition(
+        self,
+        held: StoredRecord,
+        content: str | bytes,
+        record: dict[str, Any],
+        seen: frozenset[int] | None = None,
+    ) -> list[Operation]:
+        """Return the write of a text's edition, and note it in the value ``record``.
 
-        Does nothing if that copy exists or once existed, so a deleted copy does not come back.
+        It replaces the file's editions and binary contents, or those in ``seen``. A content that
+        gets no edition only removes them.
+        """
+        former, options = held.record, None if seen is None else Options(observed=seen)
+        is_short = isinstance(content, str) and "large" not in record
+        if is_short and await self._backend._is_upgraded(self._space):
+            made = await self._next_edition(held, str(content))
+            if len(pack(made)) <= self._backend.limits.value_bytes:
+                record["edition"] = OWN_EDITION
+                return [Operation(self._space, BINARY, former.id, "set", (made,), options)]
+        if former.merges and not await self._reader.has_contents(former.id):
+            return []
+        return [Operation(self._space, BINARY, former.id, "delete", (), options)]
+
+    async def _next_edition(self, held: StoredRecord, text: str) -> dict[str, Any]:
+        """Return the stored form of the edition that follows a file's present text."""
+        former, node = held.record, await backend_of(self._backend, self._space)
+        earlier = await self._reader.editions(former) or []
+        old = (await self._reader.merged([former])).text
+        # The id has a hash of the first text. No other text may be guessed from its origin.
+        salt = [] if is_first_content(former.id, content_hash(old)) else sorted(held.dots)
+        time_us = max(node.now_us(), former.place[0] + 1)
+        return next_edition(
+            earlier, old, text, replica=node.replica_id, time_us=time_us, salt=salt
+        ).value()
+
+    async def keep_losers(self, path: str, existing: Sequence[StoredRecord]) -> None:
+        """Keep the texts that lost a clash at a path as conflict copies."""
+        records = [one.record for one in existing]
+        if len(records) > 1 or any(record.hash is None for record in records):
+            for text in (await self._reader.merged(records)).losers:
+                await self.keep_conflict_copy(path, text, existing)
+
+    async def keep_conflict_copy(
+        self,
+        path: str,
+        content: str | bytes,
+        source: Iterable[StoredRecord],
+        *,
+        again: bool = False,
+    ) -> None:
+        """Save a content of the files ``source`` as a conflict copy next to ``path``.
+
+        Its name and id follow from the content, so several regions make one copy. Does nothing if
+        it exists. A deleted copy comes back only with ``again``, which is for a new clash.
         """
         aside = conflict_path(path, content_hash(content))
-        if await self._reader.at(aside):
+        held = await self._reader.at(aside)
+        if any(one.record.exists or not again for one in held):
             return
         try:
-            await self.write(aside, content, [])
+            await self.write(aside, content, [], held, about=[one.about for one in source])
         except RecordChanged:
             # Another machine has just kept it.
             return
 
-    @staticmethod
-    def _is_binary(value: Mapping[str, Any]) -> bool:
-        """Return whether a record is of a binary file within the limit of a value."""
-        return not value["text"] and not value.get("large")
+    async def edit(self, held: StoredRecord, text: str, update: bytes | None) -> None:
+        """Write the update that gives a file's document a text. Raises ``RecordChanged``."""
+        value = record_value(held.record.path, text, held)
+        steps = await self.edition(held, text, value)
+        steps += [] if update is None else [self.update(held.record.id, update)]
+        steps.insert(0, self.record(held, value))
+        await self.commit([with_added_subjects(step, held.about) for step in steps])
 
     async def remove(self, held: StoredRecord, links: Iterable[str]) -> None:
         """Remove a file's record, links and contents. Raises ``RecordChanged``."""
@@ -237,6 +295,13 @@ class FileWriter:
         key = file if held is None else held.record.id
         operation = Operation(self._space, REGISTER, key, "set", (value,), options)
         return operation if held is None else with_added_subjects(operation, held.about)
+
+    def deleted(self, held: StoredRecord) -> Iterator[Operation]:
+        """Yield the writes that delete a file, and with it a clash of its editions."""
+        record = held.record
+        yield self.record(held, record.value(exists=False))
+        if record.hash is None and record.merges and record.editions is not None:
+            yield Operation(self._space, BINARY, record.id, "delete")
 
     def renamed(self, held: StoredRecord, path: str) -> Iterator[Operation]:
         """Yield the writes that give a file another path."""

@@ -1,4 +1,4 @@
-"""Texts that several writers edit: the edits between two texts, merges, and updates of documents.
+"""Texts that several writers edit: the edits between two texts, and updates of documents.
 
 Files and documents use it.
 """

@@ -1,15 +1,9 @@
-"""Finds the smallest edits between two texts, value by value, and merges texts by them.
+"""Finds the smallest edits between two texts, value by value.
 
-A whole text that is written over another becomes a few edits, so that concurrent writes of other
-machines survive beside them. Lines are compared first, then the values within lines that resemble
-each other. A *value* is what people read as one: a word, number, date, version, address or quoted
-text. It is replaced as a whole, with the blank before it, so that two machines that replace one
-value leave both, side by side, and never one that is made of two.
-
-``merge`` joins two descendants of one base. An edit that both made counts once, an edit survives a
-concurrent deletion of its line, and a merge that is merged again does not grow. It cannot fail, and
-no inserted value is lost, except that a checkbox has one state. ``union`` joins texts without a
-common base.
+A whole text that is written over another becomes a few edits of a Yjs document. Lines are compared
+first, then the values within lines that resemble each other. A *value* is what people read as one:
+a word, number, date, version, address or quoted text. It is replaced as a whole, with the blank
+before it, so that two machines that replace one value never leave one that is made of two.
 """
 
 from __future__ import annotations
@@ -40,8 +34,6 @@ _VALUE: Final = re.compile(
     ) | .""",
     re.DOTALL | re.VERBOSE,
 )
-_CHECKBOX: Final = re.compile(r"\s*\[[ xX~/-]\]")
-_NUMBER: Final = re.compile(r"[^\s,;|=\"]*\d[^\s,;|=\"]*")
 _WORD: Final = re.compile(r"[^\W_]|[^\x00-\x7f]")
 
 _MOST_WORDS: Final = 2_000
@@ -74,9 +66,6 @@ class _Passage(NamedTuple):
     end: int
     first: int
     last: int
-
-
-# ------------------------------------------------------------------ edits
 
 
 def edits(old: str, new: str) -> list[Edit]:
@@ -223,196 +212,6 @@ def apply_edits(text: str, changes: Iterable[Edit]) -> str:
     return "".join([*parts, text[at:]])
 
 
-# ------------------------------------------------------------------ merges
-
-
-def merge(base: str, ours: str, theirs: str) -> str:
-    """Return ``theirs`` with the edits that turn ``base`` into ``ours``.
-
-    Insertions at one place follow each other, those of ``theirs`` first. Replacements of one value
-    stand in an order that does not depend on the side.
-    """
-    if ours in (base, theirs):
-        return theirs
-    if theirs == base:
-        return ours
-    ends = [text.endswith("\n") or not text for text in (base, ours, theirs)]
-    if not all(ends):
-        # Whether the last line has an end is a matter of its own.
-        merged = merge(*map(_with_newline, (base, ours, theirs)))
-        is_ended = ends[1] if ends[1] != ends[0] else ends[2]
-        return merged if is_ended else merged.removesuffix("\n")
-    parts: list[str] = []
-    at = 0
-    for run in _runs(_edited_passages(edits(base, theirs), edits(base, ours))):
-        parts += base[at : run[0].start], _merged(base, run)
-        at = run[-1].end
-    return "".join([*parts, base[at:]])
-
-
-class _EditedPassage(NamedTuple):
-    """A passage that either side edited, with the edits of both."""
-
-    start: int
-    end: int
-    left: list[Edit]
-    right: list[Edit]
-
-    def edited_texts(self, base: str) -> tuple[str, str]:
-        """Return the passage with the left side's edits applied, and with the right side's."""
-        old = base[self.start : self.end]
-        left, right = [
-            [Edit(one.start - self.start, one.end - self.start, one.text) for one in side]
-            for side in (self.left, self.right)
-        ]
-        return apply_edits(old, left), apply_edits(old, right)
-
-
-def _edited_passages(left: Sequence[Edit], right: Sequence[Edit]) -> Iterator[_EditedPassage]:
-    """Yield the passages that two sides edited: edits that overlap share one."""
-    start = end = 0
-    sides: tuple[list[Edit], list[Edit]] = [], []
-    for edit, side in sorted([*((edit, 0) for edit in left), *((edit, 1) for edit in right)]):
-        is_same_place = edit.start == edit.end == start == end and not sides[side]
-        if any(sides) and not is_same_place and edit.start >= end:
-            yield _EditedPassage(start, end, *sides)
-            sides = [], []
-        if not any(sides):
-            start = end = edit.start
-        sides[side].append(edit)
-        end = max(end, edit.end)
-    if any(sides):
-        yield _EditedPassage(start, end, *sides)
-
-
-def _runs(passages: Iterable[_EditedPassage]) -> Iterator[list[_EditedPassage]]:
-    """Yield the passages in groups of those that touch each other."""
-    run: list[_EditedPassage] = []
-    for passage in passages:
-        if run and passage.start > run[-1].end:
-            yield run
-            run = []
-        run.append(passage)
-    if run:
-        yield run
-
-
-def _merged(base: str, run: list[_EditedPassage]) -> str:
-    """Return the merged text of a group of passages that touch."""
-    left = [edit for passage in run for edit in passage.left]
-    right = [edit for passage in run for edit in passage.right]
-    whole = _EditedPassage(run[0].start, run[-1].end, left, right)
-    if left and right:
-        # One side may be an earlier merge, which has the edits of the other at other places.
-        theirs, ours = whole.edited_texts(base)
-        if _has_edits(base, whole, theirs, ours, right):
-            return theirs
-        if _has_edits(base, whole, ours, theirs, left):
-            return ours
-    return "".join([_merged_passage(base, passage) for passage in run])
-
-
-def _has_edits(
-    base: str, passage: _EditedPassage, text: str, other: str, changes: Iterable[Edit]
-) -> bool:
-    """Return whether ``text`` already contains the ``changes`` that produced ``other``.
-
-    ``text`` and ``other`` are the two edited versions of the passage.
-    """
-    before = _values(base[passage.start : passage.end])
-    if not before - _values(other) <= before - _values(text):
-        return False
-    lines, values = Counter(lines_of(_with_newline(text))), f" {' '.join(text.split())} "
-    for start, end, added in changes:
-        if "\n" in added:
-            if not Counter(lines_of(_with_newline(added))) <= lines:
-                return False
-        elif f" {' '.join(added.split())} " not in values or not _WORD.search(
-            base[start:end] + added
-        ):
-            return False
-    return True
-
-
-def _merged_passage(base: str, passage: _EditedPassage) -> str:
-    """Return the merged text of one passage."""
-    start, end, left, right = passage
-    old = base[start:end]
-    theirs, ours = passage.edited_texts(base)
-    if not left or not right:
-        return theirs if left else ours
-    if not any(edit.text for edit in (*left, *right)):
-        return _without(base, passage)
-    if not old:
-        return _merge_insertions(theirs, ours)
-    if _includes_changes_of(old, theirs, ours):
-        return theirs
-    if _includes_changes_of(old, ours, theirs):
-        return ours
-    is_line = base[:start][-1:] in ("", "\n") and (end == len(base) or base[end - 1] == "\n")
-    return _merge_replacements(old, theirs, ours, "\n" if is_line else " ")
-
-
-def _includes_changes_of(old: str, text: str, other: str) -> bool:
-    """Return whether ``text`` adds and removes all the values that ``other`` does.
-
-    Both are compared with ``old``. The result is false if ``other`` changes no value.
-    """
-    before, values, others = _values(old), _values(text), _values(other)
-    added, gone = others - before, before - others
-    return bool(added or gone) and added <= values - before and gone <= before - values
-
-
-def _without(base: str, passage: _EditedPassage) -> str:
-    """Return a passage without the letters that either side deleted."""
-    gone = {at for one in (*passage.left, *passage.right) for at in range(one.start, one.end)}
-    return "".join([base[at] for at in range(passage.start, passage.end) if at not in gone])
-
-
-def _merge_replacements(old: str, theirs: str, ours: str, between: str) -> str:
-    """Merge two conflicting replacements of ``old`` by keeping both, in sorted order.
-
-    A replacement wins over a deletion, and a ticked checkbox over an unticked one.
-    """
-    if not theirs or not ours:
-        # An edit survives the deletion of what it edited.
-        return theirs or ours
-    if _CHECKBOX.fullmatch(theirs) and _CHECKBOX.fullmatch(ours):
-        return max(theirs, ours, key=lambda box: (box[-2] in "xX", box))
-    values = [*theirs.split(), *ours.split()]
-    if len(old.split()) == 1 and all(map(_NUMBER.fullmatch, values)):
-        blank = theirs[: len(theirs) - len(theirs.lstrip())]
-        end = theirs[len(theirs.rstrip()) :]
-        return blank + " ".join(sorted({*values})) + end
-    first, second = sorted((theirs, ours))
-    return _join_with_separator(first, second, between)
-
-
-def _merge_insertions(theirs: str, ours: str) -> str:
-    """Merge two texts that were inserted at the same position, keeping shared lines only once."""
-    if "\n" not in theirs + ours:
-        first, second = (f" {' '.join(text.split())} " for text in (theirs, ours))
-        if first in second or second in first:
-            return max(theirs, ours, key=len)
-        return _join_with_separator(theirs, ours, " ")
-    common = _common(theirs, ours)
-    if _WORD.search(common):
-        return merge(common, ours, theirs)
-    return _join_with_separator(theirs, ours, "\n")
-
-
-def _join_with_separator(text: str, other: str, between: str) -> str:
-    """Return two texts joined by ``between``, unless white space already separates them."""
-    is_apart = not text or text[-1].isspace() or other[:1].isspace()
-    return text + other if is_apart else text + between + other
-
-
-def _common(text: str, other: str) -> str:
-    """Return the lines that two texts share."""
-    gone = [Edit(p.start, p.end, "") for p in _differences(lines_of(text), lines_of(other))]
-    return apply_edits(text, gone)
-
-
 def union(texts: Iterable[str]) -> str:
     """Return one text with every line of several: lines that they share stand once."""
     different = [*dict.fromkeys(texts)]
@@ -428,6 +227,12 @@ def union(texts: Iterable[str]) -> str:
         joined = apply_edits(common, [Edit(at, at, inserted[at]) for at in sorted(inserted)])
     is_ended = any(text.endswith("\n") for text in different)
     return joined if is_ended else joined.removesuffix("\n")
+
+
+def _common(text: str, other: str) -> str:
+    """Return the lines that two texts share."""
+    gone = [Edit(p.start, p.end, "") for p in _differences(lines_of(text), lines_of(other))]
+    return apply_edits(text, gone)
 
 
 def _with_newline(text: str) -> str:

@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 
 from crdtmem.api.files import Files
 from crdtmem.api.files.copies import Copies
+from crdtmem.api.files.paths import is_conflict_path
 from crdtmem.api.files.writer import FILE_BYTES
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import ConditionFailed, ConfigError, Forbidden, LimitExceeded
@@ -254,7 +255,7 @@ class Folder:
                 # It waits for the disk.
                 return await asyncio.to_thread(disk.stage, contents)
             case steps.ExchangeFiles(paths):
-                return {path: self._done("received", path, disk.exchange(path)) for path in paths}
+                return {path: self._received(path, disk.exchange(path)) for path in paths}
             case steps.TakeAway(paths):
                 return {path: self._done("deleted", path, disk.take_away(path)) for path in paths}
             case steps.ConfirmDeletion():
@@ -362,6 +363,10 @@ class Folder:
         except Forbidden as error:
             gone = steps.StepRefusal(error.message)
         return self._done("sent: deleted", path, gone)
+
+    def _received(self, path: str, replaced: T) -> T:
+        is_new_copy = replaced is None and is_conflict_path(path)
+        return self._done("conflict" if is_new_copy else "received", path, replaced)
 
     def _sent(self, written: Mapping[str, T]) -> Mapping[str, T]:
         for path, one in written.items():

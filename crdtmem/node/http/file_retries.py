@@ -70,6 +70,10 @@ class _KeyedFiles(Files):
         # It may write the correction of a merge, which is not the caller's change.
         return await self._plain._at(path)
 
+    async def _keep_overwritten(self, path: str, text: str, source: Sequence[StoredRecord]) -> None:
+        # The copy comes first, and must not use up the id of the change.
+        await self._plain._keep_overwritten(path, text, source)
+
     async def _commit(self, operations: Iterable[Operation], *, locally: bool = False) -> Committed:
         steps = list(operations)
         # A transaction that is full of records may be followed by more of the same folder.

@@ -11,6 +11,8 @@ from hypothesis import strategies as st
 
 from crdtmem import ConditionFailed, InvalidValue, UnknownName
 from crdtmem.api.files import Files
+from crdtmem.api.files.paths import conflict_path
+from crdtmem.api.files.records import content_hash
 from tests.support.regions import Regions, in_regions
 
 
@@ -36,7 +38,11 @@ async def agreed(regions: Regions, one: Files, other: Files) -> dict[str, str | 
     return found
 
 
-def test_edits_of_two_regions_merge_by_words() -> None:
+def copy_of(path: str, text: str) -> dict[str, str]:
+    return {conflict_path(path, content_hash(text)): text}
+
+
+def test_edits_of_two_regions_merge_by_lines() -> None:
     async def body(regions: Regions, one: Files, other: Files) -> None:
         await one.write("a", "I like tea.\nBob calls.\n")
         await agreed(regions, one, other)
@@ -81,7 +87,7 @@ def test_line_that_was_deleted_can_be_inserted_again() -> None:
     play(body)
 
 
-def test_values_of_two_regions_stand_side_by_side() -> None:
+def test_one_of_two_values_leads_and_the_other_is_kept() -> None:
     async def body(regions: Regions, one: Files, other: Files) -> None:
         edited = {
             "at 09:30\n": ("at 09:45\n", "at 10:30\n"),
@@ -96,8 +102,9 @@ def test_values_of_two_regions_stand_side_by_side() -> None:
             await asyncio.gather(one.write(str(path), texts[0]), other.write(str(path), texts[1]))
         merged = await agreed(regions, one, other)
         for path, texts in enumerate(edited.values()):
-            values = sorted(word.strip(",") for word in str(merged[str(path)]).split())
-            assert values == sorted({word.strip(",") for text in texts for word in text.split()})
+            (lost,) = {*texts} - {merged.pop(str(path))}
+            assert copy_of(str(path), lost).items() <= merged.items()
+        assert len(merged) == len(edited)
 
     play(body)
 
@@ -110,7 +117,8 @@ def test_edits_of_two_regions_merge_by_lines_when_they_are_read() -> None:
         await asyncio.gather(other.write("a", "tea\n- milk 2\nsalt\n"), other.write("b", "blocked"))
         await regions.exchange()
         await asyncio.gather(*[files.read(path) for files in (one, other) for path in "ab"])
-        merged = {"a": "tea\n- milk 2\nsalt\n", "b": "blocked\ndone"}
+        merged = {"a": "tea\n- milk 2\nsalt\n", "b": "blocked"}
+        merged |= copy_of("a", "tea\nsalt\n") | copy_of("b", "done")
         assert await agreed(regions, one, other) == merged
         assert await agreed(regions, one, other) == merged
 
@@ -122,29 +130,31 @@ def test_next_write_merges_edits_of_two_regions_by_lines() -> None:
         await one.write("a", "tea\n- milk 1\nsalt\n- [ ] call\n")
         await agreed(regions, one, other)
         await one.write("a", "tea\nsalt\n- [x] call\n")
-        await other.write("a", "tea\n- milk 2\nsalt\n- [-] call\n")
-        await agreed(regions, one, other)
+        await other.write("a", "tea\n- milk 2\nsalt\n- [ ] call\n")
+        await regions.exchange()
         # Both write at once: equal merges count once.
         await asyncio.gather(one.insert("a", 1, "rice"), other.insert("a", 4, "wine"))
         text = "tea\nrice\n- milk 2\nsalt\n- [x] call\nwine\n"
-        assert await agreed(regions, one, other) == {"a": text}
+        copy = copy_of("a", "tea\nsalt\n- [x] call\n")
+        assert await agreed(regions, one, other) == {"a": text, **copy}
 
     play(body)
 
 
 def test_merge_does_not_depend_on_earlier_cluster_with_the_same_dots() -> None:
-    def check(base: str, ours: str, theirs: str, merged: str) -> None:
+    def check(base: str, ours: str, theirs: str, merged: str, **copy: str) -> None:
         async def body(regions: Regions, one: Files, other: Files) -> None:
             await one.write("a", base)
             await agreed(regions, one, other)
             await one.write("a", ours)
             await other.write("a", theirs)
-            assert await agreed(regions, one, other) == {"a": merged}
+            assert await agreed(regions, one, other) == {"a": merged, **copy}
 
         play(body)
 
     check("tea\nBob\n", "rice\nBob\n", "tea\nAnn\n", "rice\nAnn\n")
-    check("tea\n- milk 1\nsalt\n", "tea\nsalt\n", "tea\n- milk 2\nsalt\n", "tea\n- milk 2\nsalt\n")
+    removed, edited = "tea\nsalt\n", "tea\n- milk 2\nsalt\n"
+    check("tea\n- milk 1\nsalt\n", removed, edited, edited, **copy_of("a", removed))
 
 
 def test_same_file_created_in_two_regions_is_known_exactly() -> None:

@@ -42,35 +42,35 @@ def test_verbs_of_one_file() -> None:
 
 
 @pytest.mark.parametrize(
-    ("base", "one", "other", "merged"),
+    ("base", "one", "other"),
     [
-        ("on 2026-01-01\n", "on 2026-01-02\n", "on 2026-01-03\n", "on 2026-01-02 2026-01-03\n"),
-        ("v1.4.0\n", "v1.4.1\n", "v1.5.0\n", "v1.4.1 v1.5.0\n"),
-        ("at 09:30\n", "at 09:45\n", "at 10:30\n", "at 09:45 10:30\n"),
-        ("12 kg of tea\n", "13 kg of tea\n", "14 kg of tea\n", "13 kg 14 kg of tea\n"),
-        ("- http://a/x\n", "- http://a/y\n", "- http://b/x\n", "- http://a/y\n- http://b/x\n"),
-        ('in "New York"\n', 'in "San Jose"\n', 'in "Los Angeles"\n',
-         'in "Los Angeles" "San Jose"\n'),
-        ("count=10\n", "count=12\n", "count=30\n", "count=12\ncount=30\n"),
-        ("価格100円です\n", "価格200円です\n", "価格300円です\n", "価格200円です 価格300円です\n"),
-        ("Tea, please\n", "Milk, please\n", "Water, please\n", "Milk Water, please\n"),
-        ("open", "done", "blocked", "blocked\ndone"),
-        ("- [ ] call\n", "- [x] call\n", "- [-] call\n", "- [x] call\n"),
-        ("the cat sat\n", "a dog lay\n", "no pets here\n", "a dog lay\nno pets here\n"),
-        ("a\n- milk 1\nb\n", "a\nb\n", "a\n- milk 2\nb\n", "a\n- milk 2\nb\n"),
+        ("on 2026-01-01\n", "on 2026-01-02\n", "on 2026-01-03\n"),
+        ("v1.4.0\n", "v1.4.1\n", "v1.5.0\n"),
+        ("at 09:30\n", "at 09:45\n", "at 10:30\n"),
+        ("12 kg of tea\n", "13 kg of tea\n", "14 kg of tea\n"),
+        ("- http://a/x\n", "- http://a/y\n", "- http://b/x\n"),
+        ('in "New York"\n', 'in "San Jose"\n', 'in "Los Angeles"\n'),
+        ("count=10\n", "count=12\n", "count=30\n"),
+        ("価格100円です\n", "価格200円です\n", "価格300円です\n"),
+        ("Tea, please\n", "Milk, please\n", "Water, please\n"),
+        ("open", "done", "blocked"),
+        ("- [ ] call\n", "- [x] call\n", "- [-] call\n"),
+        ("the cat sat\n", "a dog lay\n", "no pets here\n"),
     ],
-)  # fmt: skip
-def test_concurrent_edits_of_one_value_leave_values_that_were_written(
-    base: str, one: str, other: str, merged: str
+)
+def test_later_edit_of_one_value_leads_and_earlier_one_is_kept(
+    base: str, one: str, other: str
 ) -> None:
     async def body(memory: Memory) -> None:
         files = memory.space("notes").files
-        for path, texts in {"a": (one, other), "b": (other, one)}.items():
-            await files.write(path, base)
-            # Both write again what they have: a merge that is merged again does not grow.
-            for text in (*texts, *texts):
-                await files.write(path, text, base=base)
-            assert await files.read(path) == merged
+        for folder, (earlier, later) in {"a": (one, other), "b": (other, one)}.items():
+            await files.write(f"{folder}/f", base)
+            for text in (earlier, later, later):
+                await files.write(f"{folder}/f", text, base=base)
+            assert [await files.read(it.path) for it in await files.list(folder)] == [
+                later,
+                earlier,
+            ]
 
     play(body)
 

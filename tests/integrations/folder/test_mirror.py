@@ -28,9 +28,9 @@ def test_files_appear_on_other_machine_and_edits_merge(tmp_path: Path) -> None:
         files = {"a.md": "I like tea\n", "notes/b.md": "Bob calls\n"}
         assert await meet([one, two]) == files
         one.write("a.md", "I like coffee\n")
-        two.write("a.md", "I like tea a lot\n")
+        two.write("a.md", "I like tea\nAnn does too\n")
         (two.root / "notes" / "b.md").unlink()
-        assert await meet([one, two]) == {"a.md": "I like coffee a lot\n"}
+        assert await meet([one, two]) == {"a.md": "I like coffee\nAnn does too\n"}
         assert not (one.root / "notes").exists()
 
     play(tmp_path, body)
@@ -87,9 +87,10 @@ def test_line_that_one_machine_edits_and_another_deletes_stays_whole(tmp_path: P
             first.write("a.md", "tea\n- milk 1\nsalt\n- [ ] call\n")
             await meet([one, two])
             first.write("a.md", "tea\nsalt\n- [x] call\n")
-            second.write("a.md", "tea\n- milk 2\nsalt\n- [-] call\n")
-            text = "tea\n- milk 2\nsalt\n- [x] call\n"
-            assert await meet([one, two]) == {"a.md": text}
+            second.write("a.md", "tea\n- milk 2\nsalt\n- [ ] call\n")
+            found = await meet([one, two])
+            assert found.pop("a.md") == "tea\n- milk 2\nsalt\n- [x] call\n"
+            assert [*found.values()] == ["tea\nsalt\n- [x] call\n"]
 
     play(tmp_path, body)
 
@@ -126,7 +127,7 @@ def test_binary_and_large_files_that_two_machines_changed_are_conflicts(tmp_path
     with_memory(fresh_url(), run)
 
 
-def test_folders_of_two_regions_merge_by_lines_and_values(tmp_path: Path) -> None:
+def test_folders_of_two_regions_merge_by_lines_and_keep_one_copy_of_each_loser(tmp_path: Path) -> None:
     async def run(regions: Regions) -> None:
         one, two = [
             Machine(tmp_path / memory.region, memory.space("notes").files)
@@ -145,7 +146,7 @@ def test_folders_of_two_regions_merge_by_lines_and_values(tmp_path: Path) -> Non
         one.write("logo", "\0")
         await met()
         one.write("a.md", "tea\nsalt\n- [x] call\n")
-        two.write("a.md", "tea\n- milk 2\nsalt\n- [-] call\n")
+        two.write("a.md", "tea\n- milk 2\nsalt\n- [ ] call\n")
         one.write("state", "done")
         two.write("state", "blocked")
         one.write("logo", "\0one")
@@ -155,8 +156,8 @@ def test_folders_of_two_regions_merge_by_lines_and_values(tmp_path: Path) -> Non
         await regions.exchange()
         found = await met()
         assert found.pop("a.md") == "tea\n- milk 2\nsalt\n- [x] call\n"
-        assert found.pop("state") == "blocked\ndone"
-        assert sorted(found.values()) == ["\0one", "\0two"]
+        assert found.pop("state") == "blocked"
+        assert sorted(found.values()) == ["\0one", "\0two", "done", "tea\nsalt\n- [x] call\n"]
         assert found.keys() > {"logo"}
 
     in_regions(run, "eu", "us")

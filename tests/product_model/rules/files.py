@@ -21,7 +21,7 @@ def check_files(step: Step, space: Space) -> None:
 def adopt_files(step: Step, is_affected: Callable[[Space, Write], bool]) -> None:
     """Take from the product the files that an undo or an erasure may have changed.
 
-    Texts merge by words, which the model does not repeat. It keeps each path without an affected
+    Texts merge by lines, which the model does not repeat. It keeps each path without an affected
     write, and the checks of tags hold for the others.
     """
     for place, writes in step.model.file_writes.items():

@@ -1,0 +1,32 @@
+"""Merges texts that have no editions: edits of a known base, and files that were created apart."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from crdtmem.api.files.editions import MergedText, merge_editions, next_edition
+from crdtmem.api.texts.words import union
+from crdtmem.crdt.edits.passages import is_json
+
+
+def merge_edits(base: str, texts: Sequence[str]) -> MergedText:
+    """Return edits of a base merged as concurrent editions are; the last one leads."""
+    edited = [*reversed(dict.fromkeys([text for text in reversed(texts) if text != base]))]
+    if len(edited) < 2:
+        return MergedText(edited[0] if edited else base)
+    return merge_editions([
+        next_edition((), base, text, replica=number, time_us=number)
+        for number, text in enumerate(edited, 2)
+    ])  # fmt: skip
+
+
+def merge_unrelated(texts: Sequence[str], latest: str) -> MergedText:
+    """Return a text with the lines of all texts; if that would break JSON, the latest one."""
+    joined = union(texts)
+    if joined in texts or not any(map(_is_json_document, texts)) or is_json(joined):
+        return MergedText(joined)
+    return MergedText(latest, tuple([text for text in dict.fromkeys(texts) if text != latest]))
+
+
+def _is_json_document(text: str) -> bool:
+    return text.lstrip().startswith(("{", "[")) and is_json(text)
