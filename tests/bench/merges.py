@@ -270,7 +270,7 @@ def _costs(plan: Plan) -> Iterator[Row]:
 
 def run(plan: Plan) -> tuple[list[Row], dict[str, Any]]:
     """Run the parts of a plan."""
-    parts, rows = {"rates": _rates, "costs": _costs}, []
+    parts, rows = {"rates": _rates, "costs": _costs}, list[Row]()
     for name in plan.only.split(","):
         show_progress(name)
         rows += parts[name](plan)

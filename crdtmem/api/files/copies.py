@@ -91,6 +91,12 @@ class Copies:
         self._reader: FileReader = files.reader
         self._writer: FileWriter = files.writer
 
+    def note_conflict_copies(self) -> set[str]:
+        """Return a set to which the path of each conflict copy is added; the caller empties it."""
+        made: set[str] = set()
+        self._writer.on_conflict_copy = made.add
+        return made
+
     # ------------------------------------------------------------------ reading
 
     async def look(self, paths: Iterable[str]) -> dict[str, FileInfo | None]:

@@ -92,6 +92,8 @@ class FileWriter:
         trust: int = 0,
     ) -> None:
         self.trust = trust
+        self.on_conflict_copy: Callable[[str], None] | None = None
+        """Is called with the path of each conflict copy before it is written."""
         self._backend = backend
         self._space = space
         self._commit = commit
@@ -212,6 +214,8 @@ class FileWriter:
         held = await self._reader.at(aside)
         if any(one.record.exists or not again for one in held):
             return
+        if self.on_conflict_copy is not None:
+            self.on_conflict_copy(aside)
         try:
             await self.write(aside, content, [], held, about=[one.about for one in source])
         except RecordChanged:

@@ -86,6 +86,7 @@ class Folder:
         self.mirror = Mirror(self.journal.known(), gate=gate, fold=self.disk.fold)
         self._files = files
         self._copies = Copies(files)
+        self._conflict_copies = self._copies.note_conflict_copies()
         self._joined = files.reader.joined
         self._memory_has_all = True
         self._at_once = asyncio.Semaphore(_AT_ONCE)
@@ -215,6 +216,9 @@ class Folder:
         paths = await self._copies.locate(ids)
         paths |= {file.rpartition("//")[0] for file in ids}
         paths |= {path for file in ids if (path := self.mirror.remote_path(file)) is not None}
+        await self._look_up(paths)
+
+    async def _look_up(self, paths: Iterable[str]) -> None:
         for path, file in (await self._copies.look(paths)).items():
             self._saw_remote(
                 path, None if file is None else Remote(file.id, file.hash, file.size or 0)
@@ -229,6 +233,10 @@ class Folder:
     async def settle(self) -> None:
         """Make folder and space equal."""
         await self._run_procedure(self.mirror.run())
+        while made := [*self._conflict_copies]:
+            self._conflict_copies.clear()
+            await self._look_up(made)
+            await self._run_procedure(self.mirror.run())
 
     async def _run_procedure(self, procedure: steps.Procedure[None]) -> None:
         """Run a generator of the mirror: perform each step it yields, and send back the result."""

@@ -222,6 +222,33 @@ def test_edit_without_edition_is_not_lost_beside_one(regions, monkeypatch):
     check(regions, CASES["lines"])
 
 
+def test_undo_of_one_side_leaves_the_other(regions):
+    base, earlier, later, *_ = CASES["lines"]
+    diverge(regions, base)
+    regions.cut("eu")
+    regions.sync("eu").session(author="bot").space("notes").files.write("a.md", earlier)
+    files_in(regions, "us").write("a.md", later)
+    regions.heal()
+    regions.converge()
+    check(regions, CASES["lines"])
+    regions.sync("eu").undo(author="bot", since=0)
+    regions.converge()
+    assert agreed(regions) == (later, [])
+
+
+def test_undo_counts_beside_a_concurrent_edit(regions):
+    base, earlier, later, merged, _ = CASES["lines"]
+    diverge(regions, "draft\n", base)
+    regions.sync("eu").session(author="bot").space("notes").files.write("a.md", earlier)
+    regions.converge()
+    regions.cut("eu")
+    regions.sync("eu").undo(author="bot", since=0)
+    files_in(regions, "us").write("a.md", merged)
+    regions.heal()
+    regions.converge()
+    assert agreed(regions) == (later, [])
+
+
 def exported(regions: Regions) -> list[dict[str, Any]]:
     return [*regions.sync("eu").export()]
 

@@ -17,6 +17,7 @@ from anthropic.lib.tools._beta_builtin_memory_tool import BetaLocalFilesystemMem
 
 from crdtmem import InvalidValue, Memory, SyncMemory
 from crdtmem.integrations.anthropic import AsyncMemoryTool, MemoryTool
+from crdtmem.testing import Regions
 from tests.support.page_sections import section
 from tests.support.readme import run_page
 
@@ -167,3 +168,24 @@ def test_anything_but_files_is_refused_at_once() -> None:
 @pytest.mark.smoke
 def test_page_runs(tmp_path: Path) -> None:
     assert run_page(section("claude.md", "Memory tool"), tmp_path)
+
+
+def test_view_of_the_folder_shows_the_copy_of_a_clash() -> None:
+    path = "/memories/care.md"
+    with Regions("eu", "us") as regions:
+        eu, us = [MemoryTool(regions.sync(name).space("notes").files) for name in regions]
+        eu.call({"command": "create", "path": path, "file_text": "# Rex\nGive 5 mg.\n"})
+        regions.converge()
+        regions.cut("eu")
+        for tool, dose in (eu, "2"), (us, "100"):
+            tool.call({"command": "str_replace", "path": path, "old_str": "5", "new_str": dose})
+            regions.advance(ms=10)
+        regions.heal()
+        regions.converge()
+        (copy,) = re.findall(r"/memories/care \(conflict \w+\)\.md", _view(eu, "/memories"))
+        assert _view(eu, path).endswith("\tGive 100 mg.\n     3\t")
+        assert "Give 2 mg." in _view(eu, copy)
+
+
+def _view(tool: MemoryTool, path: str) -> str:
+    return str(tool.call({"command": "view", "path": path}))

@@ -127,7 +127,9 @@ def test_binary_and_large_files_that_two_machines_changed_are_conflicts(tmp_path
     with_memory(fresh_url(), run)
 
 
-def test_folders_of_two_regions_merge_by_lines_and_keep_one_copy_of_each_loser(tmp_path: Path) -> None:
+def test_folders_of_two_regions_merge_by_lines_and_keep_one_copy_of_each_loser(
+    tmp_path: Path,
+) -> None:
     async def run(regions: Regions) -> None:
         one, two = [
             Machine(tmp_path / memory.region, memory.space("notes").files)

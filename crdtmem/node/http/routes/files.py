@@ -303,9 +303,9 @@ _RETRYING: Final = (
     "key by setting and deleting the register `//`, which appears in the change feed."
 )
 _MERGING: Final = (
-    "`PUT` with a `base`, the content that you edited, merges your text with other changes. A "
-    "binary file that differs from `base` returns 409. The content and its `base` must fit in one "
-    "request."
+    "`PUT` with a `base`, the content that you edited, merges your text with other changes. Where "
+    "they clash, yours leads, and the former text is kept as `NAME (conflict HASH).EXT`. A binary "
+    "file that differs from `base` returns 409. The content and its `base` must fit in one request."
 )
 _DELETING: Final = (
     "`DELETE` with `?expect=HASH` returns 409 unless the hash matches. A merged file's `hash` is "

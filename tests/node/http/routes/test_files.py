@@ -94,6 +94,19 @@ def test_repeated_changes_of_a_file_count_once(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+def test_clashing_write_keeps_a_copy_and_counts_once(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        files, body = served.node.memory.space("team").files, {"content": "9\n", "base": "5\n"}
+        await served.good("PUT", _PLAN, {"content": "2\n"})
+        written = await served.good("PUT", _PLAN, body, Idempotency_Key="a")
+        assert [await files.read(one.path) for one in await files.list()] == ["2\n", "9\n"]
+        await files.write(written["file"]["path"], "7\n")
+        assert (await served.good("PUT", _PLAN, body, Idempotency_Key="a"))["repeated"]
+        assert [await files.read(one.path) for one in await files.list()] == ["2\n", "7\n"]
+
+    run(tmp_path, scene)
+
+
 def test_retry_finishes_the_delete_of_a_folder_that_was_interrupted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
