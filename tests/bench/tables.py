@@ -98,6 +98,27 @@ def _disagreements() -> Lines:
     yield "right answers", *(figure(100 - percent, "%") for percent in wrong)
 
 
+def _merges() -> Lines:
+    """Yield the share of real merges with each outcome, by what has merged them."""
+    rates = {
+        "complete": "both sides' changes are read",
+        "equal": "equal to what people committed",
+        "flagged": "flagged as a conflict",
+        "silently wrong": "silently wrong",
+    }
+    doors = {
+        "register": "a register",
+        "CrdtStore": "`CrdtStore`",
+        "files": "a file",
+        "latest": "last write wins",
+        "git merge-file": "`git merge-file`",
+    }
+    yield "result", *doors.values()
+    for rate, label in rates.items():
+        rows = [row_of("merges-rates", f"{door}: {rate}") for door in doors]
+        yield label, *(figure(row["value"], "%") for row in rows)
+
+
 def _locomo() -> Lines:
     tops = 1, 5, 10, 20
     yield "search by", *(f"top {top}" for top in tops)

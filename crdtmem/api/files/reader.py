@@ -316,26 +316,22 @@ class FileReader:
                 _well_woven[checked] = None
         return merged or woven
 
-    async def _contents(self, file: str) -> Sequence[EntryView]:
+    async def contents(self, file: str) -> Sequence[EntryView]:
         """Return the entries with a file's binary contents and editions, the latest last."""
         async with self._busy:
             reading = await self._backend.read(self._space, BINARY, file, as_of=self._as_of)
         return sorted(reading.siblings, key=_order_key)
 
-    async def has_contents(self, file: str) -> bool:
-        """Return whether a file has an edition or a binary content."""
-        return bool(await self._contents(file))
-
     async def editions(self, record: FileRecord) -> list[Edition] | None:
         """Return the editions of a text, the leading one last; ``None`` if a writer stored none."""
         if record.editions is None:
             return None
-        found = editions_in([(one.trust, one.value) for one in await self._contents(record.id)])
+        found = editions_in([(one.trust, one.value) for one in await self.contents(record.id)])
         return found if record.editions <= {content_hash(one.text) for one in found} else None
 
     async def binary_versions(self, file: str) -> list[CompetingContent]:
         """Return the concurrent versions of a file's binary content, the latest last."""
-        binary = [one for one in await self._contents(file) if edition_text(one.value) is None]
+        binary = [one for one in await self.contents(file) if edition_text(one.value) is None]
         return [CompetingContent(_as_bytes(one.value), one) for one in await self._trusted(binary)]
 
     async def versions(self, file: str) -> list[CompetingContent]:

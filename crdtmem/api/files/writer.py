@@ -165,7 +165,7 @@ class FileWriter:
         """Return the write of a text's edition, and note it in the value ``record``.
 
         It replaces the file's editions and binary contents, or those in ``seen``. A content that
-        gets no edition only removes them.
+        gets no edition removes all of them but the latest binary one.
         """
         former, options = held.record, None if seen is None else Options(observed=seen)
         is_short = isinstance(content, str) and "large" not in record
@@ -174,8 +174,13 @@ class FileWriter:
             if len(pack(made)) <= self._backend.limits.value_bytes:
                 record["edition"] = OWN_EDITION
                 return [Operation(self._space, BINARY, former.id, "set", (made,), options)]
-        if former.merges and not await self._reader.has_contents(former.id):
+        stored = [one.value for one in await self._reader.contents(former.id)]
+        binary = [one for one in stored if isinstance(one, bytes)][-1:]
+        if stored == binary:
             return []
+        if binary:
+            # A concurrent rename still needs it.
+            return [] if seen is not None else [self.binary(former.id, binary[0])]
         return [Operation(self._space, BINARY, former.id, "delete", (), options)]
 
     async def _next_edition(self, held: StoredRecord, text: str) -> dict[str, Any]:

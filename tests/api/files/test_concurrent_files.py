@@ -224,6 +224,23 @@ def test_binary_files_are_whole_values() -> None:
     play(body)
 
 
+def test_binary_file_that_is_renamed_while_it_changes_its_kind_has_a_content() -> None:
+    async def body(regions: Regions, one: Files, other: Files) -> None:
+        written: dict[str, str | bytes] = {"text": "one\n", "large": bytes(2 << 20)}
+        for path in written:
+            await one.write(path, b"\0old")
+        await agreed(regions, one, other)
+        for path, content in written.items():
+            await one.write(path, content)
+        for path in written:
+            await other.rename(path, f"new/{path}")
+        found = await agreed(regions, one, other)
+        assert found["new/text"] == "one\n"
+        assert found["new/large"] in (b"\0old", written["large"])
+
+    play(body)
+
+
 def test_conflicts_list_only_files_that_lost_a_content() -> None:
     async def body(regions: Regions, one: Files, other: Files) -> None:
         names = ("text", "both", "gone", "short", "large", "kind")
