@@ -22,7 +22,7 @@ from cachetools import FIFOCache
 
 from crdtmem.api.files.records import edition_text
 from crdtmem.crdt.codec import pack, unpack
-from crdtmem.crdt.edits import MARKS, plan_write
+from crdtmem.crdt.edits import MARKS, marks_after, plan_write
 from crdtmem.crdt.edits.passages import is_json
 from crdtmem.crdt.edits.reading import merge_siblings
 from crdtmem.crdt.edits.stored import LAST_ORDER, decoded, latest_first
@@ -32,7 +32,7 @@ from crdtmem.crdt.entries import Entry, Stamp
 from crdtmem.errors import MalformedFrame
 
 _SENTENCE_END: Final = re.compile(
-    r"(?<=[^\W\d_]{3}[.!?])(?= +[^\sa-z\d])|(?<=[\u3002\uff01\uff1f])(?=.)"
+    r"[.!?\u3002\uff01\uff1f](?:(?<=[^\W\d_]{3}[.!?])(?= +[^\sa-z\d])|(?<![.!?])(?=.))"
 )
 _CONTINUED: Final = "\n\0"
 """Begins a sentence that continues its line, in a text that has a line for each sentence."""
@@ -104,7 +104,9 @@ def next_edition(
         origin = int.from_bytes(named.digest(), "big")
         lines, sentences = ([(1, text, Stamp(origin, 1, 1))] for text in (old, _split(old)))
     marks = [
-        plan_write(text, replica, time_us, 1, read, (), settles=True).marks
+        marks_after(read[0], text, replica, time_us)
+        if len(read) == 1
+        else plan_write(text, replica, time_us, 1, read, (), settles=True).marks
         for text, read in ((new, lines), (_split(new), sentences))
     ]
     return Edition(time_us, new, origin, *marks)
@@ -157,7 +159,7 @@ def _by_sentence(editions: Sequence[Edition]) -> list[Entry]:
 
 def _split(text: str) -> str:
     """Return a text with each sentence on a line of its own."""
-    return _SENTENCE_END.sub(_CONTINUED, text) + "\n"
+    return _SENTENCE_END.sub(lambda end: end[0] + _CONTINUED, text) + "\n"
 
 
 def _merge(entries: Sequence[Entry]) -> tuple[Merged, list[int]]:

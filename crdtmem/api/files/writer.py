@@ -187,7 +187,9 @@ class FileWriter:
         """Return the stored form of the edition that follows a file's present text."""
         former, node = held.record, await backend_of(self._backend, self._space)
         earlier = await self._reader.editions(former) or []
-        old = (await self._reader.merged([former])).text
+        old = next((one.text for one in earlier if content_hash(one.text) == former.hash), None)
+        if old is None:
+            old = (await self._reader.merged([former])).text
         # The id has a hash of the first text. No other text may be guessed from its origin.
         salt = [] if is_first_content(former.id, content_hash(old)) else sorted(held.dots)
         time_us = max(node.now_us(), former.place[0] + 1)

@@ -41,6 +41,12 @@ CASES = {
                   NOTES.replace("tea", "coffee").replace("Rome", "Oslo"), False),
     "added sentence": ("I like tea.\n", "I like coffee.\n", "I like tea. Bob does not.\n",
                        "I like coffee. Bob does not.\n", False),
+    "sentences without blanks": ("安は茶が好き。東京に住む。\n", "安は酒が好き。東京に住む。\n",
+                                 "安は茶が好き。大阪に住む。\n",
+                                 "安は酒が好き。大阪に住む。\n", False),
+    "sentence in a replaced line": ("Bob is here.\n", "Carl joined us.\n",
+                                    "Bob is here. Nuts are deadly.\n",
+                                    "Bob is here. Nuts are deadly.\n", True),
     "sentence in a removed line": (
         NOTES, NOTES.replace("Bob drinks beer.\n", "").replace("Rome", "Oslo"),
         NOTES.replace("beer.", "beer. Nuts are deadly."),
