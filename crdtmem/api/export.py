@@ -57,6 +57,7 @@ from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.moves import as_if_unmoved, has_copies, without_pending
 from crdtmem.crdt.name_changes import CHANGES, exported_changes
 from crdtmem.crdt.policy import HIDDEN_SPACES, IMPORTS_SPACE, SYSTEM_SPACE, policy_key, policy_space
+from crdtmem.crdt.policy_choices import value_of
 from crdtmem.crdt.resolvers import MERGE
 from crdtmem.crdt.slices import finish, sliced, sorted_in_slices
 from crdtmem.crdt.streams.event import Event
@@ -358,7 +359,7 @@ def _policy_records(replica: Replica, space: SpaceName, now_us: int) -> Iterator
     live = SpaceReader(now_us).live(None if system is None else system.slots.get(key))
     if live:
         latest = max(live, key=_write_order)
-        made = "set", (latest[1],), latest, False
+        made = "set", (value_of(live),), latest, False
         yield _with_digests(_record(SYSTEM_SPACE, "register", key, made))
 
 
@@ -641,7 +642,7 @@ def _map_operations(
         if member is None:
             continue
         at = (member.path, member.datatype)
-        if reader.trust_ordered:
+        if reader.policy.protects_values:
             trust = max(entry[2].trust for entry in as_siblings(slot))
             ranks[at] = max(trust, ranks.get(at, trust))
         if member.field is None:

@@ -1,18 +1,21 @@
-"""Finds the policy that applies to a space: its own, or one of a space above it.
+"""Finds the policy that applies to a space: its own settings, and those that it inherits.
 
 Every interface asks its backend for the replicated records, so all of them show the same policy.
-``replica.derived_state`` applies the same rule to what a replica holds.
+``crdt.policy_choices`` has the rule, which a replica applies to what it holds too.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
-from crdtmem.crdt.policy import DEFAULT_POLICY, SYSTEM_SPACE, Policy, policy_key, policy_keys
+from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key, policy_keys
+from crdtmem.crdt.policy_choices import as_request, has_choices, policy_of, value_of
+from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import ConditionFailed
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.transaction import Operation, Options, Transaction, WriteOptions
@@ -30,31 +33,44 @@ async def find_policy(
     """
     own, *above = policy_keys(space)
     reading = await backend.read(SYSTEM_SPACE, REGISTER, own, **when)
-    if reading.exists:
-        return Policy.from_stored(reading.value), reading
     # The space's shard has all policies above it, whichever shards own those spaces.
     backend = await backend_of(backend, space)
-    for key in above:
-        found = await backend.read(SYSTEM_SPACE, REGISTER, key, **when)
-        if found.exists and (policy := Policy.from_stored(found.value)).below:
-            return policy, reading
-    return DEFAULT_POLICY, reading
+    inherited = [await backend.read(SYSTEM_SPACE, REGISTER, key, **when) for key in above]
+    values = [value_of(one.entries) if one.exists else None for one in (reading, *inherited)]
+    is_upgraded = any(map(has_choices, values)) or await backend._is_upgraded(space)
+    return policy_of(space, values, is_upgraded=is_upgraded), reading
 
 
-async def turn_on_facts_per_user(backend: InternalBackend, space: SpaceName) -> None:
-    """Set ``facts_per_user`` in the policy of a space, and keep its other settings."""
+def policy_write(
+    space: SpaceName, policy: Policy, also: Iterable[str] = (), options: Options | None = None
+) -> Operation:
+    """Return the operation that changes the named settings of a policy, and ``also`` others."""
+    request = as_request(policy, space, also)
+    return Operation(SYSTEM_SPACE, REGISTER, policy_key(space), "set", (request,), options)
+
+
+async def change_policy(
+    backend: InternalBackend, space: SpaceName, changes: Callable[[Policy], Mapping[str, Any]]
+) -> Context:
+    """Set what ``changes`` returns for the present policy; return a context that includes it."""
     while True:
         policy, reading = await find_policy(backend, space)
-        if policy.facts_per_user:
-            return
-        value = replace(policy, facts_per_user=True).as_value()
-        # Conditional, because the new policy contains the settings that were read.
+        named = changes(policy)
+        if not named:
+            return reading.context
+        # Conditional: a node of the previous release also stores the settings that were read.
         options = Options(observed=reading.observed.dots, conditional=True)
-        transaction, key = Transaction(), policy_key(space)
-        transaction.add(Operation(SYSTEM_SPACE, REGISTER, key, "set", (value,), options))
+        transaction = Transaction()
+        transaction.add(policy_write(space, replace(policy, **named), named, options))
         try:
-            await backend.commit(transaction, WriteOptions())
+            return (await backend.commit(transaction, WriteOptions())).context
         except ConditionFailed as error:
             # With these details another call has changed the policy: it is read again.
             if "observed" not in error.details:
                 raise
+
+
+async def turn_on_facts_per_user(backend: InternalBackend, space: SpaceName) -> None:
+    """Set ``facts_per_user`` in the policy of a space, and keep its other settings."""
+    wanted = {"facts_per_user": True}
+    await change_policy(backend, space, lambda policy: {} if policy.facts_per_user else wanted)

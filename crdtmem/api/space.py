@@ -25,18 +25,17 @@ from crdtmem.api.handles import (
 )
 from crdtmem.api.listing import keys_by_datatype, keys_of
 from crdtmem.api.places import code_of
-from crdtmem.api.policies import find_policy
+from crdtmem.api.policies import find_policy, policy_write
 from crdtmem.api.transaction_calls import TransactionCalls
 from crdtmem.common.html_tables import Results
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
-from crdtmem.crdt.datatypes.codes import REGISTER
-from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
+from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.version_vector import AnyContext
 from crdtmem.errors import InvalidValue, UnknownName
 from crdtmem.replica.read_results import Conflict
-from crdtmem.replica.transaction import Operation, check_space
+from crdtmem.replica.transaction import check_space
 
 if TYPE_CHECKING:
     from crdtmem.api.blob import Blob
@@ -392,8 +391,8 @@ class Space(Generic[R]):
         the number that it has settled.
 
         If several regions settle one conflict at once, all keep the same one of their answers, and
-        the rule is not asked again. The value keeps the persons and the expiry of its sources. In a
-        ``trust_ordered`` space, a conflict with a value of higher trust stays open.
+        the rule is not asked again. The value keeps the persons and the expiry of its sources. A
+        conflict with a value of higher trust stays open, unless ``trust_ordered`` is false.
 
         An answer that equals a sibling keeps that sibling's persons and expiry. Any other answer is
         about the persons of all siblings, and expires with the last of them. It is dropped if a
@@ -418,22 +417,23 @@ class Space(Generic[R]):
         return await (settler.follow_changes() if follow else settler.settle_present())
 
     async def policy(self, *, at_least: AnyContext | None = None) -> Policy:
-        """Return the policy that applies: the space's own, one of a space above, or the default.
+        """Return the policy that applies: each setting as chosen here or above, else its default.
 
         ``at_least`` is a context to wait for first, as in ``get``.
         """
         return (await find_policy(self._backend, self.name, at_least=at_least))[0]
 
     def set_policy(self, policy: Policy) -> R:
-        """Replace the whole policy of this space, in every region.
+        """Change the settings that ``policy`` names, in every region; the others stay.
 
-        It also applies to the spaces below that have none of their own, unless its ``below`` is
-        false. Raises ``UnknownName`` for an unknown resolver.
+        To turn a setting off, name it: ``Policy(quota_keys=None)``. The spaces below inherit what
+        they have not chosen, unless ``below`` is false. ``replace(space.policy(), ...)`` names what
+        it changes, and an unchanged result of ``policy()`` brings that policy back. ``Policy()``
+        withdraws all that the space has chosen. Raises ``UnknownName`` for an unknown resolver.
         """
         if not isinstance(policy, Policy):
             raise InvalidValue(
                 f"a policy must be a Policy, not a {type(policy).__name__}",
                 hint="pass a Policy(resolver=…)",
             )
-        key, arguments = policy_key(self.name), (policy.as_value(),)
-        return self._write(Operation(SYSTEM_SPACE, REGISTER, key, "set", arguments))
+        return self._write(policy_write(self.name, policy))

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from zlib import crc32
 
 from crdtmem.crdt.entries import Entry
-from crdtmem.crdt.policy import DEFAULT_POLICY, Policy
+from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.resolvers import SUPPORT
 
 MOST_TOPICS: Final = 50
@@ -72,11 +72,5 @@ def version_of(entries: Sequence[Entry]) -> int:
 
 
 def named_resolver(policy: Policy) -> str:
-    """Return the resolver that picks the leader of a team's topics; empty if support does.
-
-    A policy for quotas or history has ``latest`` without asking for it. So ``latest`` counts only
-    in a stored policy that says nothing else.
-    """
-    if policy.resolver == DEFAULT_POLICY.resolver:
-        return policy.resolver if policy is not DEFAULT_POLICY and policy == DEFAULT_POLICY else ""
-    return "" if policy.resolver == SUPPORT else policy.resolver
+    """Return the resolver that picks the leader of a team's topics; empty if support does."""
+    return policy.resolver if "resolver" in policy.chosen and policy.resolver != SUPPORT else ""

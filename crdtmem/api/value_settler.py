@@ -20,6 +20,7 @@ from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.entries import parse_dot, without_copies
 from crdtmem.crdt.file_keys import file_of
+from crdtmem.crdt.protection import orders_by_trust
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.changes import Lagging
@@ -89,7 +90,7 @@ class ValueSettler(Settler[Conflict, Conflict]):
             return None
         if any(stamp.trust > self._trust for _, _, stamp in entries):
             policy, _ = await find_policy(self._backend, self._space)
-            if policy.trust_ordered:
+            if orders_by_trust(policy, self._space, code_of(place.datatype), place.key):
                 return None
         sides = [describe(entry) for entry in without_copies(entries)]
         return Contest(place, sides, reading.context, is_outranked=False)

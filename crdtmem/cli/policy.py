@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Any, Final
 
 import click
 
-from crdtmem.api.policies import find_policy
+from crdtmem.api.policies import change_policy, find_policy
 from crdtmem.cli.base import ask, find_space, node_options
 from crdtmem.cli.exit_codes import print_json
 from crdtmem.cli.tables import print_table
 from crdtmem.client.client import Client
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.datatypes.codes import REGISTER
-from crdtmem.crdt.findings import is_team_space
-from crdtmem.crdt.policy import LIMITS, MEANINGS, OPTIONAL, SYSTEM_SPACE, Policy, policy_key
+from crdtmem.crdt.policy import (
+    DEFAULT_RESOLVER_NAME,
+    LIMITS,
+    MEANINGS,
+    OPTIONAL,
+    Policy,
+)
 from crdtmem.crdt.resolvers import RESOLVERS
-from crdtmem.replica.transaction import Operation, Options
 
 _RESOLVER: Final = click.Choice(sorted({name for name, _ in RESOLVERS}))
 _QUOTA: Final = click.Choice(["keys", "entries"])
@@ -44,7 +46,7 @@ def _limits(command: Callable[..., None]) -> Callable[..., None]:
     "--resolver",
     type=_RESOLVER,
     help="Set the resolver, which turns concurrent values into the one that is read. The "
-    "default is latest.",
+    f"default is {DEFAULT_RESOLVER_NAME}.",
 )
 @click.option(
     "--predicate",
@@ -63,7 +65,8 @@ def _limits(command: Callable[..., None]) -> Callable[..., None]:
 @click.option(
     "--trust-ordered/--no-trust-ordered",
     default=None,
-    help="Whether a write leaves values of higher trust in place. Off by default.",
+    help="Whether a write leaves data of higher trust in place, in all datatypes or only in facts. "
+    "By default it does so in facts, registers and maps.",
 )
 @click.option(
     "--no-quota",
@@ -75,8 +78,7 @@ def _limits(command: Callable[..., None]) -> Callable[..., None]:
 @click.option(
     "--below/--no-below",
     default=None,
-    help="Whether the policy also applies to the spaces below that have none of their own. "
-    "On by default.",
+    help="Whether the spaces below inherit the settings that they have not chosen. On by default.",
 )
 @click.option(
     "--facts-per-user/--no-facts-per-user",
@@ -134,32 +136,22 @@ def policy_command(
         print_json({"space": list(name), "policy": policy.as_shown()})
     else:
         _show(policy)
-    if is_team_space(name) and removed and policy == Policy():
-        click.echo("the team now leads with the last write: --resolver support ends that", err=True)
 
 
 async def _read_or_change(
     client: Client, space: tuple[str, ...], changes: Any, predicates: Any
 ) -> Policy:
     """Make the changes, if there are any, and return the policy."""
-    held, reading = await find_policy(client, space)
-    if not changes and not predicates:
-        return held
-    by_name = {**{name: resolver for name, *resolver in held.predicates}, **predicates}
-    rows = sorted((name, *resolver) for name, resolver in by_name.items() if resolver is not None)
-    policy = replace(held, **changes, predicates=tuple(rows))
-    if not policy.trust_ordered:
-        # For a trust-ordered space, the node sets version 2 once every member can read it.
-        policy = replace(policy, resolver_version=1)
-    # Conditional, because the new policy contains parts of the one that was read.
-    options = Options(observed=reading.observed.dots, conditional=True)
-    written = Operation(
-        SYSTEM_SPACE, REGISTER, policy_key(space), "set", (policy.as_value(),), options
-    )
-    session = client.session()
-    async with session.transaction() as opened:
-        opened.transaction.add(written)
-    return policy
+
+    def named(held: Policy) -> dict[str, Any]:
+        if not predicates:
+            return dict(changes)
+        by_name = {**{name: resolver for name, *resolver in held.predicates}, **predicates}
+        rows = [(name, *resolver) for name, resolver in by_name.items() if resolver is not None]
+        return {**changes, "predicates": rows}
+
+    written = await change_policy(client, space, named) if changes or predicates else None
+    return (await find_policy(client, space, at_least=written))[0]
 
 
 def _show(policy: Policy) -> None:

@@ -31,19 +31,34 @@ def is_fresh(over: dict[Any, Slot], base: dict[Any, Slot], names: Iterable[Any])
 
 
 def distances_over(
-    over: dict[Any, Slot], base: dict[Any, Slot], dots: Iterable[int], names: Iterable[Any]
+    over: dict[Any, Slot],
+    base: dict[Any, Slot],
+    dots: Iterable[int],
+    names: Iterable[Any],
+    trust: int | None = None,
 ) -> list[int] | None:
     """Return how far before each dot the single entry of its name lies; takes several names.
 
-    Returns ``None`` when a name does not hold exactly one entry.
+    Returns ``None`` when a name does not hold exactly one entry, or one above a given ``trust``.
     """
+    held: Sequence[Any]
     if over is not base and not over.keys().isdisjoint(names):
-        return distances_to(dots, map(over.get, names, map(base.get, names)))
-    try:
-        held = itemgetter(*names)(base)
-    except KeyError:
-        return None
-    return distances_to(dots, held)
+        held = list(map(over.get, names, map(base.get, names)))
+    else:
+        try:
+            held = itemgetter(*names)(base)
+        except KeyError:
+            return None
+    distances = distances_to(dots, held)
+    return None if distances and trust is not None and has_higher_trust(held, trust) else distances
+
+
+def has_higher_trust(entries: Iterable[Any], trust: int) -> bool:
+    """Return whether any of many entries has a higher trust."""
+    for entry in entries:  # noqa: SIM110 - a generator would take twice as long.
+        if entry[2].trust > trust:
+            return True
+    return False
 
 
 def distances_to(dots: Iterable[int], held: Iterable[Any]) -> list[int] | None:

@@ -5,17 +5,16 @@ replica applies trust and quotas, the reading replica applies the resolver. So t
 write at the same time may together exceed a quota. A node that lacks a resolver's version returns
 all siblings and reports that. Each node shortens the history by its own clock.
 
-A policy with ``below`` counts for the spaces below its own, too. ``crdt.old_forms`` explains how
-such switches are stored.
+``crdt.policy_choices`` stores, merges and inherits policies, setting by setting.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
-from dataclasses import asdict, dataclass, replace
-from functools import lru_cache
-from typing import Any, Final
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import InitVar, asdict, dataclass, fields, replace
+from functools import lru_cache, wraps
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import plain, plain_recursively
@@ -41,6 +40,8 @@ HIDDEN_SPACES: Final = frozenset({SYSTEM_SPACE, IMPORTS_SPACE, AUDIT_SPACE, ERAS
 API_KEY_PREFIX: Final = "api_key:"
 """The beginning of the keys of the system space that hold API keys."""
 
+DEFAULT_RESOLVER_NAME: Final = "edits"
+"""The resolver of a space for which nobody has chosen one."""
 
 SWITCHES: Final = ("facts_per_user", "task_handover")
 """The settings that are on or off, and off by default."""
@@ -55,7 +56,7 @@ OPTIONAL: Final = (*LIMITS, "events_keep")
 MEANINGS: Final = {
     "resolver": "turns concurrent values into one",
     "resolver_version": "version of the resolver, which all nodes must have",
-    "trust_ordered": "whether a write leaves values of higher trust in place",
+    "trust_ordered": "whether all data of higher trust outlasts a write; if not set, values do",
     "predicates": "resolvers of the facts with single predicates",
     "quota_keys": "most keys; writes that would exceed it are refused",
     "quota_entries": "most live entries; writes that would exceed it are refused",
@@ -65,7 +66,7 @@ MEANINGS: Final = {
     "events_mib": "most MiB of events that a stream keeps",
     "half_life_days": "days after which recall lets a fact fade by a quarter",
     "events_keep": "events that stay in spite of these limits: the latest of each key",
-    "below": "whether it counts for the spaces below that have no policy of their own",
+    "below": "whether the spaces below inherit the settings that they have not chosen",
     "facts_per_user": "whether each user's new facts are stored in a space of their own",
     "task_handover": "whether an API key may extend, finish or release a task that another claimed",
     "tasks_hours": "hours for which done and cancelled tasks are kept, instead of a week",
@@ -78,18 +79,59 @@ def resolver_text(name: str, version: int) -> str:
     return f"{name}@{version}"
 
 
-@dataclass(frozen=True, slots=True, init=False)
-class Policy:
-    """The policy of one space.
+class Source(NamedTuple):
+    """The policy from which another one is derived, and what has been named since it was read."""
 
-    ``resolver`` and ``resolver_version`` select how siblings are read. With ``trust_ordered``, a
-    write never supersedes an entry of higher trust than its author's. ``quota_keys`` and
+    policy: Policy
+    named: frozenset[str]
+    space: SpaceName | None = None
+    """The space whose policy was read; ``None`` for a policy that a program has built."""
+    own: frozenset[str] = frozenset()
+    """The settings that this space had chosen itself."""
+
+
+_Init = TypeVar("_Init", bound=Callable[..., None])
+
+
+def _noting_choices(init: _Init) -> _Init:
+    """Let ``Policy.__init__`` note which settings a call names.
+
+    ``dataclasses.replace`` passes all of them, and ``_source``: then those count that differ.
+    """
+
+    @wraps(init)
+    def noting(self: Policy, *values: Any, _source: Source | None = None, **given: Any) -> None:
+        init(self, *values, **given)
+        if _source is None:
+            named, chosen = {*SETTINGS[: len(values)], *given}, frozenset[str]()
+        else:
+            before, chosen = _source.policy, _source.policy.chosen
+            named = {name for name in SETTINGS if getattr(self, name) != getattr(before, name)}
+            if "resolver_version" not in named | chosen and named & {"resolver", "trust_ordered"}:
+                # The version that was read followed from ``trust_ordered``.
+                vars(self)["resolver_version"] = 1
+        if "resolver" in named:
+            named.add("resolver_version")
+        source = _source or Source(self, frozenset())
+        source = source._replace(policy=self, named=source.named | named)
+        vars(self).update(_chosen=chosen | named, _source=source)
+
+    return cast("_Init", noting)
+
+
+@dataclass(frozen=True, init=False)
+class Policy:
+    """Settings of a space. ``chosen`` is the set of those that somebody has named.
+
+    ``resolver`` and ``resolver_version`` select how siblings are read. A write never supersedes a
+    register's value or a map's member of higher trust than its author's. ``trust_ordered=True``
+    extends that to all datatypes, and ``False`` turns it off. ``quota_keys`` and
     ``quota_entries`` limit the keys and live entries that a local write may leave in the space;
     ``None`` is no limit. ``predicates`` selects other resolvers for facts with certain predicates,
     such as ``{"lives_in": "majority"}``; it is kept as rows of predicate, resolver and version.
     Values that were overwritten or deleted more than ``history_days`` ago are removed from the disk
-    of every node; with ``None`` each node's settings decide. With ``below``, the policy also counts
-    for each space whose name begins with that of its own, unless a nearer one has a policy. Each
+    of every node; with ``None`` each node's settings decide. With ``below``, each space whose name
+    begins with that of this one inherits the settings that no nearer space has chosen. Each
     stream keeps its events for ``events_days``, at most ``events_count`` of them, and at most
     ``events_mib`` MiB; ``None`` is no limit. Older events are archived, else deleted; with
     ``events_keep="latest"`` the latest of each key stays. In recall, a fact that was not written
@@ -103,7 +145,7 @@ class Policy:
 
     resolver: str
     resolver_version: int
-    trust_ordered: bool
+    trust_ordered: bool | None
     quota_keys: int | None
     quota_entries: int | None
     predicates: tuple[tuple[str, str, int], ...]
@@ -117,12 +159,15 @@ class Policy:
     facts_per_user: bool
     task_handover: bool
     tasks_hours: int | None
+    # ``replace`` hands an ``InitVar`` on, while ``==``, ``repr`` and ``asdict`` leave it out.
+    _source: InitVar[Source | None] = None
 
+    @_noting_choices
     def __init__(
         self,
-        resolver: str = "latest",
+        resolver: str = DEFAULT_RESOLVER_NAME,
         resolver_version: int = 1,
-        trust_ordered: bool = False,
+        trust_ordered: bool | None = None,
         quota_keys: int | None = None,
         quota_entries: int | None = None,
         predicates: Mapping[str, str] | Iterable[tuple[str, str, int]] = (),
@@ -138,7 +183,7 @@ class Policy:
         tasks_hours: int | None = None,
     ) -> None:
         given = {**locals(), "predicates": _rows(predicates)}
-        for name in self.__slots__:
+        for name in SETTINGS:
             object.__setattr__(self, name, plain(given[name]))
         for name, least in LIMITS.items():
             limit = getattr(self, name)
@@ -159,6 +204,16 @@ class Policy:
                     f"{name} is {given[name]!r:.80}, but must be True or False",
                     hint="pass True or False",
                 )
+
+    @property
+    def chosen(self) -> frozenset[str]:
+        """The settings that were named here; in a policy that was read, also inherited ones."""
+        return cast("frozenset[str]", vars(self)["_chosen"])
+
+    @property
+    def protects_values(self) -> bool:
+        """Whether registers and members of maps outlast a write of lower trust."""
+        return self.trust_ordered is not False
 
     @property
     def has_quota(self) -> bool:
@@ -185,8 +240,10 @@ class Policy:
         return replace(self, resolver_version=2) if outdated else self
 
     def as_value(self) -> dict[str, Any]:
-        """Return the policy as a storable value, without settings that are ``None`` or off."""
-        value = asdict(self)
+        """Return the whole policy as every release reads it, without settings that are off."""
+        value = {**asdict(self), "trust_ordered": self.trust_ordered or False}
+        if "resolver" not in self.chosen:
+            value["resolver"] = PLAIN_POLICY.resolver
         for name in STORED_WHILE_ON:
             if not value[name]:
                 del value[name]
@@ -201,23 +258,23 @@ class Policy:
     def as_shown(self) -> dict[str, Any]:
         """Return the policy as the HTTP API and the command line show it.
 
-        ``below`` is always included, because these interfaces default it to true when it is
-        missing.
+        It leaves out the limits and switches that are off, except for ``below``.
         """
-        return {**self.as_value(), "below": self.below}
+        always = {name: getattr(self, name) for name in ("resolver", "trust_ordered", "below")}
+        return {**self.as_value(), **always}
 
     def as_stored(self) -> dict[str, Any]:
-        """Return the policy as it is stored: see ``from_stored``."""
+        """Return the whole policy as it is stored: ``crdt.old_forms`` explains the switches."""
         return {name: STORED_WHILE_ON.get(name, value) for name, value in self.as_value().items()}
 
     @classmethod
     def from_stored(cls, value: Any) -> Policy:
-        """Return the policy of a replicated value; raises ``InvalidValue``."""
+        """Return the whole policy that a replicated value names; raises ``InvalidValue``."""
         return replace(cls.from_value(value), **stored_switches(value))
 
     @classmethod
     def from_value(cls, value: Any) -> Policy:
-        """Return the policy of a value that a caller gives; raises ``InvalidValue``.
+        """Return the whole policy that a caller's value names; raises ``InvalidValue``.
 
         Unknown settings are ignored, since later versions may have written them.
         """
@@ -273,17 +330,28 @@ def _predicates(value: dict[str, Any]) -> tuple[tuple[str, str, int], ...]:
     return tuple(sorted(rows))
 
 
+SETTINGS: Final = tuple(field.name for field in fields(Policy))
+"""The names of a policy's settings, in the order of its arguments."""
+
 DEFAULT_POLICY: Final = Policy()
+"""The policy of a space for which nobody has chosen anything."""
 
-_ALL_OFF: Final = {**dict.fromkeys(OPTIONAL), **dict.fromkeys(STORED_WHILE_ON, False)}
+
+def with_source(policy: Policy, chosen: Iterable[str], space: SpaceName | None = None,
+                own: Iterable[str] = ()) -> Policy:  # fmt: skip
+    """Mark a new policy as one that was read, in which nothing has been named since."""
+    source = Source(policy, frozenset(), space, frozenset(own))
+    vars(policy).update(_chosen=frozenset(chosen), _source=source, _is_as_read=True)
+    return policy
 
 
-def as_sent(value: Any) -> Any:
-    """Return a policy's value as a client sends it, which also names the settings that are off.
+def source_of(policy: Policy) -> tuple[Source, bool]:
+    """Return what a policy is derived from, and whether it is the very object that was read."""
+    return vars(policy)["_source"], "_is_as_read" in vars(policy)
 
-    A node may keep the present value of a setting that is left out.
-    """
-    return _ALL_OFF | value if type(value) is dict else value
+
+PLAIN_POLICY: Final = with_source(Policy("latest", trust_ordered=False), ())
+"""The defaults of the hidden spaces, and of all spaces until the cluster is upgraded."""
 
 
 def policy_key(space: SpaceName) -> str:

@@ -27,20 +27,22 @@ from crdtmem.crdt.policy import (
     policy_key,
     policy_space,
 )
-from crdtmem.crdt.resolvers import require_resolver
+from crdtmem.crdt.policy_choices import requested
+from crdtmem.crdt.resolvers import EDITS, require_resolver
 from crdtmem.crdt.streams.rules import RULE, with_default_terms
 from crdtmem.crdt.user_spaces import is_user_space
 from crdtmem.crdt.version_vector import AnyContext, Context, token_entries
-from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue, LocalError
+from crdtmem.engine import Engine
+from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue, LocalError, UnknownName
 from crdtmem.local.full_node import admit_while_full
 from crdtmem.local.memory_parts import MemoryParts
 from crdtmem.local.topic_cuts import note_of_cut, topic_cuts
 from crdtmem.membership.rescue import RESCUE_PREFIX
 from crdtmem.replica.long_deletes import is_long_delete
-from crdtmem.replica.replica import Replica
 from crdtmem.replica.retried_writes import RETRY_PREFIX
 from crdtmem.replica.shard import require_one_tenant
 from crdtmem.replica.staging.member_runs import gather_in_slices, is_worth_gathering
+from crdtmem.replica.staging.policy_writes import REQUEST
 from crdtmem.replica.staging.put_group import PutGroup
 from crdtmem.replica.staging.single import Put
 from crdtmem.replica.transaction import (
@@ -54,6 +56,7 @@ from crdtmem.replica.transaction import (
 from crdtmem.replica.wait_queue import needs_in_slices
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.long_deletes import delete_in_parts
+from crdtmem.version import PREVIOUS_RELEASE, __version__
 
 T = TypeVar("T")
 
@@ -306,7 +309,7 @@ class LocalWrites:
         """Refuse writes to crdtmem's own spaces, except for policies."""
         for index, step in enumerate(transaction.steps):
             if step.space == SYSTEM_SPACE:
-                transaction.steps[index] = _system_write(step, self._runtime.engine.replica)
+                transaction.steps[index] = _system_write(step, self._runtime.engine)
             elif step.space == AUDIT_SPACE:
                 raise InvalidValue("the audit log is written by nodes only", hint="read it")
             elif step.space == ERASURES_SPACE:
@@ -383,23 +386,38 @@ def _rule_write(step: Operation) -> Operation:
     return replace(step, arguments=(name, with_default_terms(rule)))
 
 
-def _system_write(step: object, replica: Replica) -> Operation:
-    """Return a write of the system space in its stored form.
+def _refuse_new_resolver(policy: Policy) -> None:
+    """Raise ``UnknownName`` if a policy chooses a resolver that the previous release lacks."""
+    names = {row[1] for row in policy.predicates}
+    if "resolver" in policy.chosen:
+        names.add(policy.resolver)
+    if EDITS in names:
+        raise UnknownName(
+            f"crdtmem {PREVIOUS_RELEASE} knows no resolver {EDITS!r}, and this "
+            "cluster is not upgraded yet",
+            hint=f"install {__version__} on all members; then it is the default",
+        )
 
-    Raises ``InvalidValue`` for any write but that of a whole policy under its own key, and
+
+def _system_write(step: object, engine: Engine) -> Operation:
+    """Return a write of the system space, checked and marked for ``staging.policy_writes``.
+
+    Raises ``InvalidValue`` for any write but that of a policy under its own key, and
     ``UnknownName`` for an unknown resolver.
     """
     if type(step) is Operation and step.datatype == REGISTER:
-        space = policy_space(step.key)
-        is_named = space is not None and policy_key(check_space(space, replica.limits)) == step.key
+        space, limits = policy_space(step.key), engine.replica.limits
+        is_named = space is not None and policy_key(check_space(space, limits)) == step.key
         if is_named and step.name == "delete":
             return step
         if space and is_named and step.name == "set" and len(step.arguments) == 1:
-            policy = Policy.from_value(step.arguments[0])
+            policy = requested(step.arguments[0])
             # Only local writes are refused; policies of other nodes are always joined.
             for named in policy.resolvers():
                 require_resolver(*named)
-            return replace(step, arguments=(policy.reading_by_trust().as_stored(),))
+            if not engine.epoch.is_upgraded:
+                _refuse_new_resolver(policy)
+            return replace(step, arguments=({**step.arguments[0], REQUEST: True},))
     raise InvalidValue(
         "the system space is written through policies and membership only",
         hint="use space.set_policy, or 'crdtmem evict'",

@@ -29,7 +29,7 @@ from typing import Any, Final
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
-from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.datatypes.codes import FACT, MAP
 from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.entries import Entry, Field, as_siblings, pack_dot
 from crdtmem.crdt.folds import Folds
@@ -165,7 +165,9 @@ class Collector:
                 self.has_more = True
                 continue
             fields = self._queue.pop(candidate)
-            trust_ordered = policy_of(candidate[0]).trust_ordered
+            policy = policy_of(candidate[0])
+            is_map = table.datatype == MAP
+            trust_ordered = policy.protects_values if is_map else policy.trust_ordered is True
             operation, trial, left = _look_at(
                 candidate[2], fields, views.of(table), stable, trust_ordered, most_places
             )

@@ -20,7 +20,7 @@ may return with its writes. Whatever does not depend on its writes waits only fo
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from string import hexdigits
 from typing import Any, Final
@@ -392,8 +392,9 @@ class Epoch:
     to evict; ``Evictions`` updates both.
     """
 
-    def __init__(self, own: int) -> None:
+    def __init__(self, own: int, on_upgrade: Callable[[], None] = lambda: None) -> None:
         self.own = own
+        self._on_upgrade = on_upgrade
         self.records: dict[int, Member] = {}
         self._changes = RecordChanges(
             MEMBER_PREFIX, FEATURES_PREFIX, IDENTITY_PREFIX, EXCLUDED_PREFIX, AWAY_PREFIX
@@ -446,6 +447,8 @@ class Epoch:
         differs = records != self.records
         self.records, self.excluded, self._members_at = records, excluded, None
         self.is_upgraded = any(member.saw_upgrade for member in records.values())
+        if self.is_upgraded:
+            self._on_upgrade()
         return differs
 
     def settle(self, replica: int, last: int) -> None:

@@ -20,7 +20,7 @@ from typing import Any, Final
 from crdtmem.crdt.batch import Batch
 from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.features import FEATURES
-from crdtmem.crdt.policy import SYSTEM_SPACE, policy_key
+from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ConditionFailed, LocalError
 from crdtmem.membership.eviction import Evictions, Halt, SetCut
@@ -150,7 +150,7 @@ class Membership:
         self.replica = replica
         self.node = node
         self.own = replica.identity.replica
-        self.epoch = Epoch(self.own)
+        self.epoch = Epoch(self.own, replica.policies.note_upgrade)
         replica.state.evicted = self.epoch.settled
         self.evictions = Evictions(self.own, replica.limits)
         self.releases = ReleaseCheck(self.epoch)
@@ -184,7 +184,6 @@ class Membership:
         self._is_member = False
         self._announced: frozenset[str] = frozenset()
         self._identified = False
-        self._repaired_policies: set[str] = set()
         # Whether the cluster has other members: as stored, and after the start as published.
         self.clustered = node.clustered
         # Set by the engine: whether a member is known to hold all that this newcomer holds (see
@@ -218,8 +217,7 @@ class Membership:
             if found:
                 words = "this store is a member already: nothing was founded"
                 effects.append(Alarm("not founded", words, {}))
-            effects += [*self._evict_former_ids(now_us), *self._announce(now_us)]
-            return [*effects, *self._repair_policies(now_us)]
+            return [*effects, *self._evict_former_ids(now_us), *self._announce(now_us)]
         if found and not self.epoch.is_member:
             return [*effects, *self._found(now_us)]
         if self.node.peers or self.node.joins:
@@ -416,7 +414,7 @@ class Membership:
         if self._deferred:
             effects += self._sponsor_deferred(now_us)
         if system_changed:
-            effects += [*self._announce(now_us), *self._repair_policies(now_us)]
+            effects += self._announce(now_us)
             effects += self._fold(now_us)
         elif is_upgrade_due(self.epoch):
             effects += self._announce(now_us)
@@ -428,29 +426,6 @@ class Membership:
         may_write = self._is_member and self.replica.halted is None
         operations = self._folding.react(self.replica.state) if may_write else []
         return self._write(operations, now_us) if operations else []
-
-    def _repair_policies(self, now_us: int) -> list[Effect]:
-        """Change trust-ordered spaces to be read by trust: see ``Policy.reading_by_trust``.
-
-        One member writes the new policies, so all members change together.
-        """
-        if not self._is_member or self.epoch.lowest_live_member() != self.own:
-            return []
-        outdated = [
-            Operation(
-                SYSTEM_SPACE,
-                REGISTER,
-                policy_key(space),
-                "set",
-                (policy.reading_by_trust().as_stored(),),
-            )
-            for space, policy in self.replica.policies.with_resolver_ignoring_trust()
-            if policy_key(space) not in self._repaired_policies
-        ]
-        if not outdated:
-            return []
-        self._repaired_policies |= {operation.key for operation in outdated}
-        return self._write(outdated, now_us)
 
     def _announce(self, now_us: int, greeting: int | None = None) -> list[Effect]:
         """Announce the features that this program reads, if they changed with an upgrade.

@@ -25,17 +25,18 @@ from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.policy import (
     DEFAULT_POLICY,
     HIDDEN_SPACES,
+    PLAIN_POLICY,
     SYSTEM_SPACE,
     Policy,
     policy_key,
     policy_space,
 )
+from crdtmem.crdt.policy_choices import policy_of, readable_policy, stored_from, value_of
 from crdtmem.crdt.slices import finish, sliced
 from crdtmem.crdt.snapshot import EncodedOperations
 from crdtmem.crdt.subjects import hashed_operation_id
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.user_spaces import is_user_space, main_space_of
-from crdtmem.errors import InvalidValue
 from crdtmem.replica.id_window import IdWindow
 from crdtmem.replica.read_results import SpaceReader
 
@@ -50,13 +51,18 @@ _NO_STAMP: Final = Stamp(0, 0, 0)
 
 
 class Policies:
-    """The policy of each space: its own, or else that of the nearest parent that sets ``below``."""
+    """The policy of each space, from its own settings and those that it inherits."""
 
     def __init__(self, state: State) -> None:
         self._state = state
-        self._own: dict[SpaceName, Policy] = {}
-        self._below: dict[SpaceName, Policy] = {}
-        """The policies that also count for the spaces below."""
+        self.is_upgraded = False
+        self._default = PLAIN_POLICY
+        self._own: dict[SpaceName, Any] = {}
+        """The stored policies."""
+        self._below: set[SpaceName] = set()
+        """The spaces from which those below inherit."""
+        self._applying: dict[SpaceName, Policy] = {}
+        """A cache of the policies that apply, with at most the spaces of ``_own``."""
         self.with_history_limit: dict[SpaceName, Policy] = {}
         """The policies that limit the history of their space."""
         self.with_quota: dict[SpaceName, None] = {}
@@ -70,19 +76,28 @@ class Policies:
 
     def of(self, space: SpaceName) -> Policy:
         """Return the policy that counts for a space, or the default."""
-        policy = self._own.get(space)
-        if policy is not None:
-            return policy
-        if self._own and is_user_space(space):
-            return self.of(main_space_of(space))
-        return self._inherited_policy(space) if self._below else DEFAULT_POLICY
+        if self._own:
+            if space in self._own:
+                return self._applying.get(space) or self._inherit(space)
+            if is_user_space(space):
+                return self.of(main_space_of(space))
+            if self._below and space not in HIDDEN_SPACES:
+                for size in range(len(space) - 1, 0, -1):
+                    if space[:size] in self._below:
+                        return self.of(space[:size])
+        return PLAIN_POLICY if space in HIDDEN_SPACES else self._default
 
-    def _inherited_policy(self, space: SpaceName) -> Policy:
-        if space not in HIDDEN_SPACES:
-            for size in range(len(space) - 1, 0, -1):
-                if (policy := self._below.get(space[:size])) is not None:
-                    return policy
-        return DEFAULT_POLICY
+    def _inherit(self, space: SpaceName) -> Policy:
+        """Compute and cache the policy of a space that has a stored one."""
+        values = stored_from(space, self._own)
+        policy = self._applying[space] = policy_of(space, values, is_upgraded=self.is_upgraded)
+        return policy
+
+    def note_upgrade(self) -> None:
+        """Apply the rules and defaults of an upgraded cluster from now on."""
+        if not self.is_upgraded:
+            self.is_upgraded, self._default = True, DEFAULT_POLICY
+            self._note_changed(list(self._own), reaches_below=True)
 
     def has_own(self, space: SpaceName) -> bool:
         """Return whether a policy is set for the space itself."""
@@ -99,17 +114,22 @@ class Policies:
         for space in spaces:
             if space is None:
                 continue
-            before, policy = self._own.get(space), own_policy(self._state, space)
-            if policy == before:
+            value = own_policy(self._state, space)
+            if value == self._own.get(space):
                 continue
             changed.append(space)
-            reaches_below |= any(one is not None and one.below for one in (before, policy))
-            for held in (self._own, self._below, self.with_history_limit, self.with_quota):
+            reaches_below |= space in self._below
+            self._below.discard(space)
+            for held in (self._own, self.with_history_limit, self.with_quota):
                 held.pop(space, None)
-            if policy is not None:
-                self._add(space, policy)
-        if not changed:
-            return
+            if value is not None:
+                self._add(space, value)
+            reaches_below |= space in self._below
+        if changed:
+            self._note_changed(changed, reaches_below=reaches_below)
+
+    def _note_changed(self, changed: list[SpaceName], *, reaches_below: bool) -> None:
+        self._applying.clear()
         self.quota_changes += self.has_quotas or bool(self.with_quota)
         self.has_quotas = bool(self.with_quota)
         self._update_as_lists(changed)
@@ -117,18 +137,19 @@ class Policies:
         if reaches_below and self.as_lists:
             self._update_as_lists([*self.as_lists, *self._state.in_space])
 
-    def _add(self, space: SpaceName, policy: Policy) -> None:
-        self._own[space] = policy
+    def _add(self, space: SpaceName, value: Any) -> None:
+        self._own[space] = value
+        policy = policy_of(space, [value], is_upgraded=self.is_upgraded)
         if policy.has_quota:
             self.with_quota[space] = None
         if policy.below and space not in HIDDEN_SPACES:
-            self._below[space] = policy
+            self._below.add(space)
         if policy.history_days is not None and space not in HIDDEN_SPACES:
             self.with_history_limit[space] = policy
 
     def note_space(self, space: SpaceName) -> None:
         """Update ``as_lists`` for a possibly new space, which may inherit a parent's policy."""
-        if self._below and space not in self._own:
+        if self._below:
             self._update_as_lists((space,))
 
     def _update_as_lists(self, spaces: Iterable[SpaceName]) -> None:
@@ -154,26 +175,12 @@ class Policies:
             # A snapshot may have brought new spaces.
             self._update_as_lists(self._state.in_space)
 
-    def with_resolver_ignoring_trust(self) -> list[tuple[SpaceName, Policy]]:
-        """Return the policies that order writes by trust, but whose resolver ignores trust."""
-        held = self._own.items()
-        return [(space, policy) for space, policy in held if policy != policy.reading_by_trust()]
 
-
-def own_policy(state: State, space: SpaceName) -> Policy | None:
-    """Return the policy that a state holds for the space itself, if there is one."""
+def own_policy(state: State, space: SpaceName) -> Any:
+    """Return the stored policy that a state holds for the space itself, else ``None``."""
     system = state.find(SYSTEM_SPACE, REGISTER)
-    slot = None if system is None else system.slots.get(policy_key(space))
-    # Policies are always resolved by ``latest``, even if the system space has another policy.
-    reader = SpaceReader(0)
-    entries = reader.live(slot)
-    if not entries:
-        return None
-    try:
-        return Policy.from_stored(reader.resolve(entries))
-    except InvalidValue:
-        # A policy of a later version, which this one cannot read: use the default.
-        return DEFAULT_POLICY
+    entries = SpaceReader(0).live(None if system is None else system.slots.get(policy_key(space)))
+    return readable_policy(value_of(entries)) if entries else None
 
 
 class KnownOperations:

@@ -30,7 +30,7 @@ from crdtmem.crdt.entries import (
 )
 from crdtmem.crdt.moves import as_original
 from crdtmem.crdt.name_changes import CHANGES, first_written_us
-from crdtmem.crdt.policy import DEFAULT_POLICY, Policy
+from crdtmem.crdt.policy import PLAIN_POLICY, Policy
 from crdtmem.crdt.prolonging import PROLONGS, Span, prolonged, spans_of_key
 from crdtmem.crdt.resolvers import EDITS, MERGE, SUPPORT, find_resolver
 from crdtmem.crdt.slices import finish, sliced, sorted_in_slices
@@ -102,7 +102,7 @@ class SpaceReader:
     def __init__(
         self,
         now_us: int,
-        policy: Policy = DEFAULT_POLICY,
+        policy: Policy = PLAIN_POLICY,
         spans: tuple[Span, ...] = (),
         evicted: Container[int] = frozenset(),
     ) -> None:
@@ -120,7 +120,7 @@ class SpaceReader:
     @property
     def trust_ordered(self) -> bool:
         """Whether readers see only the siblings of the highest trust."""
-        return self.policy.trust_ordered
+        return self.policy.trust_ordered is True
 
     @property
     def lists_one(self) -> bool:
@@ -186,6 +186,9 @@ class SpaceReader:
         ``predicate`` selects the resolver of a fact, where the policy names one.
         """
         resolve = self._resolve
+        if len(entries) > 1 and self.policy.trust_ordered is None and resolve is not None:
+            # Values are protected. In a ``trust_ordered`` space, the resolver's version does this.
+            entries = most_trusted(entries)
         if self.policy.resolver not in (EDITS, MERGE) or predicate is not None:
             # Copies of a change may be based on different values, so a merge needs all of them.
             entries = without_copies(entries)

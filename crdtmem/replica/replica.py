@@ -567,7 +567,7 @@ class Replica(ReadSide):
             return False
         route_facts(transaction, self.facts.users, flight.overlay, self.policy)
         stage = TransactionStage(batch, flight.overlay, transaction, stamps, self.policy)
-        stage.users = self.facts.users
+        stage.users, stage.policies = self.facts.users, self._policies
         if transaction.check_growth is not None:
             stage.journalled = True
         # Quotas do not bind the replica's own transactions.

@@ -39,10 +39,10 @@ def test_policy_is_read_as_it_was_set(memory: SyncMemory) -> None:
     assert space.policy(at_least=written.context) == Policy(resolver="keep_all", quota_keys=7)
 
 
-def test_policy_counts_for_the_spaces_below_that_have_none(memory: SyncMemory) -> None:
+def test_policy_counts_for_the_spaces_below_unless_they_choose(memory: SyncMemory) -> None:
     above, below, own = (memory.space(*n.split()) for n in ("firm", "firm eu rome", "firm us"))
     before = below.put("city", "Rome").context
-    own.set_policy(Policy())
+    own.set_policy(Policy(resolver="latest"))
     own.put("city", "Boston")
     after = above.set_policy(Policy(resolver="keep_all", quota_keys=1)).context
     memory.wait_for(after)

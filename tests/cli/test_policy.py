@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.cli.conftest import Outcome, Run
 from tests.support.processes import NodeProcess
 
-PLAIN = {"resolver": "latest", "resolver_version": 1, "trust_ordered": False, "below": True}
+PLAIN = {"resolver": "edits", "resolver_version": 1, "trust_ordered": None, "below": True}
 
 
 def test_policy_of_space_without_one_shows_defaults(ask: Run) -> None:

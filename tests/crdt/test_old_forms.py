@@ -23,11 +23,11 @@ _ALL_ON = {
     "settings", [{}, {"below": True}, {"facts_per_user": True, "task_handover": True}]
 )
 def test_switch_that_0_1_0_stored_as_it_was_sent_is_off(settings: dict[str, Any]) -> None:
-    assert Policy.from_stored(_OF_0_1_0 | settings) == Policy(below=False)
+    assert Policy.from_stored(_OF_0_1_0 | settings) == Policy("latest", 1, False, below=False)
 
 
 def test_switch_that_is_on_is_stored_as_the_name_of_its_feature() -> None:
-    policy = Policy(facts_per_user=True, task_handover=True)
+    policy = Policy("latest", 1, False, facts_per_user=True, task_handover=True)
     assert Policy.from_stored(_OF_0_1_0 | _ALL_ON) == policy
     assert policy.as_stored() == _OF_0_1_0 | _ALL_ON
 
@@ -43,4 +43,4 @@ def test_metadata_of_the_writing_client_keeps_no_setting() -> None:
         assert memory.read(SYSTEM_SPACE, REGISTER, key).siblings[0].metadata == {"$client": 6}
         assert space.policy() == Policy(below=False, tasks_hours=5)
         space.set_policy(Policy(quota_keys=9))
-        assert space.policy() == Policy(quota_keys=9)
+        assert space.policy() == Policy(below=False, tasks_hours=5, quota_keys=9)

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from crdtmem.crdt.features import FEATURES
-from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
+from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ConditionFailed, InvalidValue, UnknownName
 from crdtmem.membership.members import (
@@ -249,21 +249,6 @@ def test_newcomer_that_took_too_much_of_an_evicted_replica_retires_before_it_wri
     node.membership.is_covered = lambda: True
     assert ending(node.membership.published(True, 0)) == ({3: 0}, True)
     assert f"{3:016x}" in node.replica.halted
-
-
-@pytest.mark.parametrize(("other", "version"), [(3, 2), (1, 1)])
-def test_lowest_member_makes_a_trust_ordered_policy_read_by_trust(other, version):
-    node = Node(2)
-    node.greet(other)
-    node.put(
-        policy_key(("s",)),
-        Policy(trust_ordered=True, resolver_version=1).as_stored(),
-        space=SYSTEM_SPACE,
-    )
-    before = node.replica.state.vector[2]
-    node.carry_out(node.membership.published(True, 0))
-    assert node.replica.policy(("s",)).resolver_version == version
-    assert node.replica.state.vector[2] - before == version - 1
 
 
 def test_upgraded_member_announces_its_features_and_key_once():

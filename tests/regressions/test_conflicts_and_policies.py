@@ -335,7 +335,7 @@ def test_replicated_policy_with_unknown_resolver_is_kept() -> None:
             now = memory.runtime.now_us()
             memory.runtime.queued(memory.engine.submit(ticket, transaction, now))
             await ticket
-            assert memory.engine.replica.policy(("team",)) == _LATER
+            assert memory.engine.replica.policy(("team",)) == _LATER.reading_by_trust()
             await memory.space("team").put("city", "Rome")
             assert (await memory.space("team").register("city").read()).unknown_resolver
 

@@ -108,7 +108,7 @@ def test_values_below_the_space_of_the_policy_are_erased_too(tmp_path: Path) -> 
         async with _calendar(url) as calendar:
             memory = calendar.memory
             await memory.space("firm").set_policy(Policy(history_days=7))
-            await memory.space("firm", "kept").set_policy(Policy())
+            await memory.space("firm", "kept").set_policy(Policy(history_days=None))
             for name in ("gone", "left", "kept"):
                 await memory.space("firm", name).put("city", f"ancient {name}")
             await memory.space("firm", "gone").delete("city")

@@ -123,7 +123,7 @@ class FileReader:
     async def orders_trust(self) -> bool:
         """Return whether the policy of the space is ``trust_ordered``."""
         policy, _ = await find_policy(self._backend, self._space)
-        return policy.trust_ordered
+        return policy.trust_ordered is True
 
     async def _trusted(self, competing: Sequence[_Written]) -> Sequence[_Written]:
         """Return the competing entries or files that count under the policy of the space."""

@@ -27,6 +27,7 @@ from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
 from crdtmem.crdt.findings import is_team_space
 from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, Policy, policy_key, policy_space
+from crdtmem.crdt.policy_choices import value_of
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Forbidden, HistoryGap, LimitExceeded
@@ -197,7 +198,7 @@ async def _find_policies(
             found.keys[SYSTEM_SPACE, key, REGISTER] = None
         governed = policy_space(key)
         if space is None and governed and governed not in HIDDEN_SPACES and reading.exists:
-            days = Policy.from_stored(reading.value).history_days
+            days = Policy.from_stored(value_of(reading.entries)).history_days
             if days and writes.since_us < memory.now_us() - days * _DAY_US:
                 found.cut[governed] = None
 

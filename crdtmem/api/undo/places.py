@@ -46,7 +46,7 @@ _REMOVE_WINS: Final = frozenset({DisableWinsFlag.code, RemoveWinsSet.code})
 
 
 class UndoContext(NamedTuple):
-    """The trust of the undoing session, whether the space is ``trust_ordered``, and the time."""
+    """The trust of the undoing session, whether trust orders the key, and the time."""
 
     trust: int
     is_ordered: bool

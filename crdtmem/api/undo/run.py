@@ -43,7 +43,8 @@ from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import UNDOES
 from crdtmem.crdt.file_keys import file_of, is_file_key
 from crdtmem.crdt.own_records import BRIDGES
-from crdtmem.crdt.policy import SYSTEM_SPACE, policy_space
+from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_space
+from crdtmem.crdt.protection import orders_by_trust
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.table_index import REQUEST_PREFIX, TASK_PREFIX
@@ -241,7 +242,7 @@ class _Run:
         self._session = session
         self._tenant_of = tenant_of
         self._dry_run = dry_run
-        self._ordered: dict[SpaceName, bool] = {}
+        self._policies: dict[SpaceName, Policy] = {}
         # The ``id`` of each step that the current attempt has committed.
         self._committed: set[int] = set()
         self._returning = ReturningFiles(memory, writes, self._plan_key)
@@ -311,7 +312,7 @@ class _Run:
         except (HistoryGap, NewGap) as gap:
             self.has_new_gap |= isinstance(gap, NewGap)
             return replace(new_plan(), left=[NotUndone(None, GAP_REASON)])
-        is_ordered = DATATYPES_BY_CODE[datatype].trust_ordered or await self._is_ordered(space)
+        is_ordered = orders_by_trust(await self._policy_of(space), space, datatype, key)
         by = UndoContext(self._session.options.trust, is_ordered, memory.now_us())
         given = by, memory.replica_id, memory.draw_number
         plan = await asyncio.to_thread(past.plan, *given) if past.is_slow else past.plan(*given)
@@ -340,12 +341,10 @@ class _Run:
             values = [version.value for version in page.versions]
         return (latest_task(values) or latest_request(values)) is not None
 
-    async def _is_ordered(self, space: SpaceName) -> bool:
-        """Return whether the policy of a space is ``trust_ordered``."""
-        if space not in self._ordered:
-            policy, _ = await find_policy(self._memory, space)
-            self._ordered[space] = policy.trust_ordered
-        return self._ordered[space]
+    async def _policy_of(self, space: SpaceName) -> Policy:
+        if space not in self._policies:
+            self._policies[space], _ = await find_policy(self._memory, space)
+        return self._policies[space]
 
     async def _write(self, plans: list[UndoPlan]) -> None:
         """Write the steps of all plans, in one transaction if their trust and size allow it."""

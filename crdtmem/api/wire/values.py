@@ -23,7 +23,6 @@ from crdtmem.crdt.columns import unpack_keys
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.entries import NO_METADATA, SEQUENCE_BITS, SEQUENCE_MASK, Entry, Stamp
 from crdtmem.crdt.fold_index import marks_in
-from crdtmem.crdt.policy import SYSTEM_SPACE, as_sent
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.version_vector import (
     AnyContext,
@@ -183,8 +182,6 @@ def encode_transaction(transaction: Transaction) -> list[Any]:
             arguments = step.arguments
             if not SCALARS.issuperset(map(type, arguments)):
                 arguments = tuple([_portable(argument) for argument in arguments])
-                if step.space == SYSTEM_SPACE:
-                    arguments = tuple(map(as_sent, arguments))
             options = None if step.options is None else _encode_options(step.options)
             steps.append(
                 (_OPERATION, step.space, step.datatype, step.key, step.name, arguments, options)

@@ -66,7 +66,7 @@ class Access(Enum):
     """What an API key needs to call a verb; ``node.access.rules`` has the check of each."""
 
     ANY = auto()
-    """The role read. The body names no space."""
+    """The role read. The answer tells nothing about a space."""
     PLACE = auto()
     """The role read, and the space and key with which the body begins."""
     SPACE = auto()
@@ -441,9 +441,9 @@ _DECLARED: Final = (
     Verb("member_ids", Access.SPACE, Routing.SPACE, _SPACE,
          answer="[replica id, …] of the members that hold the space",
          no_route="only the pruning of LangGraph's threads needs it"),
-    Verb("is_upgraded", Access.SPACE, Routing.SPACE, _SPACE,
+    Verb("is_upgraded", Access.ANY, Routing.SPACE, _SPACE,
          answer="whether all members that hold the space run 0.8.0",
-         no_route="only the turns of agents in Python need it"),
+         no_route="only policies and the turns of agents in Python need it"),
     Verb("streams_with_key", Access.SPACE, Routing.SPACE, _SPACE, _KEY,
          answer="[stream, …] that may have events with this key",
          no_route="only audits need it"),

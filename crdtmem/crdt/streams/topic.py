@@ -13,9 +13,10 @@ from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
 from crdtmem.crdt.batch import SpaceKey
+from crdtmem.crdt.codec import pack, thaw
 from crdtmem.crdt.entries import Field, Slot, as_siblings
 from crdtmem.crdt.streams.event import Event, EventRow, bucket_of, event_of
-from crdtmem.crdt.streams.fields import ATTRIBUTE, CUTS, OFFSETS, STREAM, greatest_value
+from crdtmem.crdt.streams.fields import ATTRIBUTE, CUTS, OFFSETS, STREAM
 from crdtmem.crdt.streams.publication import KAFKA
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
@@ -34,6 +35,9 @@ RETENTION_MS: Final = "retention.ms"
 RETENTION_BYTES: Final = "retention.bytes"
 COMPACTION_LAG_MS: Final = "min.compaction.lag.ms"
 MESSAGE_BYTES: Final = "max.message.bytes"
+
+_CHANGED: Final = "$changed"
+"""Beside the settings: when each was last set or deleted, so that concurrent changes merge."""
 
 CUT, DELETED, ENDED = "cut", "deleted", "ended"
 """How events of a stripe go: by a cut, by ``DeleteRecords``, or without moving its start."""
@@ -60,10 +64,36 @@ def fields_of(state: State, place: SpaceKey) -> Fields:
 
 
 def settings_of(fields: Fields) -> dict[str, Any]:
-    """Return the settings that a client has given a topic."""
-    held = as_siblings(fields.get(ATTRIBUTE + TOPIC))
-    settings = greatest_value(held) if held else None
-    return settings if type(settings) is dict else {}
+    """Return the settings that clients have given a topic, each as it was changed last."""
+    return _merged_settings(fields)[0]
+
+
+def with_change_times(fields: Fields, settings: Mapping[str, Any], now_us: int) -> dict[str, Any]:
+    """Return the attribute that stores new settings in an upgraded cluster."""
+    former, times = _merged_settings(fields)
+    for name in former.keys() | settings.keys():
+        if former.get(name) != settings.get(name):
+            times[name] = max(now_us, times.get(name, 0) + 1)
+    return {**settings, _CHANGED: dict(sorted(times.items()))}
+
+
+def _merged_settings(fields: Fields) -> tuple[dict[str, Any], dict[str, int]]:
+    """Return a topic's settings, and when each was changed; the greatest encoding wins a tie."""
+    held = [value for _, value, _ in as_siblings(fields.get(ATTRIBUTE + TOPIC))]
+    settings: dict[str, Any] = {}
+    times: dict[str, int] = {}
+    for value in map(thaw, sorted(held, key=pack) if len(held) > 1 else held):
+        own = value if type(value) is dict else {}
+        noted = own.pop(_CHANGED, None)
+        noted = noted if type(noted) is dict else {}
+        for name in {**settings, **own, **noted}:
+            at_us = noted.get(name)
+            at_us = at_us if type(at_us) is int and 0 < at_us < 1 << 62 else 0
+            if at_us >= times.get(name, 0):
+                settings.pop(name, None)
+                settings |= {name: own[name]} if name in own else {}
+                times |= {name: at_us} if at_us else {}
+    return settings, times
 
 
 def limit_of(settings: Mapping[str, Any], name: str) -> int | None:

@@ -5,8 +5,9 @@ follower compares the policies from time to time with a *table* of those under w
 The table is stored in the position, so the next follower finds what changed while none was running.
 
 A table maps a hash of a space's name to a digest of the settings that readings depend on. It omits
-the policies that read like the one above. A large table is stored as 256 *buckets*, each with one
-digest; a restart then also writes the spaces that share a bucket with a changed policy.
+the policies that read like the one above. Above all of them stands ``PLAIN_POLICY``, or the entry
+of the empty name once the cluster is upgraded. A large table is stored as 256 *buckets*, each with
+one digest; a restart then also writes the spaces that share a bucket with a changed policy.
 
 A policy may change and change back between two comparisons. So the follower also checks each
 reading that it writes, and marks its space as unknown if it was made under another policy.
@@ -24,15 +25,19 @@ from typing import Any, Final
 
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.policy import (
     DEFAULT_POLICY,
     HIDDEN_SPACES,
+    PLAIN_POLICY,
     SYSTEM_SPACE,
     Policy,
     policy_key,
     policy_space,
     resolver_text,
 )
+from crdtmem.crdt.policy_choices import policy_of, readable_policy, stored_from, value_of
+from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Forbidden, InvalidValue
 from crdtmem.integrations.bridge.running import RENEWED_S
@@ -77,12 +82,12 @@ def _digest(policy: Policy) -> str:
 
 def _digest_in(table: Table, space: SpaceName) -> str:
     """Return the digest of the policy that counts for a space."""
-    for size in range(len(space), 0, -1):
+    for size in range(len(space), -1, -1):
         label = _label(space[:size])
         entry = table.get(label[:_BUCKET_DIGITS]) or table.get(label)
         if entry is not None and (size == len(space) or entry.endswith(BELOW)):
             return entry.removesuffix(BELOW)
-    return _digest(DEFAULT_POLICY)
+    return _digest(PLAIN_POLICY)
 
 
 def _table_of(policies: Mapping[SpaceName, Policy]) -> Table:
@@ -117,7 +122,7 @@ class PolicyWatch:
         """``renew`` is called during a long comparison, to keep the lease."""
         self._memory, self._selection, self._renew = memory, selection, renew
         self._has_values = selection.datatypes != {STREAM}
-        self._may_list = True
+        self._may_list, self._is_upgraded = True, False
         # The latest table, and the one under which values were written that are still there.
         self._present: Table = {}
         self._former: Table = {}
@@ -202,18 +207,27 @@ class PolicyWatch:
         """Return the table of the policies that count now."""
         if not self._has_values:
             return {}
+        self._is_upgraded = self._is_upgraded or await self._ask_for_upgrade()
+        default: dict[SpaceName, Policy] = {(): DEFAULT_POLICY} if self._is_upgraded else {}
         if self._may_list:
             try:
-                return _table_of(await self._listed_policies())
+                return _table_of(default | await self._listed_policies())
             except Forbidden:
                 self._may_list = False
                 _logger.info("this key may not list policies: they are read space by space")
-        return _table_of(await self._policies_by_space())
+        return _table_of(default | await self._policies_by_space())
+
+    async def _ask_for_upgrade(self) -> bool:
+        """Ask in the name of a space that the API key reaches."""
+        for space in (await self._memory.spaces())[:1]:
+            return await self._memory.space(*space)._backend._is_upgraded(space)
+        # No value has been read yet, under whichever default.
+        return False
 
     async def _listed_policies(self) -> dict[SpaceName, Policy]:
         """Return the policies of the selected spaces, and of the spaces above them."""
         memory, roots, after = self._memory, self._selection.spaces or ((),), ""
-        found: dict[SpaceName, Policy] = {}
+        stored: dict[SpaceName, Any] = {}
         while keys := await memory.keys(
             SYSTEM_SPACE, "register", prefix=_KEY_PREFIX, after=after, limit=PAGE
         ):
@@ -224,11 +238,15 @@ class PolicyWatch:
                 if (space := policy_space(key)) and space not in HIDDEN_SPACES
                 if any(space[: len(root)] == root[: len(space)] for root in roots)
             }
-            values = await memory.get_many(SYSTEM_SPACE, [*wanted]) if wanted else []
-            for space, value in zip(wanted.values(), values, strict=True):
-                if value is not None:
-                    found[space] = _readable_policy(value)
-        return found
+            for some in sliced(wanted, _READ_AT_ONCE):
+                asked = [memory.read(SYSTEM_SPACE, REGISTER, key) for key in some]
+                for key, reading in zip(some, await asyncio.gather(*asked), strict=True):
+                    if reading.exists:
+                        stored[wanted[key]] = readable_policy(value_of(reading.entries))
+        return {
+            space: policy_of(space, stored_from(space, stored), is_upgraded=self._is_upgraded)
+            for space in stored
+        }
 
     async def _policies_by_space(self) -> dict[SpaceName, Policy]:
         """Return the policy that counts for each selected space, asking for one after another."""
@@ -252,13 +270,6 @@ class PolicyWatch:
             return await self._memory.space(*space).policy()
         except InvalidValue as error:
             return _default_policy(error)
-
-
-def _readable_policy(value: Any) -> Policy:
-    try:
-        return Policy.from_stored(value)
-    except InvalidValue as error:
-        return _default_policy(error)
 
 
 def _default_policy(error: InvalidValue) -> Policy:

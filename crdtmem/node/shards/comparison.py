@@ -23,6 +23,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.policy import HIDDEN_SPACES, policy_space
+from crdtmem.crdt.policy_choices import chooses_alike
 from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.subjects import ERASURE, author_token, erasure_of, subject_hash
@@ -223,7 +224,7 @@ def _replaces(policy: Record, held: Mapping[str, Record]) -> bool:
     own = held.get(policy.name)
     if own is None:
         return policy.value is not None
-    return policy.at_us > own.at_us and policy.value != own.value
+    return policy.at_us > own.at_us and not chooses_alike(policy.value, own.value)
 
 
 class _KeyComparison:

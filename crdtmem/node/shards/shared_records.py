@@ -15,6 +15,7 @@ from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import Entry, Stamp, as_siblings
 from crdtmem.crdt.policy import API_KEY_PREFIX, SYSTEM_SPACE, policy_key, policy_space
+from crdtmem.crdt.policy_choices import as_stored, chooses_alike, has_choices, merged, value_of
 from crdtmem.crdt.resolvers.base import recency
 from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.crdt.slices import sliced
@@ -83,8 +84,8 @@ class SharedRecords:
     def _policies(self, known: ShardMap) -> Iterator[Record]:
         for key in map(policy_key, shared_spaces(known.placement)):
             if entries := self._policy_entries(key):
-                _, value, stamp = max(entries, key=recency)
-                yield Record.of(POLICY, key, _changed_us(stamp), thaw(value))
+                stamp = max(entries, key=recency)[2]
+                yield Record.of(POLICY, key, _changed_us(stamp), thaw(value_of(entries)))
             elif at_us := max(self._noted_us(key), self._deleted_us.get(key, 0)):
                 yield Record.of(POLICY, key, at_us)
 
@@ -154,9 +155,14 @@ class SharedRecords:
         held = before.get(record.name)
         if set_us != (None if held is None or held.value is None else held.at_us):
             return
-        action, values = ("delete", ()) if record.value is None else ("set", (record.value,))
+        value, at_us = record.value, record.at_us
+        if held is not None and has_choices(held.value) and has_choices(value):
+            value = as_stored(merged([held.value, value]))
+            # If this shard holds a change that the other has missed, the other takes it in turn.
+            at_us += not chooses_alike(value, record.value)
+        action, values = ("delete", ()) if value is None else ("set", (value,))
         seen = Options(frozenset([dot for dot, _, _ in entries]), conditional=True)
-        transaction = Transaction(metadata={CHANGED_AT_SOURCE: record.at_us})
+        transaction = Transaction(metadata={CHANGED_AT_SOURCE: at_us})
         transaction.add(Operation(SYSTEM_SPACE, REGISTER, record.name, action, values, seen))
         await self._memory.commit(transaction, WriteOptions())
 

@@ -60,7 +60,7 @@ from crdtmem.crdt.folds import Folds
 from crdtmem.crdt.join import is_fresh
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.name_changes import CHANGES, changes_of_write
-from crdtmem.crdt.policy import DEFAULT_POLICY, SYSTEM_SPACE, Policy
+from crdtmem.crdt.policy import PLAIN_POLICY, SYSTEM_SPACE, Policy
 from crdtmem.crdt.prolonging import (
     WHOLE_KEY,
     Span,
@@ -69,6 +69,7 @@ from crdtmem.crdt.prolonging import (
     prolonged,
     spans_of_key,
 )
+from crdtmem.crdt.protection import orders_by_trust
 from crdtmem.crdt.resolvers import MERGE
 from crdtmem.crdt.slices import finish, sliced
 from crdtmem.crdt.subjects import persons_of, with_persons
@@ -87,8 +88,9 @@ from crdtmem.replica.read_results import SpaceReader, describe
 from crdtmem.replica.staging.fast_paths import COUNT_RUN, PUT_RUN
 from crdtmem.replica.staging.log import StagedLog, staged_log, uncover_copies
 from crdtmem.replica.staging.moves import COPY, SETTLE, stage_move
+from crdtmem.replica.staging.policy_writes import with_stored_policy
 from crdtmem.replica.staging.stage import TransactionStage
-from crdtmem.replica.staging.trust import require_trust
+from crdtmem.replica.staging.trust import require_trust, require_trust_over_values
 from crdtmem.replica.staging.user_facts import stage_of_fact
 from crdtmem.replica.superseded_dots import SupersededDots, has_expired
 from crdtmem.replica.transaction import OVERWRITTEN, CountRun, Operation, Options, PutRun
@@ -147,7 +149,7 @@ class StagedView:
         metadata: Metadata,
         *,
         trust_ordered: bool,
-        policy: Policy = DEFAULT_POLICY,
+        policy: Policy = PLAIN_POLICY,
         records_changes: bool = False,
         orders: LogOrders | None = None,
     ) -> None:
@@ -459,7 +461,7 @@ class StagedView:
 
     def put_each(self, held: Mapping[Field, Any]) -> None:
         """Stage an entry in each field; it supersedes the entries there as far as allowed."""
-        if not self.trust_ordered and self._options.observed is None and not self._records_changes:
+        if self._options.observed is None and not self._records_changes:
             if self._stage.put_fields(self._table, self.key, held, self._metadata):
                 return
         for field, value in held.items():
@@ -467,10 +469,10 @@ class StagedView:
 
     def remove_each(self, held: Iterable[tuple[Field, tuple[Entry, ...]]]) -> None:
         """Stage, for each field, the removal of the entries that the operation may supersede."""
-        observed = self._options.observed
+        observed, trust = self._options.observed, self.trust
         singles: dict[Field, int] = {}
         for field, entries in held:
-            if len(entries) == 1 and not self.trust_ordered:
+            if len(entries) == 1 and entries[0][2].trust <= trust:
                 dot = entries[0][0]
                 if observed is None or dot in observed:
                     singles[field] = dot
@@ -714,7 +716,8 @@ def carry_out(
         if renewed is not options.observed:
             options = replace(options, observed=renewed)
     metadata = NO_METADATA if options is None else stage.interned(options.entry_metadata())
-    ordered = policy.trust_ordered or kind.trust_ordered
+    flat = None if kind.nested else stage.overlay.slot(table, operation.key)
+    ordered = orders_by_trust(policy, operation.space, kind.code, operation.key, flat)
     whole = stage_of_fact(stage, operation) if operation.datatype == FactType.code else stage
     if whole is None:
         return None
@@ -726,6 +729,8 @@ def carry_out(
         uncover_copies(stage.overlay, table, operation.key)
     if operation.name.startswith("_") or operation.name == OVERWRITTEN:
         return _internal_operation(kind, view, operation)
+    if operation.space == SYSTEM_SPACE and stage.policies is not None:
+        operation = with_stored_policy(operation, view, stage.policies, stage.physical_us)
     if not repeats:
         arguments = kind.in_held_forms(view, operation.name, operation.arguments)
         if arguments is not operation.arguments:
@@ -736,6 +741,8 @@ def carry_out(
             )  # fmt: skip
     if policy.trust_ordered:
         require_trust(stage, view, operation)
+    elif ordered and kind.nested:
+        require_trust_over_values(view, operation)
     if options is not None and options.expires_at_us is not None:
         _require_expirable(kind, operation)
     if options is not None and options.conditional:

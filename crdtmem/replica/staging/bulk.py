@@ -22,6 +22,7 @@ from crdtmem.crdt.datatypes.running_totals import TOTAL_LIMIT
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Siblings, Slot, Stamp, as_siblings
 from crdtmem.crdt.join import distances_over, distances_to, is_fresh, join_slot, put_all
 from crdtmem.crdt.policy import Policy
+from crdtmem.crdt.protection import orders_by_trust
 from crdtmem.crdt.table import Overlay, Table
 from crdtmem.replica.staging.fast_paths import WHOLE_COLUMN
 from crdtmem.replica.staging.member_runs import MemberRun
@@ -49,6 +50,7 @@ def stage_puts(
     """
     keys = run.keys
     over, base = overlay.flat(table, keys), table.slots
+    trust = stamp.trust if policy.protects_values else None
     if len(keys) >= COLUMN_FROM and WHOLE_COLUMN.is_allowed(policy):
         _journal(undo, over, keys)
         if is_fresh(over, base, keys):
@@ -56,14 +58,13 @@ def stage_puts(
                 return None
         else:
             dots = list(islice(count(dot), len(keys)))
-            distances = _as_own(distances_over(over, base, dots, keys), dot)
+            distances = _as_own(distances_over(over, base, dots, keys, trust), dot)
             if distances is not None and put_all(over, dots, keys, run.values, stamp, fresh=False):
                 overlay.replaced.append((run.space, dot, distances))
                 return distances
     over_get, base_get = over.get, base.get
     floor = dot & ~SEQUENCE_MASK
     removed = overlay.removed_of(run.space)
-    trust = stamp.trust if policy.trust_ordered else None
     column: list[Any] = []
     push = column.append
     for key, value in zip(keys, run.values, strict=True):
@@ -81,7 +82,7 @@ def stage_puts(
             push(dot - old if floor < old < dot else (old,))
             over[key] = (dot, value, stamp)
         else:
-            gone = _dots_below(current, trust)
+            gone = _dots_below(current, stamp.trust, policy, run, key)
             push(as_column_item(gone, dot))
             slot = join_slot(current, (dot, value, stamp), gone, removed)
             over[key] = slot
@@ -106,7 +107,7 @@ def stage_members(
     dot, stamp = entry
     floor = dot & ~SEQUENCE_MASK
     removed = overlay.removed_of(run.space)
-    trust = stamp.trust if policy.trust_ordered else None
+    trust = stamp.trust if policy.protects_values else None
     column: list[Any] = []
     key: str | None = None
     over, base = ({}, {}) if table.nested else (overlay.flat(table, run.keys), table.slots)
@@ -130,7 +131,7 @@ def stage_members(
             column.append(dot - old if floor < old < dot else (old,))
             over[field] = (dot, value, stamp)
         else:
-            gone = _dots_below(current, trust)
+            gone = _dots_below(current, stamp.trust, policy, run, name)
             column.append(as_column_item(gone, dot))
             slot = over[field] = join_slot(current, (dot, value, stamp), gone, removed)
             if type(slot) is Siblings:
@@ -156,10 +157,11 @@ def stage_appends(
     return [0] * len(run.keys)
 
 
-def _dots_below(slot: Any, trust: int | None) -> tuple[int, ...]:
-    """Return the dots of a slot that an author of some trust may supersede."""
+def _dots_below(slot: Any, trust: int, policy: Policy, run: PutRun, key: str) -> tuple[int, ...]:
+    """Return the dots of a key's slot that an author of some trust may supersede."""
+    ordered = orders_by_trust(policy, run.space, run.datatype, key, slot)
     return tuple(
-        [entry[0] for entry in as_siblings(slot) if trust is None or entry[2].trust <= trust]
+        [dot for dot, _, stamp in as_siblings(slot) if not ordered or stamp.trust <= trust]
     )
 
 

@@ -7,6 +7,9 @@ others. Every other write takes the general path (``apply_operation``), which ap
 A new setting that changes what a write stores, or that may refuse a write, gets a field in
 ``FastPath`` and a line in ``is_allowed``. Then no fast path is taken where the setting is on, until
 that path declares it.
+
+Every path protects the values of registers and maps (see ``crdt.protection``). It compares the
+trust of each entry that it would supersede, and leaves one of higher trust to a slower path.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ class FastPath:
     under_quota: bool = False
     """A ``quotas.QuotaCheck`` can count what the path adds, and undo it."""
     under_trust_order: bool = False
-    """The path leaves entries of higher trust in place."""
+    """The path leaves entries of higher trust in place in all datatypes, and asks ``trust``."""
     under_merge: bool = False
     """The path writes no entry that has to record which names of a dict it changed."""
 
@@ -51,5 +54,5 @@ MEMBER_RUN: Final = FastPath()
 """A run of gathered operations. A quota check would first read all steps, without a pause, and
 ``staging.trust`` has to see each operation."""
 
-WHOLE_COLUMN: Final = FastPath(under_quota=True, under_merge=True)
-"""Within a run that is allowed: overwrites all its places at once, without reading their trust."""
+WHOLE_COLUMN: Final = FastPath(under_quota=True, under_trust_order=True, under_merge=True)
+"""Within a run that is allowed: overwrites all its places at once, unless trust forbids one."""

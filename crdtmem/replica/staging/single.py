@@ -72,7 +72,7 @@ def put_slots(
 def stage_single(
     batch: LocalBatch, overlay: Overlay, slots: PutSlots, put: Put, clock: tuple[int, int]
 ) -> bool:
-    """Stage a write; return ``False`` and change nothing if its register holds siblings."""
+    """Stage a write; return ``False`` and change nothing if it meets siblings or higher trust."""
     space, datatype, key, value, _, author, trust, identity = put
     over, base, removed, index = slots
     dot = batch.dot
@@ -82,6 +82,8 @@ def stage_single(
         current = base.get(name)
     column = dots = None
     if type(current) is tuple:
+        if current[2].trust > trust and fields is None:
+            return False
         old = current[0]
         removed.append(old)
         column = [dot - old if dot & ~SEQUENCE_MASK < old < dot else (old,)]

@@ -34,12 +34,13 @@ from crdtmem.crdt.entries import (
     Stamp,
     ascending,
 )
-from crdtmem.crdt.join import join_slot
+from crdtmem.crdt.join import has_higher_trust, join_slot
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.table import Overlay, Table
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.errors import LimitExceeded
+from crdtmem.replica.derived_state import Policies
 from crdtmem.replica.facts.users import UserSpaces
 from crdtmem.replica.group_commit import LocalBatch
 from crdtmem.replica.staging.bulk import (
@@ -52,6 +53,7 @@ from crdtmem.replica.staging.bulk import (
 )
 from crdtmem.replica.staging.fast_paths import WHOLE_COLUMN
 from crdtmem.replica.staging.member_runs import MemberRun, gathered
+from crdtmem.replica.staging.trust import require_trust_of_run
 from crdtmem.replica.transaction import CountRun, PutRun, Transaction, check_value_size
 
 _LONG_COLUMN: Final = 2_000
@@ -112,6 +114,8 @@ class TransactionStage:
         self.quota_check: Any = None
         # Finds the entries of a fact in users' spaces: see ``user_facts``.
         self.users: UserSpaces | None = None
+        # What a client's write of a policy changes: see ``policy_writes``.
+        self.policies: Policies | None = None
         # Whether a run that is the only step keeps a journal too: a quota may refuse it.
         self.journalled = False
         # The metadata of the last operation that had any, and its encoding.
@@ -156,13 +160,15 @@ class TransactionStage:
         return {(id(over), name): slot for over, name, slot in reversed(self._undo)}
 
     def put_run(self, run: PutRun, policy: Policy) -> None:
-        """Stage a run of plain writes. Cannot fail: the run was finalized, the limit checked.
+        """Stage a run of plain writes. It may be refused for its trust, before any is staged.
 
         Alone in its transaction it leaves no journal, unless ``journalled`` asks for one.
         """
         if type(run) is MemberRun:
             self._put_members(run, policy)
             return
+        if policy.trust_ordered:
+            require_trust_of_run(self, run)
         self.flush()
         alone = len(self._steps) == 1 and not self.journalled
         undo = None if alone else self._undo
@@ -312,7 +318,8 @@ class TransactionStage:
         """Stage an entry in each field, which supersedes the field's only entry.
 
         The result is that of ``append``, in a fraction of the time. Returns ``False`` and stages
-        nothing if a field holds several entries, or was emptied by this flight.
+        nothing if a field holds several entries or one of higher trust, or was emptied by this
+        flight.
         """
         if not held:
             return True
@@ -324,6 +331,8 @@ class TransactionStage:
             for name, slot in zip(held, staged, strict=True)
         ]
         if not _AT_MOST_ONE.issuperset(map(type, current)):
+            return False
+        if has_higher_trust(filter(None, current), self.stamp.trust):
             return False
         column = self._column_of(table, metadata, removal=False)
         first = batch.dot

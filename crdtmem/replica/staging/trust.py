@@ -3,6 +3,7 @@
 In a ``trust_ordered`` space, a view never supersedes an entry of higher trust. That protects values
 which are replaced. But an update of a document, a cut of a stream and a member below a value of a
 map all act by being *added*. ``_AFFECTED`` names the entries on which each such operation acts.
+Where only values are protected (see ``crdt.protection``), only a member below one is refused.
 
 Only the writer's replica checks, so members of every version read the same. The error is
 ``Forbidden``, because callers answer ``ConditionFailed`` by reading again and retrying.
@@ -11,23 +12,26 @@ Only the writer's replica checks, so members of every version read the same. The
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
+from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.base import ChangeView
 from crdtmem.crdt.datatypes.bounded import totals_of_bound
-from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.datatypes.codes import MAP, REGISTER
 from crdtmem.crdt.datatypes.document import visible
 from crdtmem.crdt.datatypes.map import MapType
-from crdtmem.crdt.datatypes.member import MemberView, Path, check_path
+from crdtmem.crdt.datatypes.member import MemberView, Path, check_path, member_field
 from crdtmem.crdt.entries import UNDOES, Entry, as_siblings
 from crdtmem.crdt.file_keys import file_of
 from crdtmem.crdt.streams.event import UNDO, UNDONE
 from crdtmem.crdt.streams.fields import ATTRIBUTE, EVENT, GROUP, PROGRESS, STREAM
 from crdtmem.crdt.streams.topic import GONE
 from crdtmem.errors import Forbidden
-from crdtmem.replica.staging.stage import TransactionStage
-from crdtmem.replica.transaction import Operation
+from crdtmem.replica.transaction import Operation, PutRun
+
+if TYPE_CHECKING:
+    from crdtmem.replica.staging.stage import TransactionStage
 
 _Arguments = tuple[Any, ...]
 
@@ -38,12 +42,39 @@ def require_trust(stage: TransactionStage, view: ChangeView, operation: Operatio
     affected = [*_affected(view, datatype, operation.name, operation.arguments)]
     # An undo and an import write the parts of a file, and events, each with its original trust.
     if not view.restores and UNDOES not in stage.transaction.metadata:
-        affected += _record_of_file(stage, operation)
+        affected += _record_of_file(stage, operation.space, operation.key)
         affected += view.slot(EVENT) if _takes_event_back(operation) else ()
-    needed = max([entry[2].trust for entry in affected], default=view.trust)
-    if needed > view.trust:
+    _require(view.key, view.trust, affected)
+
+
+def require_trust_of_run(stage: TransactionStage, run: PutRun) -> None:
+    """Do the same for a run of plain writes."""
+    if UNDOES not in stage.transaction.metadata:
+        for key in [key for key in run.keys if "//" in key]:
+            _require(key, stage.transaction.trust, _record_of_file(stage, run.space, key))
+
+
+def require_trust_over_values(view: ChangeView, operation: Operation) -> None:
+    """Raise ``Forbidden`` if a member of a map would hide a value of higher trust above it."""
+    name, given = operation.name, operation.arguments
+    if operation.datatype != MAP or not given:
+        return
+    if name == "update" and len(given) > 1 and given[0] and given[1]:
+        above = check_path(given[1])
+    elif name == "set" or (name == "apply" and given[2:3] != ("delete",)):
+        above = check_path(given[0])[:-1]
+    else:
+        return
+    for size in range(1, len(above) + 1):
+        if view.slot(field := member_field(above[:size], REGISTER)):
+            _require(view.key, view.trust, [one for one in view.live(field) if one[1] != {}])
+
+
+def _require(key: str, trust: int, affected: Iterable[Entry]) -> None:
+    needed = max([entry[2].trust for entry in affected], default=trust)
+    if needed > trust:
         raise Forbidden(
-            f"{view.key!r:.80} holds data of trust {needed}, which a write of trust {view.trust} "
+            f"{key!r:.80} holds data of trust {needed}, which a write of trust {trust} "
             "may not change or hide",
             hint=f"write with a trust of at least {needed}, or under another name",
             trust=needed,
@@ -56,10 +87,10 @@ def _affected(view: ChangeView, datatype: str, name: str, given: _Arguments) -> 
     return find(view, given) if find is not None and given else ()
 
 
-def _record_of_file(stage: TransactionStage, operation: Operation) -> tuple[Entry, ...]:
+def _record_of_file(stage: TransactionStage, space: SpaceName, key: str) -> tuple[Entry, ...]:
     """Return the record of the file to which a key belongs: it has the file's trust."""
-    file = file_of(operation.key)
-    table = stage.overlay.state.find(operation.space, REGISTER)
+    file = file_of(key)
+    table = stage.overlay.state.find(space, REGISTER)
     return () if file is None or table is None else as_siblings(stage.overlay.slot(table, file))
 
 

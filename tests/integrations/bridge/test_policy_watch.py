@@ -63,7 +63,7 @@ async def filled(memory: Memory) -> Watched:
     for name in SPACES:
         await memory.space(*name.split("/")).put("k", 1)
     await memory.space("team").stream("s").publish("once")
-    await memory.space("team", "own").set_policy(Policy(quota_keys=100))
+    await memory.space("team", "own").set_policy(Policy(resolver="latest"))
     return Watched()
 
 
@@ -107,7 +107,7 @@ def test_follower_rewrites_a_space_that_an_older_follower_wrote_under_another_po
         # The position has advanced, while ``known_of`` has stayed as it was.
         target.position = TargetPosition.of(target.position.as_value() | {"known_of": left_behind})
         await memory.space("other").set_policy(LISTS)
-        assert (await target.follow(memory), target.listed()) == (["other"], ["other"])
+        assert (await target.follow(memory), target.listed()) == (sorted(SPACES), ["other"])
         assert await target.follow(memory) == []
 
     with_memory(fresh_url(), body)

@@ -113,7 +113,7 @@ def test_claim_is_handed_to_another_key_where_the_policy_allows_it(tmp_path: Pat
                 await here.done(claims[0], result)
             (task,) = await team.tasks.list()
             assert (task.state, task.worker, task.result) == ("done", "ada", "mown")
-            await team.set_policy(Policy(task_handover=True))
+            await team.set_policy(Policy(below=True))
             await below.release(claims[1], "no mower")
             assert [one.error for one in await below.list("waiting")] == ["no mower"]
 

@@ -137,6 +137,22 @@ def test_latest_policy_counts_and_a_deleted_one_stays_deleted(
     run(play)
 
 
+def test_shards_keep_settings_that_each_got_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(catch_up.UNDER_WAY_US, POLICY, 0)
+
+    async def play() -> None:
+        async with fleet_of(TWO) as fleet:
+            first, second = (fleet.nodes[at, "eu"].memory.space(*APP) for at in range(2))
+            await first.set_policy(Policy(trust_ordered=True))
+            await second.set_policy(Policy(quota_keys=2))
+            for shard in (0, 1, 0):
+                assert await fleet.compare(shard) == CAUGHT_UP
+            both = Policy(resolver_version=2, trust_ordered=True, quota_keys=2)
+            assert await first.policy() == await second.policy() == both
+
+    run(play)
+
+
 def test_idle_comparison_lists_and_writes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     answers, answer = [], Holdings.answer
 

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
+from crdtmem.crdt.policy_choices import as_request, changed
 from crdtmem.replica.transaction import Operation, Transaction
 from tests.replica.staged_writes import content, finish, submit
 from tests.support.kernel_node import REGISTER, SPACE, KernelNode, operation, puts
@@ -17,6 +18,7 @@ Write = Callable[[KernelNode, list[str], int], None]
 
 POLICIES = {
     "default": Policy(),
+    "unprotected": Policy(trust_ordered=False),
     "quota": Policy(quota_keys=20),
     "trust": Policy(trust_ordered=True),
     "merge": Policy(resolver="merge"),
@@ -63,12 +65,26 @@ def count_run(node: KernelNode, keys: list[str], trust: int) -> None:
     node.submit(transaction)
 
 
+def updates(*, gathered: bool) -> Write:
+    def write(node: KernelNode, keys: list[str], trust: int) -> None:
+        update = operation("map", keys[0], "update", dict.fromkeys(keys, 7))
+        queue(node, [update], trust, gathered=gathered)
+
+    return write
+
+
+def members_one_by_one(node: KernelNode, keys: list[str], trust: int) -> None:
+    queue(node, [operation("map", keys[0], "set", [key], 7) for key in keys], trust)
+
+
 PATHS: dict[str, tuple[Write, Write]] = {
     "single": (single_puts, operations_one_by_one),
     "put_group": (put_group, operations_one_by_one),
     "put_run": (put_run, operations("register", "set")),
     "count_run": (count_run, operations("counter", "increment")),
     "member_run": (operations("register", "set", gathered=True), operations("register", "set")),
+    "update": (updates(gathered=False), members_one_by_one),
+    "update_run": (updates(gathered=True), members_one_by_one),
     "decrement_run": (
         operations("counter", "decrement", gathered=True),
         operations("counter", "decrement"),
@@ -80,8 +96,11 @@ PATHS: dict[str, tuple[Write, Write]] = {
 def deltas_written(write: Write, policy: Policy) -> list[Any]:
     """Write keys, overwrite them with more and then less trust, and exceed the quota."""
     node = KernelNode(1)
-    node.commit(puts({policy_key(SPACE): policy.as_stored()}, space=SYSTEM_SPACE))
-    for prefix, trust in (("a", 1), ("a", 2), ("a", 0), ("b", 0)):
+    node.replica.policies.note_upgrade()
+    stored = changed(as_request(policy, SPACE), None, 1)
+    node.commit(puts({policy_key(SPACE): stored}, space=SYSTEM_SPACE))
+    leases = ("judge:lease", 1), ("judge:lease", 0)
+    for prefix, trust in (("a", 1), ("a", 2), ("a", 0), *leases, ("b", 0)):
         write(node, [f"{prefix}{number}" for number in range(12)], trust)
         finish(node)
     return content(node)

@@ -174,7 +174,7 @@ def test_policy_without_quotas_keeps_its_stored_form() -> None:
         "resolver_version": 1,
         "trust_ordered": False,
     }
-    quotas = Policy(quota_keys=5, quota_entries=7)
+    quotas = Policy("latest", 1, False, quota_keys=5, quota_entries=7)
     assert Policy.from_value(quotas.as_value()) == quotas
 
 

@@ -206,7 +206,7 @@ def test_trusted_file_hides_files_and_records_beside_it(content: str | bytes) ->
         info = await trusted.files.write("a", content)
         await regions[1].space(*SPACE).files.write("a", b"concurrent")
         await Copies(guest.files).add({"a": b"of a folder"})
-        await guest.put_many({info.id: {"path": "elsewhere", "moves": 9}})
+        await regions[1].space(*SPACE).put_many({info.id: {"path": "elsewhere", "moves": 9}})
         await regions.exchange()
         for memory in regions.memories:
             files = memory.space(*SPACE).files
@@ -322,6 +322,7 @@ def test_guest_takes_back_only_events_of_its_trust() -> None:
 def test_export_of_mixed_trust_is_imported_into_an_ordered_space() -> None:
     async def body(memory: Memory) -> None:
         trusted, guest = (memory.session(trust=trust).space(*SPACE) for trust in (5, 0))
+        await trusted.set_policy(Policy(trust_ordered=False))
         for number, (space, path) in enumerate([(trusted, ["a"]), (guest, ["a", "b"])]):
             await space.files.write("f", f"text {number}")
             await space.map("m").set(path, number)

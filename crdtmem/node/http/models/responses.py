@@ -167,6 +167,7 @@ class PolicyAnswer(AnswerModel):
 
     policy: dict[str, Any]
     is_default: bool
+    chosen: list[str]
 
 
 class Usage(AnswerModel):

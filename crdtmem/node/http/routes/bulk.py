@@ -12,7 +12,7 @@ from aiohttp import web
 from pydantic import Field, create_model
 
 from crdtmem.api.listing import keys_by_datatype, system_spaces
-from crdtmem.api.policies import find_policy
+from crdtmem.api.policies import find_policy, policy_write
 from crdtmem.api.select import encode_query
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.api.wire.framing import ANSWER_BYTES, encode_body
@@ -20,15 +20,12 @@ from crdtmem.api.wire.values import encode_context
 from crdtmem.api.wire.verbs import VERBS
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
-from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.policy import (
-    DEFAULT_POLICY,
+    DEFAULT_RESOLVER_NAME,
     LIMITS,
     MEANINGS,
     SWITCHES,
-    SYSTEM_SPACE,
     Policy,
-    policy_key,
 )
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, InvalidToken, LimitExceeded
@@ -66,7 +63,6 @@ from crdtmem.node.http.routing import Route, space_of
 from crdtmem.replica.select.filter import plain_filter
 from crdtmem.replica.select.selection import ITEMS_AT_MOST, METRICS, Page, vector_bytes
 from crdtmem.replica.select.selection import Query as ItemQuery
-from crdtmem.replica.transaction import Operation
 
 NDJSON: Final = "application/x-ndjson"
 
@@ -122,7 +118,8 @@ class ContextQuery(QueryModel):
 _VERSION: Any = Annotated[int, Field(ge=1, lt=1 << 63)]
 _SETTINGS: Final[dict[str, Any]] = {
     **{name: (Annotated[int, Field(ge=least, lt=1 << 63)], None) for name, least in LIMITS.items()},
-    "resolver": (str, "latest"), "resolver_version": (_VERSION, 1), "trust_ordered": (bool, False),
+    "resolver": (str, DEFAULT_RESOLVER_NAME), "resolver_version": (_VERSION, 1),
+    "trust_ordered": (bool, None),
     "predicates": (dict[str, tuple[str, _VERSION]], {}), "below": (bool, True),
     "events_keep": (Literal["latest"], None), **dict.fromkeys(SWITCHES, (bool, False)),
 }  # fmt: skip
@@ -131,7 +128,7 @@ _FIELDS: Final[dict[str, Any]] = {
     for name, words in MEANINGS.items()
     for kind, default in [_SETTINGS[name]]
 }
-_ABOUT: Final = "The new policy of a space, which replaces the current one."
+_ABOUT: Final = "The settings to change. Those that are left out stay; null removes a limit."
 _PutPolicy: Final = create_model("PutPolicy", __base__=Body, __doc__=_ABOUT, **_FIELDS)
 
 
@@ -274,19 +271,19 @@ async def _read_policy(exchange: HttpExchange) -> web.StreamResponse:
     """Return a space's policy, once ``X-Context`` has been joined."""
     when = {"at_least": exchange.at_least(), "timeout_ms": exchange.timeout_ms()}
     policy, reading = await find_policy(RequestBackend(exchange), exchange.space, **when)
+    chosen = sorted(policy.chosen)
     return exchange.reply(
-        {"policy": policy.as_shown(), "is_default": policy is DEFAULT_POLICY},
+        {"policy": policy.as_shown(), "is_default": not chosen, "chosen": chosen},
         context=str(reading.context),
     )
 
 
 async def _put_policy(exchange: HttpExchange) -> web.StreamResponse:
-    """Replace a space's policy."""
-    put = await exchange.body()
-    policy = Policy.from_value(put.model_dump())
-    key = policy_key(exchange.space)
-    operation = Operation(SYSTEM_SPACE, REGISTER, key, "set", (policy.as_value(),))
-    return await commit(exchange, [operation])
+    """Change the settings of a space's policy that the body names."""
+    named = (await exchange.body()).model_dump(exclude_unset=True)
+    if "predicates" in named:
+        named["predicates"] = [(name, *one) for name, one in named["predicates"].items()]
+    return await commit(exchange, [policy_write(exchange.space, Policy(**named))])
 
 
 # ------------------------------------------------------------------ several at once
@@ -464,8 +461,9 @@ ROUTES: Final = (
         tag="spaces", answer=PolicyAnswer, **READING,
     ),
     Route(
-        "PUT", "/v1/spaces/{space}/policy", "put_policy", "Replace a space's policy.", _put_policy,
-        description="It applies in every region. Fields that are not given get their defaults.",
+        "PUT", "/v1/spaces/{space}/policy", "put_policy", "Change a space's policy.", _put_policy,
+        description="It applies in every region. Fields that are not given stay as they are. An "
+        "empty body withdraws all that the space has chosen.",
         tag="spaces", answer=Written, body=_PutPolicy, **WRITING,
     ),
     Route(
