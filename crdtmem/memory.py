@@ -857,7 +857,7 @@ class Memory(MemoryBase):
         return self.engine.epoch.members
 
     async def _is_upgraded(self, space: SpaceName) -> bool:
-        return self.engine.epoch.is_upgraded
+        return self.engine.replica.policies.is_upgraded
 
     @cached_property
     def _team_reads(self) -> TeamReads:

@@ -32,13 +32,13 @@ from crdtmem.crdt.resolvers import EDITS, require_resolver
 from crdtmem.crdt.streams.rules import RULE, with_default_terms
 from crdtmem.crdt.user_spaces import is_user_space
 from crdtmem.crdt.version_vector import AnyContext, Context, token_entries
-from crdtmem.engine import Engine
 from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue, LocalError, UnknownName
 from crdtmem.local.full_node import admit_while_full
 from crdtmem.local.memory_parts import MemoryParts
 from crdtmem.local.topic_cuts import note_of_cut, topic_cuts
 from crdtmem.membership.rescue import RESCUE_PREFIX
 from crdtmem.replica.long_deletes import is_long_delete
+from crdtmem.replica.replica import Replica
 from crdtmem.replica.retried_writes import RETRY_PREFIX
 from crdtmem.replica.shard import require_one_tenant
 from crdtmem.replica.staging.member_runs import gather_in_slices, is_worth_gathering
@@ -309,7 +309,7 @@ class LocalWrites:
         """Refuse writes to crdtmem's own spaces, except for policies."""
         for index, step in enumerate(transaction.steps):
             if step.space == SYSTEM_SPACE:
-                transaction.steps[index] = _system_write(step, self._runtime.engine)
+                transaction.steps[index] = _system_write(step, self._runtime.engine.replica)
             elif step.space == AUDIT_SPACE:
                 raise InvalidValue("the audit log is written by nodes only", hint="read it")
             elif step.space == ERASURES_SPACE:
@@ -399,15 +399,15 @@ def _refuse_new_resolver(policy: Policy) -> None:
         )
 
 
-def _system_write(step: object, engine: Engine) -> Operation:
+def _system_write(step: object, replica: Replica) -> Operation:
     """Return a write of the system space, checked and marked for ``staging.policy_writes``.
 
     Raises ``InvalidValue`` for any write but that of a policy under its own key, and
     ``UnknownName`` for an unknown resolver.
     """
     if type(step) is Operation and step.datatype == REGISTER:
-        space, limits = policy_space(step.key), engine.replica.limits
-        is_named = space is not None and policy_key(check_space(space, limits)) == step.key
+        space = policy_space(step.key)
+        is_named = space is not None and policy_key(check_space(space, replica.limits)) == step.key
         if is_named and step.name == "delete":
             return step
         if space and is_named and step.name == "set" and len(step.arguments) == 1:
@@ -415,7 +415,7 @@ def _system_write(step: object, engine: Engine) -> Operation:
             # Only local writes are refused; policies of other nodes are always joined.
             for named in policy.resolvers():
                 require_resolver(*named)
-            if not engine.epoch.is_upgraded:
+            if not replica.policies.is_upgraded:
                 _refuse_new_resolver(policy)
             return replace(step, arguments=({**step.arguments[0], REQUEST: True},))
     raise InvalidValue(

@@ -309,6 +309,9 @@ class Membership:
             predecessor_last=self.node.predecessor_last,
             features=FEATURES if self.epoch.lacking() else FEATURES | {UPGRADED_MARK},
         )
+        if not self.epoch.lacking():
+            # The first writes follow the record of the upgrade, perhaps in the same flight.
+            self.replica.policies.note_upgrade()
         self.replica.writable = True
         self.founding = self.own
         self.state_wait.is_founder = True

@@ -2343,8 +2343,8 @@ class SyncSpace(Shell, Generic[R]):
         the number that it has settled.
 
         If several regions settle one conflict at once, all keep the same one of their answers, and
-        the rule is not asked again. The value keeps the persons and the expiry of its sources. In a
-        ``trust_ordered`` space, a conflict with a value of higher trust stays open.
+        the rule is not asked again. The value keeps the persons and the expiry of its sources. A
+        conflict with a value of higher trust stays open, unless ``trust_ordered`` is false.
 
         An answer that equals a sibling keeps that sibling's persons and expiry. Any other answer is
         about the persons of all siblings, and expires with the last of them. It is dropped if a
@@ -2360,16 +2360,18 @@ class SyncSpace(Shell, Generic[R]):
         """
 
     def policy(self, *, at_least: AnyContext | None = None) -> Policy:
-        """Return the policy that applies: the space's own, one of a space above, or the default.
+        """Return the policy that applies: each setting as chosen here or above, else its default.
 
         ``at_least`` is a context to wait for first, as in ``get``.
         """
 
     def set_policy(self, policy: Policy) -> R:
-        """Replace the whole policy of this space, in every region.
+        """Change the settings that ``policy`` names, in every region; the others stay.
 
-        It also applies to the spaces below that have none of their own, unless its ``below`` is
-        false. Raises ``UnknownName`` for an unknown resolver.
+        To turn a setting off, name it: ``Policy(quota_keys=None)``. The spaces below inherit what
+        they have not chosen, unless ``below`` is false. ``replace(space.policy(), ...)`` names what
+        it changes, and an unchanged result of ``policy()`` brings that policy back. ``Policy()``
+        withdraws all that the space has chosen. Raises ``UnknownName`` for an unknown resolver.
         """
 
 
@@ -2501,8 +2503,8 @@ class SyncSession(Shell):
         """Return a new session, which has the options of this one unless they are given.
 
         - ``author`` is stored with each write.
-        - ``trust`` is a number, 0 by default. Among facts, and in spaces whose policy is
-          ``trust_ordered``, a write never replaces one of higher trust.
+        - ``trust`` is a number, 0 by default. A write never replaces a fact, a value or a map's
+          member of higher trust: see ``Policy.trust_ordered``.
         - ``durability`` says on which disks a write is when it returns: of this node (``"local"``,
           the default), of every node of its ``"region"``, of a node in a ``"majority"`` of regions,
           or in ``"all"``. If that takes too long, the write raises ``DurabilityTimeout``, but it is

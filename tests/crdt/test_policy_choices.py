@@ -8,14 +8,16 @@ from collections.abc import Iterator
 from dataclasses import asdict, replace
 from itertools import permutations
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
-from crdtmem import InvalidValue, Policy, SyncMemory
+from crdtmem import InvalidValue, Policy, SyncMemory, UnknownName
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import Stamp
 from crdtmem.crdt.policy import OPTIONAL, PLAIN_POLICY, SYSTEM_SPACE, policy_key
 from crdtmem.crdt.policy_choices import as_request, changed, changed_whole, policy_of, value_of
+from crdtmem.replica.derived_state import Policies
 from crdtmem.replica.transaction import Operation, Transaction, WriteOptions
 from crdtmem.testing import Regions
 
@@ -139,6 +141,21 @@ def test_write_before_the_upgrade_stores_the_whole_policy_of_the_previous_releas
     assert {name: request[name] for name in OLD_SENT} == OLD_SENT | {"quota_keys": 5}
     stored = changed_whole(request, replace(PLAIN_POLICY, history_days=7))
     assert stored == OLD_STORED | {"quota_keys": 5, "history_days": 7}
+
+
+def test_cluster_that_is_not_upgraded_keeps_the_previous_defaults() -> None:
+    with patch.object(Policies, "note_upgrade"), Regions("eu") as regions:
+        shop = regions.sync("eu").space("shop")
+        assert shop.policy() == PLAIN_POLICY
+        with pytest.raises(UnknownName, match="not upgraded"):
+            shop.set_policy(Policy("edits"))
+        shop.set_policy(Policy(history_days=7))
+        shop.set_policy(Policy(quota_keys=5))
+        stored = regions.sync("eu").read(SYSTEM_SPACE, REGISTER, policy_key(SHOP)).value
+        assert stored == OLD_STORED | {"quota_keys": 5, "history_days": 7}
+        regions.sync("eu").session(trust=5).space("shop").put("limit", 1)
+        shop.put("limit", 2)
+        assert shop.get("limit") == 2
 
 
 def test_client_of_the_previous_release_replaces_the_whole_policy(memory: SyncMemory) -> None:

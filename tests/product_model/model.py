@@ -139,12 +139,16 @@ class Model:
         return {word: self.tags[word] for word in TAG.findall(repr(value)) if word in self.tags}
 
     def policy(self, space: Space) -> dict[str, Any]:
-        """Return the fields that the policy of a space, or the nearest one above it, has set."""
-        for length in range(len(space), 0, -1):
-            found = self.policies.get(space[:length])
-            if found is not None and (length == len(space) or found["below"]):
-                return found
-        return {"resolver": "latest"}
+        """Return each field as the space, or the nearest one above it, has chosen it."""
+        fields: dict[str, Any] = {"resolver": "edits"}
+        for length in range(1, len(space)):
+            found = self.policies.get(space[:length], {})
+            fields |= found if found.get("below", True) else {}
+        return fields | self.policies.get(space, {})
+
+    def choose(self, space: Space, fields: dict[str, Any]) -> None:
+        """Note that some fields of a space's policy were set."""
+        self.policies[space] = self.policies.get(space, {}) | fields
 
     # ------------------------------------------------------------------ places
 

@@ -882,7 +882,7 @@ class _MemoryVerbs:
         request.set_result(sorted(self._memory.engine.epoch.members))
 
     def is_upgraded(self, request: VerbRequest, _: SpaceName) -> None:
-        request.set_result(self._memory.engine.epoch.is_upgraded)
+        request.set_result(self._memory.engine.replica.policies.is_upgraded)
 
     def streams_with_key(self, _: VerbRequest, space: SpaceName, key: str) -> Work:
         return self._memory.streams_with_key(space, key)

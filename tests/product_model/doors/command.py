@@ -179,13 +179,14 @@ def _policy(door, parts):
 
 @COMMANDS.of("space.set_policy")
 def _set_policy(door, parts, policy):
-    limits = {name: getattr(policy, name) for name in OPTIONAL}
+    chosen = {name: getattr(policy, name) for name in policy.chosen}
+    limits = {name: chosen[name] for name in OPTIONAL if name in chosen}
     lifted = [name for name, limit in limits.items() if limit is None]
     removed = {f"no_{name}": True for name in lifted if not name.startswith("quota")}
     quotas = [name.removeprefix("quota_") for name in lifted if name.startswith("quota")]
-    switches = {one: getattr(policy, one) for one in ("below", "facts_per_user", "task_handover")}
+    switches = {name: one for name, one in chosen.items() if type(one) is bool}
     flags = {name if is_on else f"no_{name}": True for name, is_on in switches.items()}
-    given = {"resolver": policy.resolver, **limits, **removed, "no_quota": quotas, **flags}
+    given = {"resolver": chosen.get("resolver"), **limits, **removed, "no_quota": quotas, **flags}
     return in_json(door.run("policy", parts.space_text, **given))
 
 

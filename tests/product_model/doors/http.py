@@ -383,7 +383,8 @@ def _read_blob(door, parts):
 
 @ROUTES.of("space.set_policy")
 def _set_policy(door, parts, policy):
-    return in_json(door.send(parts, "PUT", "policy", policy.as_shown()))
+    chosen = {name: getattr(policy, name) for name in policy.chosen}
+    return in_json(door.send(parts, "PUT", "policy", chosen))
 
 
 @ROUTES.of("space.policy")

@@ -30,18 +30,18 @@ def _ids_in(step: Step, space: SpaceName) -> set[str]:
     return step.cluster.run(ids)
 
 
-def _per_user(step: Step) -> dict[str, Any]:
-    """Note that the step's space keeps its facts per user; return the fields of its policy."""
-    fields = {"below": False, **step.model.policy(step.labels), "facts_per_user": True}
-    step.model.policies[step.labels], step.product.has_new_policy = fields, True
-    return fields
+def _note_per_user(step: Step, **more: Any) -> None:
+    """Note that the step's space keeps its facts per user."""
+    step.model.choose(step.labels, {"facts_per_user": True, **more})
+    step.product.has_new_policy = True
 
 
 @rule
 def keep_facts_per_user(step: Step) -> None:
     """Turn the setting on: a new fact lies in its user's space, and the older ones still show."""
     step.key = None
-    step.write(step.space.set_policy(Policy(**_per_user(step))))
+    step.write(step.space.set_policy(Policy(facts_per_user=True, below=False)))
+    _note_per_user(step, below=False)
     fact_id = add_fact(step, "collects stamps.")
     assert fact_id in _ids_in(step, user_space(step.labels, step.user)) - _ids_in(step, step.labels)
     assert step.labels in step.read(MEMORY.spaces())
@@ -91,7 +91,7 @@ def move_facts(step: Step) -> None:
     planned = step.read(MEMORY.move_facts(step.labels, dry_run=True), role="operator")
     moved = step.write(MEMORY.move_facts(step.labels), role="operator")
     if not had_policy:
-        _per_user(step)
+        _note_per_user(step)
     step.expect((planned.moved, moved["moved"], moved["remaining"]), (len(in_main),) * 2 + (0,))
     step.expect(_answers(step), before)
     for region in step.cluster.nodes:

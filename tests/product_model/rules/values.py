@@ -321,7 +321,7 @@ def list_keys(step: Step) -> None:
 @rule
 def set_policy(step: Step) -> None:
     fields = {
-        "resolver": step.one_of("latest", "latest", "keep_all"),
+        "resolver": step.one_of("latest", "edits", "keep_all"),
         "below": step.one_of(True, False),
         "quota_keys": step.one_of(None, 10_000),
         "history_days": step.one_of(None, 30),
@@ -332,6 +332,7 @@ def set_policy(step: Step) -> None:
         "tasks_hours": step.one_of(None, 24),
     }
     step.write(step.space.set_policy(Policy(**fields)), role="admin")
-    step.model.policies[step.labels], step.product.has_new_policy = fields, True
+    step.model.choose(step.labels, fields)
+    step.product.has_new_policy = True
     step.expect(step.read(step.space.policy()), Policy(**fields))
     check_key(step, step.place("register", REGISTERS[0]))

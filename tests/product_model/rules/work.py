@@ -132,11 +132,10 @@ def _use_key_of(step: Step, author: str) -> None:
 
 
 def _allow_handover(step: Step, *, allowed: bool) -> None:
-    fields = {"below": True, **step.model.policy(SHOP)}
-    if fields.get("task_handover", False) != allowed:
-        step.key, fields["task_handover"] = None, allowed
-        step.write(step.space.set_policy(Policy(**fields)), role="admin")
-        step.model.policies[SHOP], step.product.has_new_policy = fields, True
+    if step.model.policy(SHOP).get("task_handover", False) != allowed:
+        step.key, step.product.has_new_policy = None, True
+        step.write(step.space.set_policy(Policy(task_handover=allowed)), role="admin")
+        step.model.choose(SHOP, {"task_handover": allowed})
 
 
 @rule
