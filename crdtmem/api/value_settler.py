@@ -9,7 +9,6 @@ from typing import Any, Final
 
 from crdtmem.api.backend import ChangeFeed, CommitSteps, InternalBackend
 from crdtmem.api.blob import is_of_blob
-from crdtmem.api.facts.judge_lease import KEY as LEASE_KEY
 from crdtmem.api.places import code_of
 from crdtmem.api.policies import find_policy
 from crdtmem.api.settling import Contest, Settler, dots_of, settlement_options
@@ -20,6 +19,7 @@ from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.entries import parse_dot, without_copies
 from crdtmem.crdt.file_keys import file_of
+from crdtmem.crdt.own_records import JUDGE_LEASE
 from crdtmem.crdt.protection import orders_by_trust
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
@@ -123,7 +123,7 @@ class ValueSettler(Settler[Conflict, Conflict]):
 def _is_internal(conflict: Conflict) -> bool:
     """Return whether a conflict is between records of crdtmem, which a rule could damage."""
     key = conflict.key
-    return file_of(key) is not None or key.startswith(LEASE_KEY) or is_of_blob(conflict)
+    return file_of(key) is not None or key.startswith(JUDGE_LEASE) or is_of_blob(conflict)
 
 
 def _listed_dots(conflict: Conflict) -> frozenset[int]:
