@@ -17,6 +17,7 @@ from crdtmem.api.handles import Register
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.crdt.fact_ids import fact_id
+from crdtmem.crdt.own_records import PAUSED_TURN
 from crdtmem.crdt.turns import LEARNING
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidToken
@@ -64,4 +65,4 @@ def _pause(speaker: Participant, session: Session, question: Message) -> Registe
     """Return the register of a turn. Its key has no digest of the text, which may be blocked."""
     persons = dict.fromkeys([*session.options.about, speaker.user])
     beside = session.session(about=[*persons]).space(*speaker.space, LEARNING)
-    return beside.register(f"paused {fact_id(speaker.scopes)} {len(question.text.strip())}")
+    return beside.register(f"{PAUSED_TURN}{fact_id(speaker.scopes)} {len(question.text.strip())}")

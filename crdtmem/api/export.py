@@ -41,6 +41,7 @@ from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.datatypes.yjs_removed import without_removed
+from crdtmem.crdt.edits import MARKS, exported_marks, marks_in
 from crdtmem.crdt.entries import (
     OPERATION_ID,
     ORIGIN,
@@ -225,10 +226,14 @@ def _record_of_entry(
 ) -> Record:
     """Return the export record for one entry.
 
-    Its metadata also gets the dot from which the entry was imported, if any, and for a dict that is
-    merged by member, which write last changed each member.
+    Its metadata also gets the dot from which the entry was imported, if any, and for a value that
+    is merged, which write last changed each part.
     """
     record = _record(name, kind.name, key, made)
+    if kind.conflicting and (marks := marks_in(made[2][2].metadata)):
+        if MARKS in marks or made[3]:
+            marks[MARKS] = exported_marks(made[2])
+        record["metadata"] = {**record.get("metadata", {}), **thaw(marks)}
     if _records_changes(made[2], reader):
         changes = thaw(exported_changes(made[2]))
         record["metadata"] = {**record.get("metadata", {}), CHANGES: changes}

@@ -8,15 +8,17 @@ known from a snapshot, ``superseded`` is ``None``.
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from heapq import nsmallest
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.batch import REMOVED, Segment
-from crdtmem.crdt.codec import pack
+from crdtmem.crdt.codec import pack, thaw
 from crdtmem.crdt.datatypes.base import field_element
 from crdtmem.crdt.datatypes.fact import CLAIM, is_label
+from crdtmem.crdt.edits import marks_in
 from crdtmem.crdt.entries import Field, Stamp, is_moved, original_of, unpack_dot
 from crdtmem.crdt.moves import as_original
 from crdtmem.crdt.prolonging import PROLONGS
@@ -51,6 +53,8 @@ class Version(EntryView):
     """Whether the write removed entries, and left no value."""
     superseded: tuple[str, ...] | None
     """The dots of the entries that it replaced; ``None`` if only a snapshot has shown the entry."""
+    _marks: dict[str, Any] = dataclasses.field(default_factory=dict, compare=False, repr=False)
+    """The metadata by which the value merges with its siblings, which an undo restores."""
 
     def as_value(self) -> dict[str, Any]:
         """Return the version as a plain dict."""
@@ -156,6 +160,7 @@ def _version_of(row: VersionRow) -> Version:
         superseded=None
         if row.superseded is None
         else tuple([str(unpack_dot(dot)) for dot in row.superseded]),
+        _marks=thaw(marks_in(row.stamp.metadata)),
     )
 
 

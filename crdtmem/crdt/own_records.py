@@ -5,12 +5,13 @@ of another would be handed out twice. So their writes get no marks (see ``crdt.e
 concurrent versions stay whole. A record that is written only once needs no rule here, because a
 first write has no marks anyway.
 
-Each rule names the key or the shape of the value too, so that a program's own space called
+A rule for merging names the key or the shape of the value too, so that a program's own space called
 ``tasks`` or ``threads`` still merges.
 """
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceName
@@ -26,8 +27,17 @@ BLOB: Final = "$blob"
 BRIDGES: Final = "bridges"
 """The label of the space, below that of the data, in which bridges keep their own records."""
 
-FAILED_TURN: Final = "failed:"
-"""The prefix of the keys of turns that a learner has set aside."""
+FAILED_TURN, PAUSED_TURN = "failed:", "paused "
+"""The prefixes of the keys of turns that a learner has set aside, and of turns that wait."""
+
+COMPARING: Final = "comparing"
+"""The subspace with the cursors of learners, and with the tasks of comparisons."""
+
+FINDER_CURSOR, SWEEPER_CURSOR = "cursor", "swept "
+"""The prefixes of the keys of those cursors."""
+
+RETRY_RECORD_PREFIX: Final = "idempotency/"
+"""The prefix of the keys, beside the tasks, by which a node recognises a retried request."""
 
 JUDGE_LEASE: Final = "judge:lease"
 """The key of a judge's lease; with a scope, a hash of the scope follows."""
@@ -37,8 +47,9 @@ THREADS, CHANNELS = "threads", "channels"
 
 _OF_BRIDGES: Final = frozenset({(BRIDGES, "parts"), (BRIDGES, "scopes")})
 _PREFIXES_BY_LABEL: Final = {
-    TASKS_LABEL: (JUDGE_LEASE, TASK_PREFIX, REQUEST_PREFIX),
-    LEARNING: (JUDGE_LEASE, FEED_LEASE, FAILED_TURN),
+    TASKS_LABEL: (TASK_PREFIX, REQUEST_PREFIX, RETRY_RECORD_PREFIX),
+    LEARNING: (FEED_LEASE, FAILED_TURN, PAUSED_TURN),
+    COMPARING: (FINDER_CURSOR, SWEEPER_CURSOR),
 }
 _THREAD_LABELS: Final = 4
 
@@ -46,15 +57,22 @@ _THREAD_LABELS: Final = 4
 class OwnRecords:
     """Tells crdtmem's records from a program's values in one space."""
 
-    __slots__ = ("_is_of_thread", "_prefixes", "fill_space")
+    __slots__ = ("_is_of_bridge", "_is_of_thread", "_prefixes", "fill_space")
 
     def __init__(self, space: SpaceName) -> None:
         self.fill_space = (
             space in HIDDEN_SPACES or space[-1] == JOBS_LABEL or space[-2:] in _OF_BRIDGES
         )
         """Whether all registers of the space are such records."""
-        self._prefixes = _PREFIXES_BY_LABEL.get(space[-1], (JUDGE_LEASE,))
+        below = _PREFIXES_BY_LABEL.get(space[-1], ()) if len(space) > 1 else ()
+        self._prefixes = JUDGE_LEASE, *below
+        self._is_of_bridge = BRIDGES in space[1:][-2:]
         self._is_of_thread = len(space) == _THREAD_LABELS and space[1] in (THREADS, CHANNELS)
+
+    def may_lie_under(self, key: str) -> bool:
+        """Return whether the name of a key alone shows a task, lease, cursor or checkpoint."""
+        is_whole = self.fill_space or self._is_of_bridge or self._is_of_thread
+        return is_whole or key.startswith(self._prefixes)
 
     def include(self, key: str, value: Any) -> bool:
         """Return whether a frozen value, in a register or a map with this key, is a record."""
@@ -65,6 +83,10 @@ class OwnRecords:
         if type(value) is dict and BLOB in value:
             return True
         return self._is_of_thread and _is_of_checkpoint(value)
+
+
+own_records: Final = lru_cache(maxsize=4_096)(OwnRecords)
+"""Returns the ``OwnRecords`` of a space, from a cache."""
 
 
 def _is_of_checkpoint(value: Any) -> bool:

@@ -30,6 +30,7 @@ from crdtmem.api.shards.tenants import joined_at
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, parse_dot
 from crdtmem.crdt.folds import awaited_context
+from crdtmem.crdt.own_records import COMPARING, FINDER_CURSOR
 from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.turns import NO_TURNS, SPEAKERS, text_digest
 from crdtmem.crdt.verdicts import other_of
@@ -38,10 +39,6 @@ from crdtmem.errors import InvalidToken
 from crdtmem.learning.own_writes import OwnLesson, OwnWrites
 from crdtmem.replica.changes import Change, Lagging
 
-COMPARING: Final = "comparing"
-"""The subspace with the cursor, and with the tasks of comparisons."""
-
-_CURSOR: Final = "cursor"
 _READS_PER_SAVE: Final = 200
 """A finder that starts again reads about so many facts a second time."""
 
@@ -285,7 +282,7 @@ class FollowingFinders(Follower[ChangeFeed]):
 
     def __init__(self, job: Job, session: Session, finders: Sequence[ConcurrentFacts]) -> None:
         first, *more = spaces = [finder.space for finder in finders]
-        key = f"{_CURSOR} {text_digest(repr(spaces))}" if more else _CURSOR
+        key = f"{FINDER_CURSOR} {text_digest(repr(spaces))}" if more else FINDER_CURSOR
         self._job, self._backend, self._followed = job, session._backend, None if more else first
         self._register = session.space(*first, COMPARING).register(key)
         self._finders = {tuple(map(composed, finder.space)): finder for finder in finders}

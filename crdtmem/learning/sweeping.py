@@ -26,12 +26,12 @@ from crdtmem.api.shards.tenants import backend_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.crdt.folds import awaited_context
+from crdtmem.crdt.own_records import COMPARING, SWEEPER_CURSOR
 from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.turns import ASKED
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, HistoryGap, InvalidToken
 from crdtmem.learning.authors import PreferredAuthor
-from crdtmem.learning.concurrent_facts import COMPARING
 from crdtmem.learning.feed_lease import Progress
 from crdtmem.learning.jobs import job_of
 from crdtmem.replica.changes import Change, Part
@@ -71,7 +71,7 @@ def saved_cursor(session: Session, space: SpaceName, replica: int) -> Register[A
     Each replica has its own, since a sweeper skips its replica's marks. So has each level of trust,
     since a sweeper cannot delete the facts of a higher one.
     """
-    key = f"swept {replica:016x} {session.options.trust}"
+    key = f"{SWEEPER_CURSOR}{replica:016x} {session.options.trust}"
     return session.space(*space, COMPARING).register(key)
 
 

@@ -30,6 +30,7 @@ from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
 from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.file_keys import is_file_key
+from crdtmem.crdt.own_records import RETRY_RECORD_PREFIX
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.shelved_entries import ShelvedEntry, kind_of_settled
 from crdtmem.crdt.streams.fields import ATTRIBUTE, CUTS, GROUP, LEASES, OFFSETS, PROGRESS, STREAM
@@ -53,9 +54,6 @@ from crdtmem.replica.tasks import (
 )
 from crdtmem.replica.transaction import Operation, PutRun, Transaction
 from crdtmem.runtime.admission import AdmissionControl, OpenRequest, Reserve
-
-RETRY_RECORD_PREFIX: Final = "idempotency/"
-"""The prefix of the registers beside tasks by which HTTP recognises a repeated request."""
 
 _RESULT_BYTES: Final = 64 * 1024
 """By how much the result of a task may exceed the size of that task."""

@@ -18,11 +18,12 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.base import is_conflict, live_entries, most_trusted
 from crdtmem.crdt.datatypes.member import parse_field
-from crdtmem.crdt.edits import MARKS, UNITES, are_marked, has_clash, is_stub
+from crdtmem.crdt.edits import LOST, MARKS, UNITES, are_marked, has_clash, is_stub, with_whole_stubs
 from crdtmem.crdt.entries import (
     OPERATION_ID,
     VECTOR,
     Entry,
+    Siblings,
     Slot,
     as_siblings,
     unpack_dot,
@@ -38,7 +39,7 @@ from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.version_vector import Context, Observed
 
-_INTERNAL: Final = frozenset({VECTOR, CHANGES, MARKS, UNITES, OPERATION_ID})
+_INTERNAL: Final = frozenset({VECTOR, CHANGES, LOST, MARKS, UNITES, OPERATION_ID})
 """Metadata of no use to a reader: embeddings, records of changes, and operation ids (bytes)."""
 
 _SHORT: Final = Repr()
@@ -173,6 +174,13 @@ class SpaceReader:
             return True
         is_by_trust = self.policy.trust_ordered is not False
         return (is_by_trust and len(most_trusted(entries)) < len(entries)) or has_clash(entries)
+
+    def as_listed(self, entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
+        """Return the live entries of one place as users see them: each with a whole value."""
+        if len(entries) < 2 or not any(map(is_stub, entries)):
+            return entries
+        is_by_trust = self.policy.trust_ordered is not False
+        return with_whole_stubs(entries, most_trusted(entries) if is_by_trust else entries)
 
     def weighs_claims(self, predicate: str | None) -> bool:
         """Return whether the resolver for facts is ``support``, which needs whole claims."""
@@ -409,7 +417,7 @@ class Conflict(Tabular):
 def entries_of_place(place: Any, *, nested: bool, reader: SpaceReader) -> tuple[Entry, ...]:
     """Return all live entries of a key, sorted by dot; ``nested`` if the key has fields."""
     if place is None or not nested:
-        return reader.live(place)
+        return reader.as_listed(reader.live(place))
     return tuple(finish(live_in_slices(list(place.values()), reader)))
 
 
@@ -417,7 +425,10 @@ def live_in_slices(slots: list[Any], reader: SpaceReader) -> Generator[None, Non
     """Return all live entries of a key's fields, sorted by dot, a slice at a time."""
     found: list[Entry] = []
     for part in sliced(slots):
-        found += live_entries(part, reader)
+        if Siblings in set(map(type, part)):
+            found += [entry for slot in part for entry in reader.as_listed(reader.live(slot))]
+        else:
+            found += live_entries(part, reader)
         yield
     # Fields lie in the order of their arrival, which differs between replicas; dots do not.
     return (yield from sorted_in_slices(found, _dot))

@@ -199,7 +199,7 @@ class ReadSide:
             fields = [] if place is None else list(place.values())
             entries = tuple(sorted(live_entries(fields, reader), key=itemgetter(0)))
         else:
-            entries = reader.live(place)
+            entries = reader.as_listed(reader.live(place))
         return Reading(
             kind.value(place, reader),
             entries,
@@ -592,7 +592,7 @@ class ReadSide:
                     if begun is not None and key == begun[2]:
                         if _by_field((field, None)) <= _by_field((begun[3], None)):
                             continue
-                    siblings = [describe(entry).as_value() for entry in entries]
+                    siblings = [describe(entry).as_value() for entry in reader.as_listed(entries)]
                     # Readers see all facts of a conflict by verdicts: no resolver chooses.
                     is_judged = code == FactType.code and field == VERDICTS
                     value = None if is_judged else thaw(kind.resolved(entries, reader))

@@ -521,7 +521,8 @@ class Replica(ReadSide):
         if put is None or not batch.has_room(1, pending.transaction.size, self.limits):
             return False
         slots = put_slots(batch, flight.overlay, self._policies, put, put[2:3])
-        if not (slots and stage_single(batch, flight.overlay, slots, put, stamps)):
+        room = self.limits.batch_bytes - pending.transaction.size
+        if not (slots and stage_single(batch, flight.overlay, slots, put, stamps, room)):
             return False
         flight.weight += 2
         pending.results, pending.first, pending.count = [], batch.dot - 1, 1

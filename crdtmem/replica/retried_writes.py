@@ -29,6 +29,7 @@ from crdtmem.crdt.datatypes.log import LogType
 from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.datatypes.stream import StreamType
+from crdtmem.crdt.edits import MARKS, is_stub
 from crdtmem.crdt.entries import OPERATION_ID, Field, Stamp, is_moved
 from crdtmem.crdt.name_changes import CHANGES
 from crdtmem.crdt.policy import HIDDEN_SPACES
@@ -50,7 +51,7 @@ class Key(NamedTuple):
 
 
 class Copy(NamedTuple):
-    """One entry of a copy. ``merged`` are the dots whose names it has merged into its dict."""
+    """One entry of a copy. ``merged`` are the dots whose changes it has merged into its value."""
 
     field: Field | None
     expires_at_us: int | None
@@ -98,7 +99,7 @@ class Write:
     def outdated_dots(self) -> list[int]:
         """Return the dots of the live entries that have to go.
 
-        An entry stays if it alone has merged another version of a dict, whose names it now holds.
+        An entry stays if it alone has merged another version, whose changes it now holds.
         """
         rivals = [write for write in self.cycle() if write.live]
         if not self.live or (rivals and max(rivals, key=rank_of) is self):
@@ -169,11 +170,13 @@ class RetriedWrites:
     ) -> None:
         for dot, name, at, value, superseded in segment.deltas():
             write = None
-            if appended is not None and len(self._of_copy) < MOST_ENTRIES:
+            is_own = not is_stub((dot, value, segment.stamp))
+            if appended is not None and is_own and len(self._of_copy) < MOST_ENTRIES:
                 key = Key(segment.space, segment.datatype, name)
                 write = self._write_of(key, at, value, segment.stamp, appended)
             if write is not None:
-                merged = frozenset(superseded if CHANGES in segment.stamp.metadata else ())
+                merges = not segment.stamp.metadata.keys().isdisjoint((CHANGES, MARKS))
+                merged = frozenset(superseded if merges else ())
                 write.copies[dot] = Copy(at, segment.stamp.expires_at_us, merged)
                 write.live.add(dot)
                 self._of_copy[dot] = write

@@ -14,8 +14,9 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 from crdtmem.api.facts.claim_input import CheckedStatement
+from crdtmem.crdt.own_records import COMPARING
 from crdtmem.crdt.turns import ASKED, MESSAGE, text_digest
-from crdtmem.learning.concurrent_facts import _CURSOR, COMPARING
+from crdtmem.learning.concurrent_facts import _CURSOR
 from crdtmem.learning.sweeping import saved_cursor
 from crdtmem.learning.turn_facts import MARK
 from crdtmem.learning.turns import ANSWERS

@@ -275,3 +275,19 @@ def test_reset_of_another_members_lost_counts_stays_quarantined(regions: Regions
     team(regions, "pod2").counter("calls").reset()
     come_back(regions, "pod", "pod2")
     assert waiting(regions, "pod2") == 1
+
+
+def test_rescued_edit_merges_with_an_edit_that_was_made_meanwhile(regions: Regions) -> None:
+    profile = {"name": "Ada", "city": "Rome", "allergies": []}
+    team(regions, "eu").put("ada", profile)
+    regions.converge()
+    cut_off_pods(regions)
+    team(regions, "pod").put("ada", {**profile, "allergies": ["nuts"]})
+    team(regions, "pod").put("ada", {**profile, "allergies": ["nuts", "soy"]})
+    team(regions, "eu").put("ada", {**profile, "city": "Oslo"})
+    come_back(regions, "pod", "pod2")
+    assert team(regions, "us").get("ada") == {
+        **profile,
+        "city": "Oslo",
+        "allergies": ["nuts", "soy"],
+    }

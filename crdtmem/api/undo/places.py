@@ -34,6 +34,7 @@ from crdtmem.crdt.datatypes.base import field_element
 from crdtmem.crdt.datatypes.flag import DisableWinsFlag, EnableWinsFlag
 from crdtmem.crdt.datatypes.log import LogType
 from crdtmem.crdt.datatypes.set import AddWinsSet, RemoveWinsSet
+from crdtmem.crdt.edits import LOST, MARKS
 from crdtmem.crdt.entries import Field, unpack_dot
 from crdtmem.crdt.file_keys import is_file_key
 from crdtmem.replica.place_operations import OPERATIONS, Place, operation_at
@@ -339,10 +340,16 @@ def rewritten(held: FieldHistory, by: UndoContext) -> list[tuple[Version, Option
     # Beside entries of other authors, a condition would replace these too.
     exactly = len(written) == len(held.live)
     found: list[tuple[Version, Options]] = []
-    for entry in held.to_restore(by.now_us):
+    back = held.to_restore(by.now_us)
+    for entry in back:
         if found:
             written, exactly = frozenset(), False
-        found.append((entry, restore_options(entry, written, exactly=exactly)))
+        options = restore_options(entry, written, exactly=exactly)
+        marks = dict(entry._marks)
+        if written and len(back) == 1 and LOST not in marks:
+            # A lone value comes back as an edit of the present one, and merges with other edits.
+            marks.pop(MARKS, None)
+        found.append((entry, replace(options, metadata={**options.metadata, **marks})))
     return found
 
 

@@ -23,6 +23,7 @@ from crdtmem.api.wire.values import (
 )
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
+from crdtmem.crdt.edits import marks_in
 from crdtmem.crdt.entries import SEQUENCE_MASK, pack_dot, unpack_dot
 from crdtmem.crdt.scopes import lacks_user
 from crdtmem.crdt.verdicts import REPLACES, VERDICTS
@@ -35,7 +36,8 @@ from crdtmem.replica.subjects.mentions import Mention
 Query = TypeVar("Query", FactQuery, RecallQuery)
 
 _MAYBE_DICT: Final = (dict, NoneType)
-_NAMES: Final = tuple(field.name for field in fields(Version))
+_NAMES: Final = tuple(field.name for field in fields(Version) if field.compare)
+_METADATA: Final = _NAMES.index("metadata")
 _OF_MENTION: Final = tuple(field.name for field in fields(Mention))
 _TEXTS: Final = ("author", "region", "dot")
 _NUMBERS: Final = ("physical_us", "order", "trust")
@@ -47,9 +49,12 @@ def encode_history(history: KeyHistory) -> list[Any]:
     """Return a page of versions as plain values.
 
     They are ``[[version, …], cursor | nil, [[replica, first, last], …]]``; a version is an array of
-    its fields, in the order of ``Version``.
+    its fields, in the order of ``Version``. Its metadata includes its marks.
     """
     rows = [[getattr(version, name) for name in _NAMES] for version in history.versions]
+    for row, version in zip(rows, history.versions, strict=True):
+        if version._marks:
+            row[_METADATA] = {**version._marks, **version.metadata}
     return [rows, history.cursor, history.missing]
 
 
@@ -74,7 +79,9 @@ def _version(row: Any) -> Version:
         and (superseded is None or set(map(type, superseded)) <= {str}),
         "a version",
     )
-    return Version(**{name: thaw(value) for name, value in named.items()}, superseded=superseded)
+    given = {name: thaw(value) for name, value in named.items()}
+    marks = {name: given["metadata"].pop(name) for name in marks_in(given["metadata"])}
+    return Version(**given, superseded=superseded, _marks=marks)
 
 
 def encode_mention(mention: Mention) -> tuple[Any, ...]:

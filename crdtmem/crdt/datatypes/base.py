@@ -157,6 +157,9 @@ class ChangeView(WriteView, Protocol):
         Where the space orders trust, only those of the highest trust.
         """
 
+    def put_changes(self, base: Any, value: Any, field: Field | None = None) -> int:
+        """Stage the present value with the differences between two others; returns its dot."""
+
     def last(self) -> Entry | None:
         """Return the last entry of a log that readers see, in canonical order."""
 

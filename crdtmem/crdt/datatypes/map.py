@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from dataclasses import replace
-from itertools import compress, repeat
+from itertools import repeat
 from typing import Any, ClassVar, Final, cast
 
 from crdtmem.crdt.batch import Segment
@@ -49,7 +49,7 @@ from crdtmem.crdt.datatypes.member import (
     parse_field,
     prefixes_below,
 )
-from crdtmem.crdt.datatypes.member_forms import Forms, has_parts, put_plain
+from crdtmem.crdt.datatypes.member_forms import Forms, put_plain
 from crdtmem.crdt.datatypes.register import RegisterType
 from crdtmem.crdt.entries import Entry, Field, FieldSlots, Siblings, Slot, as_siblings
 from crdtmem.crdt.field_order import are_lone
@@ -238,14 +238,7 @@ class MapType(NestedType):
                 return len(frozen)
         self._remove_empty_dicts(view, paths[0] if paths else ())
         fields = [member_field(names, RegisterType.code) for names in paths]
-        at_once: dict[Field, Any] = dict(zip(fields, frozen, strict=True))
-        for names, field, value in compress(
-            zip(paths, fields, frozen, strict=True), map(has_parts, frozen)
-        ):
-            if view.slot(field):
-                put_plain(view, names, value)
-                at_once.pop(field, None)
-        view.put_each(at_once)
+        view.put_each(dict(zip(fields, frozen, strict=True)))
         return len(frozen)
 
     @staticmethod

@@ -260,6 +260,11 @@ class MemberView:
         held: tuple[Entry, ...] = view.live(member_field(self.path, self.datatype, field))
         return held
 
+    def put_changes(self, base: Any, value: Any, field: Field | None = None) -> int:
+        """Stage the present value with the differences between two others; returns its dot."""
+        view: Any = self._view
+        return int(view.put_changes(base, value, member_field(self.path, self.datatype, field)))
+
     def retried(self, _: set[bytes]) -> list[tuple[Field, tuple[Entry, ...]]]:
         """Return all fields of the member."""
         return list(self.fields())

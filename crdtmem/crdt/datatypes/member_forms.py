@@ -18,7 +18,6 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import lru_cache
 from typing import Any, Final
 
-from crdtmem.crdt.codec import Frozen
 from crdtmem.crdt.datatypes.base import DataType, MapView
 from crdtmem.crdt.datatypes.member import (
     MemberView,
@@ -76,19 +75,10 @@ class _Unobserved(MemberView):
         return self.supersede_all(entries)
 
 
-def has_parts(frozen: Any) -> bool:
-    """Return whether concurrent edits of a value can merge: a dict, a list, or several lines."""
-    kind = type(frozen)
-    return "\n" in frozen if kind is str else kind is dict or kind is tuple
-
-
 def put_plain(view: MapView, path: Path, frozen: Any) -> int:
     """Write a plain member over its observed entries, as a register does; return its dot."""
     field = member_field(path, _PLAIN)
-    held = view.slot(field)
-    if held and has_parts(frozen):
-        return _REGISTER.set(MemberView(view, path, _PLAIN), Frozen(frozen))
-    return view.put(frozen, view.supersede(held), field)
+    return view.put(frozen, view.supersede(view.slot(field)), field)
 
 
 class Forms:

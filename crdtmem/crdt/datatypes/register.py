@@ -1,11 +1,11 @@
 """LWW and multi-value registers: one value per key, with concurrent values kept as siblings.
 
 A write supersedes the entries that its writer observed; entries written concurrently stay beside
-it. ``register`` shows the value that the space's resolver chooses (``latest`` unless the policy
+it. ``register`` shows the value that the space's resolver chooses (``edits`` unless the policy
 names another); ``multi_value`` shows all values, in dot order. Both keep the same state:
 last-write-wins is a way of reading, and loses nothing.
 
-``change`` writes some names of a dict; all other names keep their present values.
+``change`` writes only some parts of a value; all other parts stay as they are by then.
 
 Multi-value registers are Shapiro et al. 2011; superseding by dots instead of by vectors is Preguiça
 et al., "Dotted Version Vectors".
@@ -18,6 +18,7 @@ from typing import Any, ClassVar
 
 from crdtmem.crdt.codec import freeze, thaw
 from crdtmem.crdt.datatypes.base import ChangeView, FlatType, Reader, WriteView, most_trusted
+from crdtmem.crdt.edits import NO_BASE, are_marked, merged_value
 from crdtmem.crdt.entries import Entry, Field, Slot, without_copies
 from crdtmem.crdt.name_changes import merge_dicts
 from crdtmem.errors import InvalidValue
@@ -48,9 +49,10 @@ class _SingleField(FlatType):
                 "a change takes the names that changed, and the dict that holds them",
                 hint="write a value other than a dict with set",
             )
-        present = merge_dicts(view.live())
+        live = view.live()
+        present = merged_value(live) if are_marked(live) else merge_dicts(live)
         frozen = freeze(value)
-        if present is not None:
+        if type(present) is dict:
             changed = {freeze(name) for name in names if type(name) is str}
             kept = {name: item for name, item in present.items() if name not in changed}
             written = {name: frozen[name] for name in changed if name in frozen}
@@ -67,6 +69,12 @@ class RegisterType(_SingleField):
 
     name = "register"
     code = 1
+
+    def change(self, view: ChangeView, names: Any, value: Any, base: Any = NO_BASE) -> int:
+        """Write some names of a dict, or with a ``base`` all differences to it, at any depth."""
+        if base is NO_BASE:
+            return super().change(view, names, value)
+        return view.put_changes(freeze(base), freeze(value))
 
     def value(self, place: Slot | None, reader: Reader) -> Any:
         """Return the resolved value, ``None`` if there is no entry."""

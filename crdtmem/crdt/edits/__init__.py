@@ -8,15 +8,17 @@ Where two changes clash, one leads, and the next write keeps the other in a *stu
 reading rules, and ``reading``, ``writing`` and ``overwrites`` apply all that to entries.
 """
 
+from crdtmem.crdt.edits.alternatives import with_whole_stubs
 from crdtmem.crdt.edits.merging import three_way
 from crdtmem.crdt.edits.overwrites import RunMarks, marks_after
 from crdtmem.crdt.edits.reading import are_marked, forget_merges, has_clash, merged_value
-from crdtmem.crdt.edits.stored import MARKS, UNITES
+from crdtmem.crdt.edits.stored import LOST, MARKS, UNITES, marks_in
 from crdtmem.crdt.edits.stubs import is_stub
-from crdtmem.crdt.edits.values import is_edit
+from crdtmem.crdt.edits.values import has_parts, is_edit, is_same
 from crdtmem.crdt.edits.writing import NO_BASE, Stub, Written, exported_marks, plan_write
 
 __all__ = [
+    "LOST",
     "MARKS",
     "NO_BASE",
     "UNITES",
@@ -27,10 +29,14 @@ __all__ = [
     "exported_marks",
     "forget_merges",
     "has_clash",
+    "has_parts",
     "is_edit",
+    "is_same",
     "is_stub",
     "marks_after",
+    "marks_in",
     "merged_value",
     "plan_write",
     "three_way",
+    "with_whole_stubs",
 ]

@@ -21,7 +21,7 @@ MOST_CACHED: Final = 8
 """How many merges of large siblings a process remembers."""
 
 _LEAST_CACHED_BYTES: Final = 2048
-_READER: Final = write_name(0, LAST_ORDER + 1)
+READER: Final = write_name(0, LAST_ORDER + 1)
 
 _cache: dict[bytes, tuple[Any, bool]] = {}
 
@@ -75,7 +75,7 @@ def _read(entries: Sequence[Entry]) -> tuple[Any, bool]:
     digest = hashlib.sha256(content).digest() if len(content) >= _LEAST_CACHED_BYTES else b""
     if (found := _cache.get(digest)) is not None:
         return found
-    merged = merge_siblings(latest_first([decoded(entry) for entry in entries]), _READER)
+    merged = merge_siblings(latest_first([decoded(entry) for entry in entries]), READER)
     found = merged.value, bool(merged.contests)
     if digest:
         _cache[digest] = found

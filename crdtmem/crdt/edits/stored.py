@@ -23,7 +23,7 @@ from crdtmem.crdt.edits.nodes import (
 )
 from crdtmem.crdt.edits.values import members
 from crdtmem.crdt.edits.versions import REPLICA_BITS, REPLICA_MASK, Held, Version, write_name
-from crdtmem.crdt.entries import Entry, Stamp
+from crdtmem.crdt.entries import Entry, Metadata, Stamp
 from crdtmem.errors import InvalidValue
 
 MARKS: Final = "$p"
@@ -31,6 +31,9 @@ MARKS: Final = "$p"
 
 UNITES: Final = "$u"
 """The metadata name that lets an entry merge with others that have it, though created apart."""
+
+LOST: Final = "$l"
+"""The metadata name of the region and the time of the write whose parts a stub holds."""
 
 RULES: Final = 1
 """The version of the format and of the reading rules."""
@@ -72,6 +75,11 @@ class Sibling(NamedTuple):
     def rank(self) -> tuple[int, int, int]:
         """What orders siblings; the latest has the greatest."""
         return self.written_us, self.held.version.write, self.entry[0]
+
+
+def marks_in(metadata: Metadata) -> Metadata:
+    """Return the part of an entry's metadata that belongs to this package."""
+    return {name: metadata[name] for name in (LOST, MARKS, UNITES) if name in metadata}
 
 
 def are_ints(items: Any) -> bool:

@@ -101,14 +101,14 @@ def _piece(value: Any, steps: Any, split: dict[int, Sequence[Any]]) -> Piece:
 
 def stub_of(loss: Loss, created_us: int) -> tuple[Any, tuple[Any, ...]]:
     """Return the value and the marks of the stub that holds a loss."""
-    value, paths = _gathered(loss.pieces)
+    value, paths = gathered(loss.pieces)
     if len(pack(paths)) > MOST_NODE_BYTES:
         # The value keeps all pieces, and stays until most of the whole is rewritten.
         paths = [()]
     return value, (created_us, RULES, loss.rank, tuple(paths))
 
 
-def _gathered(pieces: Sequence[Piece]) -> tuple[Any, list[tuple[Any, ...]]]:
+def gathered(pieces: Sequence[Piece]) -> tuple[Any, list[tuple[Any, ...]]]:
     """Return the smallest value that holds some pieces, and the stored paths into it."""
     whole = next((piece for piece in pieces if not piece.path), None)
     if whole is not None:
@@ -121,14 +121,14 @@ def _gathered(pieces: Sequence[Piece]) -> tuple[Any, list[tuple[Any, ...]]]:
             by_name.setdefault(path[0], []).append(Piece(path[1:], value))
         record = {}
         for name in sorted(by_name):
-            part, below = _gathered(by_name[name])
+            part, below = gathered(by_name[name])
             paths += [(name, *path) for path in below]
             if part is not ABSENT:
                 record[name] = part
         return record, paths
     items: list[Any] = []
-    for step, inner in _by_member(pieces):
-        item, below = _gathered(inner)
+    for step, inner in by_member(pieces):
+        item, below = gathered(inner)
         if step.label and below != [()] and type(item) is dict:
             item = dict(sorted({**step.label, **item}.items()))
         (born, number), place = step.key, _NOWHERE if item is ABSENT else len(items)
@@ -137,7 +137,7 @@ def _gathered(pieces: Sequence[Piece]) -> tuple[Any, list[tuple[Any, ...]]]:
     return "\n".join(items) if first.is_line else tuple(items), paths
 
 
-def _by_member(pieces: Sequence[Piece]) -> list[tuple[Any, list[Piece]]]:
+def by_member(pieces: Sequence[Piece]) -> list[tuple[Any, list[Piece]]]:
     """Return pieces by the member that holds them; several whole ones may contest one member."""
     found: list[tuple[Any, list[Piece]]] = []
     for (step, is_whole), group in groupby(pieces, lambda one: (one.path[0], len(one.path) == 1)):

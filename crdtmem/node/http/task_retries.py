@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from crdtmem.api.session import OpenTransaction, Session
 from crdtmem.api.tasks.tasks import Tasks
-from crdtmem.local.full_node import RETRY_RECORD_PREFIX
+from crdtmem.crdt.own_records import RETRY_RECORD_PREFIX
 from crdtmem.node.access.rules import salted_operation_id
 from crdtmem.node.http.backend import RequestBackend
 from crdtmem.node.http.exchange import HttpExchange, key_reused_error

@@ -5,6 +5,7 @@ and checks conditions, trust, expiry and the limit on siblings; the rules of a s
 its datatype. ``stage`` collects the deltas, and undoes them if the transaction is refused.
 ``quotas`` counts what a transaction adds, and ``log`` finds the last entry of a log for ``pop``.
 ``trust`` refuses the operations that would hide data of higher trust without superseding it.
+``edits`` gives a changed dict, list or text its marks, also in bulk.
 
 Five *fast paths* stage the same deltas in less time. They take only writes without a condition and
 without metadata of their own:

@@ -27,7 +27,7 @@ from operator import itemgetter
 from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.codec import Frozen, pack
+from crdtmem.crdt.codec import Frozen, freeze, pack
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE, OWN_DOT, DataType, is_of_counter
 from crdtmem.crdt.datatypes.base import most_trusted
 from crdtmem.crdt.datatypes.document import DocumentType
@@ -38,6 +38,7 @@ from crdtmem.crdt.datatypes.member import MemberView, lone_name
 from crdtmem.crdt.datatypes.running_totals import RunningTotals
 from crdtmem.crdt.datatypes.set import AddWinsSet, RemoveWinsSet
 from crdtmem.crdt.datatypes.stream import StreamType
+from crdtmem.crdt.edits import MARKS, NO_BASE, UNITES, RunMarks, has_parts, is_same, is_stub
 from crdtmem.crdt.entries import (
     EMPTY,
     EXPIRY,
@@ -85,6 +86,13 @@ from crdtmem.errors import (
 from crdtmem.replica.log_order import LogOrders
 from crdtmem.replica.long_updates import parts_of_update, takes_slices
 from crdtmem.replica.read_results import SpaceReader, describe
+from crdtmem.replica.staging.edits import (
+    Write,
+    has_edits,
+    may_be_edit,
+    stage_edit,
+    stage_plain_edits,
+)
 from crdtmem.replica.staging.fast_paths import COUNT_RUN, PUT_RUN
 from crdtmem.replica.staging.log import StagedLog, staged_log, uncover_copies
 from crdtmem.replica.staging.moves import COPY, SETTLE, stage_move
@@ -104,6 +112,9 @@ _STEPS_PER_FACT: Final = 3
 STAGED_AT_ONCE: Final = 250
 """Operations, or members of one, that are staged in one slice: they take 2 to 5 ms."""
 
+_EDITS_AT_ONCE: Final = 500
+"""Writes of a run that are marked in one slice."""
+
 _CHECKED_BY_FIELD: Final = frozenset({AddWinsSet, RemoveWinsSet, LogType})
 """Datatypes in which a condition can be checked field by field."""
 
@@ -117,7 +128,7 @@ _dot_of: Final = itemgetter(0)
 
 _NO_OPTIONS = Options()
 _NO_STAMP: Final = Stamp(0, 0, 0)
-_ADDED_METADATA: Final = frozenset({OPERATION_ID, ORIGIN, VECTOR, CHANGES})
+_ADDED_METADATA: Final = frozenset({OPERATION_ID, ORIGIN, VECTOR, CHANGES, MARKS})
 """Short names of the metadata that a replica adds to that of the author."""
 
 _OWN: Final = frozenset({EXPIRY, VECTOR})
@@ -395,6 +406,7 @@ class StagedView:
         *,
         lasting: bool = False,
         about: Collection[str] = (),
+        base: Any = NO_BASE,
     ) -> int:
         """Stage an entry; returns its dot."""
         dots = tuple(superseded)
@@ -406,7 +418,37 @@ class StagedView:
             metadata = {name: item for name, item in metadata.items() if name != SUBJECTS}
         if self._records_changes:
             metadata = self._with_changes(value, dots, field, metadata)
-        return self._stage.append(self._table, self.key, field, value, dots, (False, metadata))
+        return self._append(value, dots, field, metadata, base)
+
+    def _append(
+        self, value: Any, dots: tuple[int, ...], field: Field | None, metadata: Metadata, base: Any
+    ) -> int:
+        """Stage an entry with its final metadata, to which an edit adds its marks."""
+        place = self._table, self.key, field
+        if base is not NO_BASE or (
+            (dots or MARKS in metadata)
+            and (UNITES in metadata or not self._records_changes)
+            and may_be_edit(self._policy, *place, value, metadata)
+        ):
+            write = Write(*place, value, dots, metadata, self._read(field))
+            settles = self._options.observed is not None and base is NO_BASE
+            return stage_edit(self._stage, write, settles=settles, base=base)
+        return self._stage.append(*place, value, dots, (False, metadata))
+
+    def put_changes(self, base: Any, value: Any, field: Field | None = None) -> int:
+        """Stage the present value with the differences between two others; returns its dot."""
+        return self.put(value, self.supersede(self.slot(field)), field, base=base)
+
+    def _read(self, field: Field | None) -> tuple[Entry, ...]:
+        """Return the entries that a write has to merge: those of ``live``, and all stubs."""
+        slot = self._stage.overlay.slot(self._table, self.key, field)
+        if type(slot) is tuple and slot[2].expires_at_us is None:
+            return (slot,)
+        live = self.reader().live(slot)
+        shown = most_trusted(live) if self.trust_ordered else live
+        if len(shown) == len(live):
+            return live
+        return tuple([entry for entry in live if entry in shown or is_stub(entry)])
 
     def is_like(self, entries: tuple[Entry, ...]) -> bool:
         """Return whether a new entry would have the expiry and the subjects of these live ones."""
@@ -425,8 +467,7 @@ class StagedView:
         if (expires_at_us := _last_expiry(entries)) is not None:
             own[EXPIRY] = expires_at_us
         metadata = self._stage.interned(ascending(with_persons(own, persons_of(entries))))
-        dots = tuple(superseded)
-        return self._stage.append(self._table, self.key, field, value, dots, (False, metadata))
+        return self._append(value, tuple(superseded), field, metadata, NO_BASE)
 
     def _has_subjects(self, metadata: Metadata, persons: Collection[str]) -> bool:
         """Return whether an entry with some metadata names all these persons as its subjects."""
@@ -462,7 +503,10 @@ class StagedView:
     def put_each(self, held: Mapping[Field, Any]) -> None:
         """Stage an entry in each field; it supersedes the entries there as far as allowed."""
         if self._options.observed is None and not self._records_changes:
-            if self._stage.put_fields(self._table, self.key, held, self._metadata):
+            may_edit = self._table.datatype == MapType.code and any(
+                has_parts(value) and self.slot(field) for field, value in held.items()
+            )
+            if not may_edit and self._stage.put_fields(self._table, self.key, held, self._metadata):
                 return
         for field, value in held.items():
             self.put(value, self.supersede(self.slot(field)), field)
@@ -583,8 +627,8 @@ def carry_out_all(
         if isinstance(step, CountRun):
             _count(stage, step, policy, limits)
         elif isinstance(step, PutRun):
-            if not PUT_RUN.is_allowed(policy):
-                finish(_put_dicts(stage, step, policy, limits))
+            if _needs_general_path(stage, step, policy_of):
+                finish(_put_one_by_one(stage, step, policy, limits))
                 continue
             if step.space != SYSTEM_SPACE:
                 check_sibling_limit(stage.overlay, step, limits)
@@ -606,7 +650,7 @@ def carry_out_in_slices(
     """Stage the steps of a large transaction like ``carry_out_all``, in slices."""
     results: list[Any] = []
     for part in _parts_of(stage.transaction.steps):
-        one_by_one = [_needs_general_path(step, policy_of) for step in part]
+        one_by_one = [_needs_general_path(stage, step, policy_of) for step in part]
         if not any(map(takes_slices, part)) and not any(one_by_one):
             results += carry_out_all(stage, policy_of, limits, superseded, part, orders)
             yield
@@ -618,16 +662,21 @@ def carry_out_in_slices(
                 policy = policy_of(step.space)
                 work = _update_in_parts(stage, step, policy, limits, superseded)
                 results.append((yield from work))
-            elif isinstance(step, PutRun) and _needs_general_path(step, policy_of):
-                yield from _put_dicts(stage, step, policy_of(step.space), limits)
+            elif isinstance(step, PutRun) and _needs_general_path(stage, step, policy_of):
+                yield from _put_one_by_one(stage, step, policy_of(step.space), limits)
             else:
                 results += carry_out_all(stage, policy_of, limits, superseded, (step,), orders)
     return results
 
 
-def _needs_general_path(step: PutRun | Operation, policy_of: Callable[[SpaceName], Policy]) -> bool:
-    """Return whether a step is a ``PutRun`` in a space whose policy rules out the fast path."""
-    return type(step) is PutRun and not PUT_RUN.is_allowed(policy_of(step.space))
+def _needs_general_path(
+    stage: TransactionStage, step: PutRun | Operation, policy_of: Callable[[SpaceName], Policy]
+) -> bool:
+    """Return whether a step is a ``PutRun`` whose entries need metadata of their own."""
+    if type(step) is not PutRun:
+        return False
+    policy = policy_of(step.space)
+    return not PUT_RUN.is_allowed(policy) or has_edits(stage, step, policy)
 
 
 def _parts_of(steps: Iterable[PutRun | Operation]) -> Iterator[list[PutRun | Operation]]:
@@ -669,6 +718,23 @@ def _writes_only_new_keys(overlay: Overlay, run: PutRun) -> bool:
     return len(set(run.keys)) == len(run.keys) and is_fresh(
         overlay.flat(table, run.keys), table.slots, run.keys
     )
+
+
+def _put_one_by_one(
+    stage: TransactionStage, run: PutRun, policy: Policy, limits: Limits
+) -> Generator[None, None, None]:
+    """Stage a run of register writes that record what they change, a slice at a time."""
+    if not PUT_RUN.is_allowed(policy):
+        yield from _put_dicts(stage, run, policy, limits)
+        return
+    table = stage.overlay.state.table(run.space, run.datatype)
+    marks = RunMarks(stage.batch.replica, stage.order)
+    for first in range(0, len(run.keys), _EDITS_AT_ONCE):
+        part = slice(first, first + _EDITS_AT_ONCE)
+        for key, value in stage_plain_edits(stage, table, run.keys[part], run.values[part], marks):
+            step = Operation(run.space, run.datatype, key, "set", (Frozen(value),))
+            carry_out(stage, step, policy, limits)
+        yield
 
 
 def _put_dicts(
@@ -757,7 +823,7 @@ def carry_out(
                 raise _sibling_limit(name, held)
     if kind.nested and operation.name in ("delete", "clear"):
         _refuse_long_delete(stage.overlay, table, operation, limits)
-    if operation.name == "change" and options is None and operation.arguments[:1] == ([],):
+    if operation.name == "change" and options is None and _is_no_change(*operation.arguments):
         return None
     given, trust = (operation.name, operation.arguments), stage.transaction.trust
     if not repeats and kind.changes_nothing(view, *given, trust, view.is_alike):
@@ -773,6 +839,13 @@ def carry_out(
         # Prolongations of the deleted entries must not apply to later writes.
         view.remove(view.supersede(view.slot(WHOLE_KEY)), WHOLE_KEY)
     return result
+
+
+def _is_no_change(names: Any = None, *value_and_base: Any) -> bool:
+    """Return whether the arguments of ``change`` show no difference."""
+    if len(value_and_base) == 2:
+        return is_same(*map(freeze, value_and_base))
+    return bool(names == [])
 
 
 def _require_expirable(kind: DataType, operation: Operation) -> None:
@@ -805,10 +878,16 @@ def _records_name_changes(operation: Operation, policy: Policy) -> bool:
     """Return whether entries of an operation record which write changed each name of a dict."""
     if operation.datatype not in _OF_DICTS:
         return False
-    if policy.resolver == MERGE or operation.name == "change":
+    if policy.resolver == MERGE:
         return True
-    # A member of a map: the arguments are its path, its datatype and its operation.
-    return operation.name == "apply" and operation.arguments[2:3] == ("change",)
+    # A member of a map: the arguments begin with its path and its datatype.
+    call = (
+        operation.arguments[2:]
+        if operation.name == "apply"
+        else (operation.name, *operation.arguments)
+    )
+    # A change with a base, its third argument, gets marks instead.
+    return call[:1] == ("change",) and len(call) < 4
 
 
 def _refuse_long_delete(
@@ -906,7 +985,7 @@ def _require_observed(
         raise ConditionFailed(
             f"{operation.key!r} does not hold exactly the observed entries",
             hint="decide again from the attached siblings, and write with their Observed",
-            siblings=[describe(entry).as_value() for entry in held],
+            siblings=_described(held),
             observed=str(Observed(dots)),
         )
 
@@ -1056,10 +1135,15 @@ def _is_limited(held: tuple[Entry, ...], options: Options | None) -> bool:
     return options.observed.isdisjoint(entry[0] for entry in held)
 
 
+def _described(held: Sequence[Entry]) -> list[dict[str, Any]]:
+    """Return siblings for an error."""
+    return [describe(entry).as_value() for entry in SpaceReader(0).as_listed(tuple(held))]
+
+
 def _sibling_limit(key: str, held: Sequence[Entry]) -> SiblingLimit:
     return SiblingLimit(
         f"{key!r} holds {len(held)} concurrent values, which is the limit",
         hint="read them, and write with their Observed to settle them",
-        siblings=[describe(entry).as_value() for entry in held],
+        siblings=_described(held),
         observed=str(Observed(entry[0] for entry in held)),
     )

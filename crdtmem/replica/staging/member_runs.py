@@ -25,7 +25,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import SCALARS, freeze, pack
 from crdtmem.crdt.datatypes.base import OWN_DOT
 from crdtmem.crdt.datatypes.codes import COUNTER, LOG, MAP, MULTI_VALUE, REGISTER, SET
-from crdtmem.crdt.datatypes.member_forms import has_parts
+from crdtmem.crdt.edits import has_parts
 from crdtmem.crdt.entries import Field, Slot
 from crdtmem.crdt.policy import DEFAULT_POLICY, SYSTEM_SPACE, Policy
 from crdtmem.crdt.slices import sliced
@@ -135,7 +135,8 @@ _Write = tuple["Field | None", Any]
 
 def _of_put(arguments: tuple[Any, ...]) -> _Write | None:
     """Return the write of ``register.set``, ``None`` unless it is plain."""
-    return (None, arguments[0]) if len(arguments) == 1 and _is_storable(arguments[0]) else None
+    is_plain = len(arguments) == 1 and _is_storable(arguments[0]) and not has_parts(arguments[0])
+    return (None, arguments[0]) if is_plain else None
 
 
 def _of_set(arguments: tuple[Any, ...]) -> _Write | None:

@@ -112,7 +112,7 @@ class PutGroup(Transaction):
         tickets: list[Any] = []
         puts: list[Put] = []
         events: list[int] = []
-        place, done = None, 0
+        place, done, room = None, 0, self._limits.batch_bytes - 2 * self.size
         for ticket, put in zip(self.tickets, self.puts, strict=True):
             identity = put[-1]
             if identity is not None and (earlier := known.find(identity)) is not None:
@@ -123,7 +123,7 @@ class PutGroup(Transaction):
                 place = wanted
                 slots = put_slots(batch, overlay, policies, put, map(_key_of, self.puts))
             dot = batch.dot
-            if not (slots and stage_single(batch, overlay, slots, put, clock.tick(now_us))):
+            if not (slots and stage_single(batch, overlay, slots, put, clock.tick(now_us), room)):
                 break
             if identity is not None:
                 known.add(identity, dot, 1)

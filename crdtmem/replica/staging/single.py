@@ -11,6 +11,9 @@ from typing import Any, Final
 
 from crdtmem.crdt.batch import Segment, SpaceName, encode_dots_column
 from crdtmem.crdt.codec import pack
+from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.edits import MARKS, is_edit, marks_after
+from crdtmem.crdt.edits.stored import MOST_NODE_BYTES
 from crdtmem.crdt.entries import (
     AUTHOR,
     NO_METADATA,
@@ -21,6 +24,8 @@ from crdtmem.crdt.entries import (
     Slot,
     Stamp,
 )
+from crdtmem.crdt.own_records import own_records
+from crdtmem.crdt.resolvers import EDITS
 from crdtmem.crdt.streams.fields import EVENT, STREAM
 from crdtmem.crdt.streams.publication import kind_of, rule_fields
 from crdtmem.crdt.table import Overlay
@@ -36,11 +41,12 @@ Put = tuple[SpaceName, int, str, Any, int, str, int, "bytes | None"]
 The datatype is that of a register or of streams. The value of an event is its ``event_parts``.
 """
 
-PutSlots = tuple[dict[Any, Slot], dict[Any, Slot], list[int], int]
+PutSlots = tuple[dict[Any, Slot], dict[Any, Slot], list[int], int, bool]
 """The registers of a space or the fields of a stream: their staged and published slots, the list of
-dots that the flight removes from the space, and its index in the batch."""
+dots that the flight removes from the space, its index in the batch, and whether edits get marks."""
 
 _EVENT_FIELDS: Final = (EVENT,)
+_MOST_MARK_BYTES: Final = 2 * MOST_NODE_BYTES
 
 
 def place_of(put: Put) -> tuple[Any, ...]:
@@ -57,7 +63,7 @@ def put_slots(
     rule applies to the event.
     """
     space, datatype, key, value = put[:4]
-    if not SINGLE_PUT.is_allowed(policies.of(space)):
+    if not SINGLE_PUT.is_allowed(policy := policies.of(space)):
         return None
     table = overlay.state.table(space, datatype)
     if datatype != STREAM:
@@ -66,24 +72,41 @@ def put_slots(
         return None
     else:
         staged, published = overlay.fields(table, key)
-    return staged, published, overlay.removed_of(space), batch.space_index(space)
+    marks = datatype == REGISTER and policy.resolver == EDITS
+    return staged, published, overlay.removed_of(space), batch.space_index(space), marks
 
 
 def stage_single(
-    batch: LocalBatch, overlay: Overlay, slots: PutSlots, put: Put, clock: tuple[int, int]
+    batch: LocalBatch,
+    overlay: Overlay,
+    slots: PutSlots,
+    put: Put,
+    clock: tuple[int, int],
+    room: int,
 ) -> bool:
-    """Stage a write; return ``False`` and change nothing if it meets siblings or higher trust."""
+    """Stage a write; return ``False`` and change nothing if it meets siblings or higher trust.
+
+    An edit is also left to the general path if its marks might take the batch beyond ``room``.
+    """
     space, datatype, key, value, _, author, trust, identity = put
-    over, base, removed, index = slots
+    over, base, removed, index, marks_edits = slots
     dot = batch.dot
     name, fields = (EVENT, _EVENT_FIELDS) if datatype == STREAM else (key, None)
     current: Any = over.get(name)
     if current is None:
         current = base.get(name)
-    column = dots = None
+    column = dots = marks = None
     if type(current) is tuple:
         if current[2].trust > trust and fields is None:
             return False
+        if (
+            marks_edits
+            and is_edit(current[1], value)
+            and not own_records(space).include(key, value)
+        ):
+            if current[2].expires_at_us is not None or batch.size + _MOST_MARK_BYTES > room:
+                return False
+            marks = {MARKS: marks_after(current, value, batch.replica, clock[0])}
         old = current[0]
         removed.append(old)
         column = [dot - old if dot & ~SEQUENCE_MASK < old < dot else (old,)]
@@ -99,10 +122,12 @@ def stage_single(
     own = shared = NO_METADATA if identity is None else {OPERATION_ID: identity}
     if author or trust:
         shared = _shared(author, own, trust)
+    if marks is not None:
+        own = {**marks, **own} if own else marks
     order, physical_us = clock
     stamp = Stamp(batch.replica, order, physical_us, author, batch.region, trust, None, own)
     over[name] = (dot, value, stamp)
-    part = (index, datatype, (key,), fields, (value,), dots, None)
+    part = (index, datatype, (key,), fields, (value,), dots, marks)
     step = order - batch.order_base, physical_us - batch.physical_base
     body = pack((*step, shared or None, (part,)))
     batch.bodies.append(body)

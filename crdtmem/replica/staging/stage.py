@@ -10,7 +10,7 @@ nothing but its overlay.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import repeat
 from typing import Any, Final
@@ -20,6 +20,7 @@ from crdtmem.crdt.codec import pack
 from crdtmem.crdt.columns import as_column
 from crdtmem.crdt.datatypes.counter import CounterType
 from crdtmem.crdt.entries import (
+    AUTHOR,
     EMPTY,
     EXPIRY,
     NO_METADATA,
@@ -108,7 +109,7 @@ class TransactionStage:
             )
         self.order, self.physical_us = clock
         self.shared = transaction.shared_metadata()
-        self.stamp = self._stamp(NO_METADATA)
+        self.stamp = self.stamp_of(NO_METADATA)
         self.first = batch.next
         # Counts the additions to spaces with a quota: see ``quotas.QuotaCheck``.
         self.quota_check: Any = None
@@ -132,12 +133,14 @@ class TransactionStage:
         removed = overlay.removed
         self._removed = {space: len(removed[space]) for space in removed} if removed else {}
 
-    def _stamp(self, metadata: Metadata) -> Stamp:
+    def stamp_of(self, metadata: Metadata) -> Stamp:
+        """Return the stamp of an entry with some metadata of its own."""
         transaction = self.transaction
         rest = transaction.metadata
         if metadata or transaction.operation_id:
             rest = {**rest, **metadata}
             rest.pop(EXPIRY, None)
+            rest.pop(AUTHOR, None)
             if transaction.operation_id:
                 rest[OPERATION_ID] = transaction.operation_id
             rest = ascending(rest)
@@ -145,7 +148,7 @@ class TransactionStage:
             self.batch.replica,
             self.order,
             self.physical_us,
-            transaction.author,
+            metadata.get(AUTHOR, transaction.author),
             self.batch.region,
             transaction.trust,
             metadata.get(EXPIRY),
@@ -284,7 +287,7 @@ class TransactionStage:
             or column.metadata is not metadata
         ):
             self.flush()
-            stamp = self.stamp if not metadata else self._stamp(metadata)
+            stamp = self.stamp if not metadata else self.stamp_of(metadata)
             column = self._open = _Column(table, stamp, metadata, removal, self.batch.dot)
         dot = self.batch.dot
         overlay = self.overlay
@@ -323,8 +326,7 @@ class TransactionStage:
         """
         if not held:
             return True
-        overlay, batch, count = self.overlay, self.batch, len(held)
-        over, base = overlay.fields(table, key)
+        over, base = self.overlay.fields(table, key)
         staged = list(map(over.get, held))
         current: list[Any] = [
             base.get(name) if slot is None else slot
@@ -334,24 +336,49 @@ class TransactionStage:
             return False
         if has_higher_trust(filter(None, current), self.stamp.trust):
             return False
+        column = self._overwrite(table, over, held, held.values(), metadata, staged, current)
+        column.keys += [key] * len(held)
+        column.fields += held
+        return True
+
+    def put_keys(
+        self, table: Table, keys: Sequence[str], values: Sequence[Any], metadata: Metadata
+    ) -> None:
+        """Stage an entry under each of distinct keys, which supersedes the key's only entry."""
+        over = self.overlay.flat(table, keys)
+        staged = list(map(over.get, keys))
+        current = list(map(over.get, keys, map(table.slots.get, keys)))
+        column = self._overwrite(table, over, keys, values, metadata, staged, current)
+        column.keys += keys
+        column.fields += [None] * len(keys)
+
+    def _overwrite(
+        self,
+        table: Table,
+        over: dict[Any, Slot],
+        names: Collection[Any],
+        values: Collection[Any],
+        metadata: Metadata,
+        staged: list[Slot | None],
+        current: list[Any],
+    ) -> _Column:
+        """Replace the ``current`` entries of some places; the caller adds their keys and fields."""
         column = self._column_of(table, metadata, removal=False)
-        first = batch.dot
-        self._undo += zip(repeat(over), held, staged)
-        entries = zip(range(first, first + count), held.values(), repeat(column.stamp))
-        over.update(zip(held, entries, strict=False))
+        overlay, first, count = self.overlay, self.batch.dot, len(names)
+        self._undo += zip(repeat(over), names, staged)
+        entries = zip(range(first, first + count), values, repeat(column.stamp))
+        over.update(zip(names, entries, strict=False))
         gone = [0 if slot is None else slot[0] for slot in current]
         overlay.removed_of(table.space).extend(filter(None, gone))
         overlay.added.append((table.space, first, count))
         floor = first & ~SEQUENCE_MASK
-        column.keys += [key] * count
-        column.fields += held
-        column.values += held.values()
+        column.values += values
         column.superseded += [
             0 if not old else dot - old if floor < old < dot else (old,)
             for dot, old in enumerate(gone, first)
         ]
-        batch.next += count
-        return True
+        self.batch.next += count
+        return column
 
     def _column_of(self, table: Table, metadata: Metadata, *, removal: bool) -> _Column:
         """Return the open column for such deltas; any other column is closed."""
@@ -364,7 +391,7 @@ class TransactionStage:
             or len(column.keys) >= _LONG_COLUMN
         ):
             self.flush()
-            stamp = self.stamp if not metadata else self._stamp(metadata)
+            stamp = self.stamp if not metadata else self.stamp_of(metadata)
             column = self._open = _Column(table, stamp, metadata, removal, self.batch.dot)
         return column
 

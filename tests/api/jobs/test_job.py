@@ -14,8 +14,9 @@ from crdtmem.api.facts.fact_settler import FactSettler
 from crdtmem.api.facts.judging import Judging
 from crdtmem.api.jobs import job
 from crdtmem.api.jobs.problems import problems_of, spaces_with_problems, summaries_of
+from crdtmem.crdt.own_records import COMPARING
 from crdtmem.learning import sweeping
-from crdtmem.learning.concurrent_facts import COMPARING, ConcurrentFacts
+from crdtmem.learning.concurrent_facts import ConcurrentFacts
 from crdtmem.learning.turn_comparer import TurnComparer
 from crdtmem.learning.turn_facts import TurnFacts
 from crdtmem.testing import Regions

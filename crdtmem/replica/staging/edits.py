@@ -1,0 +1,201 @@
+"""Stages the writes that edit a value: with marks, and with stubs for the clashes that they leave.
+
+``crdt.edits`` has the rules. A write is an edit where the space reads by the resolver ``edits``,
+which is only in an upgraded cluster, or where it has the metadata ``UNITES``. First writes, scalars
+and crdtmem's own records get no marks, and take the fast paths unchanged.
+
+Stubs are staged before the value, so a follower of the changes ends with the whole value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+from operator import itemgetter
+from typing import Any, Final, NamedTuple
+
+from crdtmem.crdt.codec import SCALARS
+from crdtmem.crdt.datatypes.codes import MAP, REGISTER
+from crdtmem.crdt.datatypes.member import lone_name, parse_field
+from crdtmem.crdt.edits import (
+    LOST,
+    MARKS,
+    NO_BASE,
+    UNITES,
+    RunMarks,
+    Stub,
+    has_parts,
+    is_edit,
+    is_stub,
+    marks_after,
+    plan_write,
+)
+from crdtmem.crdt.entries import (
+    AUTHOR,
+    EXPIRY,
+    NO_METADATA,
+    ORIGIN,
+    RESCUE,
+    SUBJECTS,
+    UNDOES,
+    Entry,
+    Field,
+    Metadata,
+    ascending,
+)
+from crdtmem.crdt.name_changes import have_changes, merge_dicts
+from crdtmem.crdt.own_records import own_records
+from crdtmem.crdt.policy import Policy
+from crdtmem.crdt.resolvers import EDITS
+from crdtmem.crdt.table import Table
+from crdtmem.replica.staging.stage import TransactionStage
+from crdtmem.replica.transaction import PutRun
+
+_NEVER_EDITED: Final = SCALARS - {str}
+_first: Final = itemgetter(0)
+
+
+class Write(NamedTuple):
+    """A write of one place. ``live`` are the entries that its author could read there."""
+
+    table: Table
+    key: str
+    field: Field | None
+    value: Any
+    superseded: tuple[int, ...]
+    metadata: Metadata
+    live: Sequence[Entry]
+
+
+def may_be_edit(
+    policy: Policy, table: Table, key: str, field: Field | None, value: Any, metadata: Metadata
+) -> bool:
+    """Return whether a write is of a program's plain value, in a place where edits are merged."""
+    if policy.resolver != EDITS and UNITES not in metadata:
+        return False
+    if table.datatype == MAP and field is not None and lone_name(field) is None:
+        if (member := parse_field(field)) is None or member.datatype != REGISTER:
+            return False
+    return table.datatype in (REGISTER, MAP) and not own_records(table.space).include(key, value)
+
+
+def stage_edit(stage: TransactionStage, write: Write, *, settles: bool, base: Any = NO_BASE) -> int:
+    """Stage a write with its marks and its stubs; return the dot of the value.
+
+    A write that ``settles`` leaves no stubs. With a ``base``, only the differences to it count.
+    """
+    table, key, field, value, superseded, metadata, live = write
+    if MARKS in metadata:
+        if _keeps_marks(stage, write):
+            return stage.append(table, key, field, value, superseded, (False, metadata))
+        metadata = {name: item for name, item in metadata.items() if name != MARKS}
+    read = [entry for entry in live if entry[0] in superseded]
+    replica, marks = stage.batch.replica, None
+    if base is not NO_BASE or (read and len(live) > 1):
+        beside = [entry for entry in live if entry[0] not in superseded]
+        unites = UNITES in metadata
+        value, marks, kept, stubs = plan_write(
+            value, replica, stage.order, stage.physical_us, read, beside,
+            settles=settles, unites=unites, base=base,
+            by_name=merge_dicts if unites or have_changes(read) else None,
+        )  # fmt: skip
+        until_us = metadata.get(EXPIRY)
+        # A stub must not outlast the value, or it would be read in its place.
+        outlasting = [one for one in read if one[0] in kept and _outlasts(one, until_us)]
+        for stub in (*stubs, *[Stub(one[1], one[2].metadata[MARKS], one) for one in outlasting]):
+            own = _metadata_of_stub(stage, stub, until_us)
+            stage.append(table, key, field, stub.value, (), (False, own))
+        kept = kept.difference(map(_first, outlasting))
+        superseded = tuple([dot for dot in superseded if dot not in kept])
+        marks = marks if has_parts(value) else None
+    elif read and is_edit(read[0][1], value):
+        marks = marks_after(read[0], value, replica, stage.order)
+    if marks is not None:
+        metadata = stage.interned(ascending({**metadata, MARKS: marks}))
+    return stage.append(table, key, field, value, superseded, (False, metadata))
+
+
+def _keeps_marks(stage: TransactionStage, write: Write) -> bool:
+    """Return whether a write is a copy that has to merge with its siblings as its original did.
+
+    An import that replaces a value is a new edit of that value.
+    """
+    if ORIGIN not in write.metadata:
+        return False
+    if not write.superseded or not stage.transaction.metadata.keys().isdisjoint((RESCUE, UNDOES)):
+        return True
+    return is_stub((0, write.value, stage.stamp_of(write.metadata)))
+
+
+def _outlasts(entry: Entry, until_us: int | None) -> bool:
+    own_us = entry[2].expires_at_us
+    return until_us is not None and (own_us is None or own_us > until_us)
+
+
+def _metadata_of_stub(stage: TransactionStage, stub: Stub, until_us: int | None) -> Metadata:
+    """Return the metadata of a stub: it is the loser's data, for an erasure and an undo too."""
+    loser = stub.loser[2]
+    metadata = {
+        MARKS: stub.marks,
+        LOST: loser.metadata.get(LOST, (loser.region, loser.physical_us)),
+    }
+    if loser.author != stage.transaction.author:
+        metadata[AUTHOR] = loser.author
+    if SUBJECTS in loser.metadata:
+        metadata[SUBJECTS] = loser.metadata[SUBJECTS]
+    if ends := [time_us for time_us in (until_us, loser.expires_at_us) if time_us is not None]:
+        metadata[EXPIRY] = min(ends)
+    return ascending(metadata)
+
+
+def has_edits(stage: TransactionStage, run: PutRun, policy: Policy) -> bool:
+    """Return whether any write of a run may need marks or stubs."""
+    if policy.resolver != EDITS or run.datatype != REGISTER or own_records(run.space).fill_space:
+        return False
+    overlay, keys = stage.overlay, run.keys
+    table = overlay.state.table(run.space, REGISTER)
+    if contested := overlay.contested(table, keys):
+        if any((key, None) in places for places in contested for key in keys):
+            return True
+    if _NEVER_EDITED.issuperset(map(type, run.values)) or not any(map(has_parts, run.values)):
+        return False
+    over = overlay.flat(table, keys)
+    is_new = table.slots.keys().isdisjoint(keys) and over.keys().isdisjoint(keys)
+    return not is_new or len(set(keys)) < len(keys)
+
+
+def stage_plain_edits(
+    stage: TransactionStage, table: Table, keys: Sequence[str], values: Sequence[Any], run: RunMarks
+) -> Iterator[tuple[str, Any]]:
+    """Stage writes of registers in bulk, and yield those that the caller has to stage at once.
+
+    These meet siblings, an expiry or a higher trust, or write a key again.
+    """
+    over, base = stage.overlay.flat(table, keys), table.slots
+    is_record, trust = own_records(table.space).include, stage.transaction.trust
+    plain: dict[str, tuple[Metadata, str, Any]] = {}
+    for key, value in zip(keys, values, strict=True):
+        old: Any = over.get(key)
+        if old is None:
+            old = base.get(key)
+        if key in plain or not (
+            old is None
+            or (type(old) is tuple and old[2].trust <= trust and old[2].expires_at_us is None)
+        ):
+            _stage_by_marks(stage, table, plain)
+            yield key, value
+        elif old is not None and is_edit(old[1], value) and not is_record(key, value):
+            plain[key] = run.after(old, value), key, value
+        else:
+            plain[key] = NO_METADATA, key, value
+    _stage_by_marks(stage, table, plain)
+
+
+def _stage_by_marks(
+    stage: TransactionStage, table: Table, plain: dict[str, tuple[Metadata, str, Any]]
+) -> None:
+    """Stage writes and forget them; consecutive ones with the same marks share a segment."""
+    for _, group in groupby(plain.values(), lambda write: id(write[0])):
+        metadata, keys, values = zip(*group, strict=True)
+        stage.put_keys(table, keys, values, metadata[0])
+    plain.clear()
