@@ -441,7 +441,7 @@ class StagedView:
 
     def _read(self, field: Field | None) -> tuple[Entry, ...]:
         """Return the entries that a write has to merge: those of ``live``, and all stubs."""
-        slot = self._stage.overlay.slot(self._table, self.key, field)
+        slot: Any = self._stage.overlay.slot(self._table, self.key, field)
         if type(slot) is tuple and slot[2].expires_at_us is None:
             return (slot,)
         live = self.reader().live(slot)
