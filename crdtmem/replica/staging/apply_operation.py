@@ -98,7 +98,11 @@ from crdtmem.replica.staging.log import StagedLog, staged_log, uncover_copies
 from crdtmem.replica.staging.moves import COPY, SETTLE, stage_move
 from crdtmem.replica.staging.policy_writes import with_stored_policy
 from crdtmem.replica.staging.stage import TransactionStage
-from crdtmem.replica.staging.trust import require_trust, require_trust_over_values
+from crdtmem.replica.staging.trust import (
+    require_trust,
+    require_trust_of_run,
+    require_trust_over_values,
+)
 from crdtmem.replica.staging.user_facts import stage_of_fact
 from crdtmem.replica.superseded_dots import SupersededDots, has_expired
 from crdtmem.replica.transaction import OVERWRITTEN, CountRun, Operation, Options, PutRun
@@ -627,12 +631,7 @@ def carry_out_all(
         if isinstance(step, CountRun):
             _count(stage, step, policy, limits)
         elif isinstance(step, PutRun):
-            if _needs_general_path(stage, step, policy_of):
-                finish(_put_one_by_one(stage, step, policy, limits))
-                continue
-            if step.space != SYSTEM_SPACE:
-                check_sibling_limit(stage.overlay, step, limits)
-            stage.put_run(step, policy)
+            finish(_put_run(stage, step, policy, limits))
         elif step.name in (COPY, SETTLE):
             results.append(stage_move(stage, step))
         else:
@@ -650,8 +649,7 @@ def carry_out_in_slices(
     """Stage the steps of a large transaction like ``carry_out_all``, in slices."""
     results: list[Any] = []
     for part in _parts_of(stage.transaction.steps):
-        one_by_one = [_needs_general_path(stage, step, policy_of) for step in part]
-        if not any(map(takes_slices, part)) and not any(one_by_one):
+        if not any(map(takes_slices, part)) and not any(map(_is_long_run, part)):
             results += carry_out_all(stage, policy_of, limits, superseded, part, orders)
             yield
             continue
@@ -662,21 +660,17 @@ def carry_out_in_slices(
                 policy = policy_of(step.space)
                 work = _update_in_parts(stage, step, policy, limits, superseded)
                 results.append((yield from work))
-            elif isinstance(step, PutRun) and _needs_general_path(stage, step, policy_of):
-                yield from _put_one_by_one(stage, step, policy_of(step.space), limits)
+            elif isinstance(step, PutRun) and _is_long_run(step):
+                yield from _put_run(stage, step, policy_of(step.space), limits)
+                yield
             else:
                 results += carry_out_all(stage, policy_of, limits, superseded, (step,), orders)
     return results
 
 
-def _needs_general_path(
-    stage: TransactionStage, step: PutRun | Operation, policy_of: Callable[[SpaceName], Policy]
-) -> bool:
-    """Return whether a step is a ``PutRun`` whose entries need metadata of their own."""
-    if type(step) is not PutRun:
-        return False
-    policy = policy_of(step.space)
-    return not PUT_RUN.is_allowed(policy) or has_edits(stage, step, policy)
+def _is_long_run(step: PutRun | Operation) -> bool:
+    """Return whether a step is a run of register writes that may have to be staged in slices."""
+    return type(step) is PutRun and len(step.keys) > STAGED_AT_ONCE
 
 
 def _parts_of(steps: Iterable[PutRun | Operation]) -> Iterator[list[PutRun | Operation]]:
@@ -720,13 +714,26 @@ def _writes_only_new_keys(overlay: Overlay, run: PutRun) -> bool:
     )
 
 
-def _put_one_by_one(
+def _put_run(
     stage: TransactionStage, run: PutRun, policy: Policy, limits: Limits
 ) -> Generator[None, None, None]:
-    """Stage a run of register writes that record what they change, a slice at a time."""
+    """Stage a run of plain writes: at once, or in slices if its entries record their changes."""
     if not PUT_RUN.is_allowed(policy):
         yield from _put_dicts(stage, run, policy, limits)
-        return
+    elif type(run) is PutRun and has_edits(stage, run, policy):
+        yield from _put_edits(stage, run, policy, limits)
+    else:
+        if run.space != SYSTEM_SPACE:
+            check_sibling_limit(stage.overlay, run, limits)
+        stage.put_run(run, policy)
+
+
+def _put_edits(
+    stage: TransactionStage, run: PutRun, policy: Policy, limits: Limits
+) -> Generator[None, None, None]:
+    """Stage a run of register writes with their marks, a slice at a time."""
+    if policy.trust_ordered:
+        require_trust_of_run(stage, run)
     table = stage.overlay.state.table(run.space, run.datatype)
     marks = RunMarks(stage.batch.replica, stage.order)
     for first in range(0, len(run.keys), _EDITS_AT_ONCE):

@@ -10,7 +10,6 @@ Stubs are staged before the value, so a follower of the changes ends with the wh
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import groupby
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
@@ -52,7 +51,12 @@ from crdtmem.replica.staging.stage import TransactionStage
 from crdtmem.replica.transaction import PutRun
 
 _NEVER_EDITED: Final = SCALARS - {str}
+_TEXT: Final = frozenset({str})
 _first: Final = itemgetter(0)
+
+
+_Group = tuple[Metadata, list[str], list[Any]]
+"""Writes with equal marks: their metadata, keys and values."""
 
 
 class Write(NamedTuple):
@@ -157,11 +161,17 @@ def has_edits(stage: TransactionStage, run: PutRun, policy: Policy) -> bool:
     if contested := overlay.contested(table, keys):
         if any((key, None) in places for places in contested for key in keys):
             return True
-    if _NEVER_EDITED.issuperset(map(type, run.values)) or not any(map(has_parts, run.values)):
+    kinds = set(map(type, run.values)) - _NEVER_EDITED
+    if not kinds or (kinds == _TEXT and not _has_lines(run.values)):
         return False
     over = overlay.flat(table, keys)
     is_new = table.slots.keys().isdisjoint(keys) and over.keys().isdisjoint(keys)
     return not is_new or len(set(keys)) < len(keys)
+
+
+def _has_lines(values: Sequence[Any]) -> bool:
+    """Return whether any text among some scalars has several lines."""
+    return has_parts("".join([value for value in values if type(value) is str]))
 
 
 def stage_plain_edits(
@@ -169,33 +179,44 @@ def stage_plain_edits(
 ) -> Iterator[tuple[str, Any]]:
     """Stage writes of registers in bulk, and yield those that the caller has to stage at once.
 
-    These meet siblings, an expiry or a higher trust, or write a key again.
+    These meet siblings, an expiry or a higher trust; all do if a key is written twice. Writes with
+    equal marks are staged together, so the changes may have another order than the keys.
     """
     over, base = stage.overlay.flat(table, keys), table.slots
     is_record, trust = own_records(table.space).include, stage.transaction.trust
-    plain: dict[str, tuple[Metadata, str, Any]] = {}
+    groups: dict[int, _Group] = {}
+    repeats = len(set(keys)) < len(keys)
+    last: Metadata | None = None
     for key, value in zip(keys, values, strict=True):
         old: Any = over.get(key)
         if old is None:
             old = base.get(key)
-        if key in plain or not (
-            old is None
-            or (type(old) is tuple and old[2].trust <= trust and old[2].expires_at_us is None)
+        if old is None and not repeats:
+            marks = NO_METADATA
+        elif (
+            repeats
+            or type(old) is not tuple
+            or old[2].trust > trust
+            or old[2].expires_at_us is not None
         ):
-            _stage_by_marks(stage, table, plain)
+            _stage_by_marks(stage, table, groups)
+            last = None
             yield key, value
-        elif old is not None and is_edit(old[1], value) and not is_record(key, value):
-            plain[key] = run.after(old, value), key, value
+            continue
+        elif is_edit(old[1], value) and not is_record(key, value):
+            marks = run.after(old, value)
         else:
-            plain[key] = NO_METADATA, key, value
-    _stage_by_marks(stage, table, plain)
+            marks = NO_METADATA
+        if marks is not last:
+            last = marks
+            _, its_keys, its_values = groups.setdefault(id(marks), (marks, [], []))
+        its_keys.append(key)
+        its_values.append(value)
+    _stage_by_marks(stage, table, groups)
 
 
-def _stage_by_marks(
-    stage: TransactionStage, table: Table, plain: dict[str, tuple[Metadata, str, Any]]
-) -> None:
-    """Stage writes and forget them; consecutive ones with the same marks share a segment."""
-    for _, group in groupby(plain.values(), lambda write: id(write[0])):
-        metadata, keys, values = zip(*group, strict=True)
-        stage.put_keys(table, keys, values, metadata[0])
-    plain.clear()
+def _stage_by_marks(stage: TransactionStage, table: Table, groups: dict[int, _Group]) -> None:
+    """Stage groups of writes, each as one segment, and forget them."""
+    for metadata, keys, values in groups.values():
+        stage.put_keys(table, keys, values, metadata)
+    groups.clear()
