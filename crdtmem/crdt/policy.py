@@ -79,7 +79,7 @@ def resolver_text(name: str, version: int) -> str:
     return f"{name}@{version}"
 
 
-class Source(NamedTuple):
+class _Source(NamedTuple):
     """The policy from which another one is derived, and what has been named since it was read."""
 
     policy: Policy
@@ -100,7 +100,7 @@ def _noting_choices(init: _Init) -> _Init:
     """
 
     @wraps(init)
-    def noting(self: Policy, *values: Any, _source: Source | None = None, **given: Any) -> None:
+    def noting(self: Policy, *values: Any, _source: _Source | None = None, **given: Any) -> None:
         init(self, *values, **given)
         if _source is None:
             named, chosen = {*SETTINGS[: len(values)], *given}, frozenset[str]()
@@ -112,7 +112,7 @@ def _noting_choices(init: _Init) -> _Init:
                 vars(self)["resolver_version"] = 1
         if "resolver" in named:
             named.add("resolver_version")
-        source = _source or Source(self, frozenset())
+        source = _source or _Source(self, frozenset())
         source = source._replace(policy=self, named=source.named | named)
         vars(self).update(_chosen=chosen | named, _source=source)
 
@@ -160,7 +160,7 @@ class Policy:
     task_handover: bool
     tasks_hours: int | None
     # ``replace`` hands an ``InitVar`` on, while ``==``, ``repr`` and ``asdict`` leave it out.
-    _source: InitVar[Source | None] = None
+    _source: InitVar[_Source | None] = None
 
     @_noting_choices
     def __init__(
@@ -340,12 +340,12 @@ DEFAULT_POLICY: Final = Policy()
 def with_source(policy: Policy, chosen: Iterable[str], space: SpaceName | None = None,
                 own: Iterable[str] = ()) -> Policy:  # fmt: skip
     """Mark a new policy as one that was read, in which nothing has been named since."""
-    source = Source(policy, frozenset(), space, frozenset(own))
+    source = _Source(policy, frozenset(), space, frozenset(own))
     vars(policy).update(_chosen=frozenset(chosen), _source=source, _is_as_read=True)
     return policy
 
 
-def source_of(policy: Policy) -> tuple[Source, bool]:
+def source_of(policy: Policy) -> tuple[_Source, bool]:
     """Return what a policy is derived from, and whether it is the very object that was read."""
     return vars(policy)["_source"], "_is_as_read" in vars(policy)
 

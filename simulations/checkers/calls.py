@@ -6,11 +6,12 @@ from collections.abc import Iterable
 from typing import Final
 
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.datatypes.codes import FACT, REGISTER, REGISTERS
+from crdtmem.crdt.datatypes.codes import FACT, MAP, REGISTER, REGISTERS
 from crdtmem.crdt.datatypes.flag import DisableWinsFlag
 from crdtmem.crdt.datatypes.set import RemoveWinsSet
 from crdtmem.crdt.entries import OPERATION_ID, SEQUENCE_BITS, SEQUENCE_MASK, unpack_dot
-from crdtmem.crdt.policy import SYSTEM_SPACE, policy_key
+from crdtmem.crdt.policy import SYSTEM_SPACE, policy_key, policy_keys
+from crdtmem.crdt.table_index import TASKS_LABEL
 from crdtmem.crdt.version_vector import VersionVector
 from simulations.checkers.base import CallChecker, Checker, lost_entries
 from simulations.checkers.operations import (
@@ -332,8 +333,9 @@ class Trust(TransactionChecker):
 
     A node applies the policy that it shows, which may lag one group commit behind the joined one.
     So a space counts as ordered only if its policy was so ``_BATCHES_BEFORE`` batches earlier, and
-    ever since. Claims of facts are ordered by trust in every space. Policies and entries come from
-    the history, at the writer's own context.
+    ever since. Claims of facts are ordered by trust in every space, and so are registers and maps
+    unless a policy has turned that off. Policies and entries come from the history, at the writer's
+    own context.
     """
 
     name = "trust"
@@ -347,10 +349,22 @@ class Trust(TransactionChecker):
             return
         context = applied.basis
         for place in dict.fromkeys(item.place for item in applied.asked):
-            if place[1] == FACT or self._is_ordered(
-                place[0], self._earlier(applied.first), context
+            if (
+                place[1] == FACT
+                or (place[1] in (REGISTER, MAP) and self._protects_values(place[0]))
+                or self._is_ordered(place[0], self._earlier(applied.first), context)
             ):
                 self._check(applied, place, context)
+
+    def _protects_values(self, space: SpaceName) -> bool:
+        """Return whether a space holds a client's values, and no policy ever left them open."""
+        held = [self._places.deltas(SYSTEM_SPACE, REGISTER, key) for key in policy_keys(space)]
+        return space[-1] != TASKS_LABEL and not any(
+            False in delta.value.get("choices", {}).get("trust_ordered", ())[1:]
+            for deltas in held
+            for delta in deltas
+            if not delta.removes_only
+        )
 
     def _earlier(self, dot: int) -> VersionVector:
         """Return the writer's context some batches before a dot, which it had surely published."""

@@ -76,6 +76,7 @@ RELEASED = {
 """The names that the previous release documents."""
 
 ADDED = named("""
+Policy: chosen
 """)
 """The Python names that this version documents too. Its list takes their place."""
 
@@ -91,6 +92,7 @@ crdtmem.testing: Fault.regions_for Summary.headline Summary.tables
 Client: call events feed_closed
 DayWindows SessionWindows TimeWindows TopicWindows: revised
 Observed: text_in_slices text_of
+Policy: protects_values
 Reading: as_value_in_slices
 RecallHit: is_trusted_answer
 RecallPage: degraded filtered

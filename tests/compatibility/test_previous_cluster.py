@@ -130,7 +130,7 @@ def test_policy_keeps_its_reach_and_its_trust_wherever_it_is_set(
             space.register("dose").set(dose, observed=Observed())
         writer.session(trust=9).space(program, "trusted").bounded_counter("doses").mint(1)
         cluster.catch_up()
-        by_trust = Policy(resolver_version=2, trust_ordered=True, tasks_hours=3)
+        by_trust = Policy("latest", 2, trust_ordered=True, tasks_hours=3)
         for memory in cluster.clients.values():
             assert memory.space(program, "trusted").policy() == by_trust
             assert memory.space(program, "trusted", "ward").get("dose") == "5 mg"

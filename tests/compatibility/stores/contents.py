@@ -40,12 +40,13 @@ def check_datatypes(memory: SyncMemory, release: str) -> None:
 
 def check_policies(memory: SyncMemory, release: str) -> None:
     below = since(release, "0.3.0")
-    assert memory.space("kept").policy() == Policy("keep_all", quota_keys=50, below=below)
+    kept = Policy("keep_all", quota_keys=50, below=below)
+    # The defaults of this release apply once the store is upgraded, just after the start.
+    wait_until(lambda: memory.space("kept").policy() == kept, "the upgrade")
     assert memory.space("kept", "ward").get("bed") == ([1] if below else 1)
     trusted = memory.space("trusted")
-    # A store of 0.1.0 gets the second version of its resolver just after the start.
     by_trust = Policy(resolver_version=2, trust_ordered=True, below=below)
-    wait_until(lambda: trusted.policy() == by_trust, "the policy that reads by trust")
+    assert trusted.policy() == by_trust
     price = trusted.register("price").read()
     assert (price.value, len(price.siblings)) == ("checked", 2)
     if since(release, "0.2.0"):
