@@ -79,7 +79,7 @@ def resolver_text(name: str, version: int) -> str:
     return f"{name}@{version}"
 
 
-class _Source(NamedTuple):
+class Source(NamedTuple):
     """The policy from which another one is derived, and what has been named since it was read."""
 
     policy: Policy
@@ -100,10 +100,12 @@ def _noting_choices(init: _Init) -> _Init:
     """
 
     @wraps(init)
-    def noting(self: Policy, *values: Any, _source: _Source | None = None, **given: Any) -> None:
+    def noting(self: Policy, *values: Any, _source: Source | None = None, **given: Any) -> None:
         init(self, *values, **given)
         if _source is None:
-            named, chosen = {*SETTINGS[: len(values)], *given}, frozenset[str]()
+            given |= zip(SETTINGS, values, strict=False)
+            named = {name for name in given if (name, given[name]) != ("resolver", None)}
+            chosen = frozenset[str]()
         else:
             before, chosen = _source.policy, _source.policy.chosen
             named = {name for name in SETTINGS if getattr(self, name) != getattr(before, name)}
@@ -112,7 +114,7 @@ def _noting_choices(init: _Init) -> _Init:
                 vars(self)["resolver_version"] = 1
         if "resolver" in named:
             named.add("resolver_version")
-        source = _source or _Source(self, frozenset())
+        source = _source or Source(self, frozenset())
         source = source._replace(policy=self, named=source.named | named)
         vars(self).update(_chosen=chosen | named, _source=source)
 
@@ -123,16 +125,16 @@ def _noting_choices(init: _Init) -> _Init:
 class Policy:
     """Settings of a space. ``chosen`` is the set of those that somebody has named.
 
-    ``resolver`` and ``resolver_version`` select how siblings are read. A write never supersedes a
-    register's value or a map's member of higher trust than its author's. ``trust_ordered=True``
-    extends that to all datatypes, and ``False`` turns it off. ``quota_keys`` and
-    ``quota_entries`` limit the keys and live entries that a local write may leave in the space;
+    ``resolver`` and ``resolver_version`` select how siblings are read, by default with ``edits``. A
+    write never supersedes a register's value or a map's member of higher trust than its author's.
+    ``trust_ordered=True`` extends that to all datatypes, and ``False`` turns it off. ``quota_keys``
+    and ``quota_entries`` limit the keys and live entries that a local write may leave in the space;
     ``None`` is no limit. ``predicates`` selects other resolvers for facts with certain predicates,
     such as ``{"lives_in": "majority"}``; it is kept as rows of predicate, resolver and version.
     Values that were overwritten or deleted more than ``history_days`` ago are removed from the disk
     of every node; with ``None`` each node's settings decide. With ``below``, each space whose name
-    begins with that of this one inherits the settings that no nearer space has chosen. Each
-    stream keeps its events for ``events_days``, at most ``events_count`` of them, and at most
+    begins with that of this one inherits the settings that no nearer space has chosen. Each stream
+    keeps its events for ``events_days``, at most ``events_count`` of them, and at most
     ``events_mib`` MiB; ``None`` is no limit. Older events are archived, else deleted; with
     ``events_keep="latest"`` the latest of each key stays. In recall, a fact that was not written
     again for ``half_life_days`` loses a quarter of its score, and never more than half, unless it
@@ -160,12 +162,12 @@ class Policy:
     task_handover: bool
     tasks_hours: int | None
     # ``replace`` hands an ``InitVar`` on, while ``==``, ``repr`` and ``asdict`` leave it out.
-    _source: InitVar[_Source | None] = None
+    _source: InitVar[Any] = None
 
     @_noting_choices
     def __init__(
         self,
-        resolver: str = DEFAULT_RESOLVER_NAME,
+        resolver: str | None = None,
         resolver_version: int = 1,
         trust_ordered: bool | None = None,
         quota_keys: int | None = None,
@@ -182,6 +184,7 @@ class Policy:
         task_handover: bool = False,
         tasks_hours: int | None = None,
     ) -> None:
+        resolver = DEFAULT_RESOLVER_NAME if resolver is None else resolver
         given = {**locals(), "predicates": _rows(predicates)}
         for name in SETTINGS:
             object.__setattr__(self, name, plain(given[name]))
@@ -340,12 +343,12 @@ DEFAULT_POLICY: Final = Policy()
 def with_source(policy: Policy, chosen: Iterable[str], space: SpaceName | None = None,
                 own: Iterable[str] = ()) -> Policy:  # fmt: skip
     """Mark a new policy as one that was read, in which nothing has been named since."""
-    source = _Source(policy, frozenset(), space, frozenset(own))
+    source = Source(policy, frozenset(), space, frozenset(own))
     vars(policy).update(_chosen=frozenset(chosen), _source=source, _is_as_read=True)
     return policy
 
 
-def source_of(policy: Policy) -> tuple[_Source, bool]:
+def source_of(policy: Policy) -> tuple[Source, bool]:
     """Return what a policy is derived from, and whether it is the very object that was read."""
     return vars(policy)["_source"], "_is_as_read" in vars(policy)
 

@@ -805,15 +805,9 @@ def carry_out(
     if operation.space == SYSTEM_SPACE and stage.policies is not None:
         operation = with_stored_policy(operation, view, stage.policies, stage.physical_us)
     if not repeats:
-        arguments = kind.in_held_forms(view, operation.name, operation.arguments)
-        if arguments is not operation.arguments:
-            # ``replace`` would take several times as long.
-            operation = Operation(
-                operation.space, operation.datatype, operation.key, operation.name, arguments,
-                operation.options,
-            )  # fmt: skip
+        operation = _in_held_forms(kind, view, operation)
     if policy.trust_ordered:
-        require_trust(stage, view, operation)
+        require_trust(stage.overlay, stage.transaction, view, operation)
     elif ordered and kind.nested:
         require_trust_over_values(view, operation)
     if options is not None and options.expires_at_us is not None:
@@ -846,6 +840,16 @@ def carry_out(
         # Prolongations of the deleted entries must not apply to later writes.
         view.remove(view.supersede(view.slot(WHOLE_KEY)), WHOLE_KEY)
     return result
+
+
+def _in_held_forms(kind: DataType, view: StagedView, operation: Operation) -> Operation:
+    """Return an operation with its names in the Unicode forms that the key holds."""
+    arguments = kind.in_held_forms(view, operation.name, operation.arguments)
+    if arguments is operation.arguments:
+        return operation
+    # ``replace`` would take several times as long.
+    place = operation.space, operation.datatype, operation.key
+    return Operation(*place, operation.name, arguments, operation.options)
 
 
 def _is_no_change(names: Any = None, *value_and_base: Any) -> bool:

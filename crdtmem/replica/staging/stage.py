@@ -171,7 +171,7 @@ class TransactionStage:
             self._put_members(run, policy)
             return
         if policy.trust_ordered:
-            require_trust_of_run(self, run)
+            require_trust_of_run(self.overlay, self.transaction, run)
         self.flush()
         alone = len(self._steps) == 1 and not self.journalled
         undo = None if alone else self._undo

@@ -12,7 +12,7 @@ Only the writer's replica checks, so members of every version read the same. The
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
@@ -27,31 +27,31 @@ from crdtmem.crdt.file_keys import file_of
 from crdtmem.crdt.streams.event import UNDO, UNDONE
 from crdtmem.crdt.streams.fields import ATTRIBUTE, EVENT, GROUP, PROGRESS, STREAM
 from crdtmem.crdt.streams.topic import GONE
+from crdtmem.crdt.table import Overlay
 from crdtmem.errors import Forbidden
-from crdtmem.replica.transaction import Operation, PutRun
-
-if TYPE_CHECKING:
-    from crdtmem.replica.staging.stage import TransactionStage
+from crdtmem.replica.transaction import Operation, PutRun, Transaction
 
 _Arguments = tuple[Any, ...]
 
 
-def require_trust(stage: TransactionStage, view: ChangeView, operation: Operation) -> None:
+def require_trust(
+    overlay: Overlay, transaction: Transaction, view: ChangeView, operation: Operation
+) -> None:
     """Raise ``Forbidden`` if an operation in a ``trust_ordered`` space needs a higher trust."""
     datatype = DATATYPES_BY_CODE[operation.datatype].name
     affected = [*_affected(view, datatype, operation.name, operation.arguments)]
     # An undo and an import write the parts of a file, and events, each with its original trust.
-    if not view.restores and UNDOES not in stage.transaction.metadata:
-        affected += _record_of_file(stage, operation.space, operation.key)
+    if not view.restores and UNDOES not in transaction.metadata:
+        affected += _record_of_file(overlay, operation.space, operation.key)
         affected += view.slot(EVENT) if _takes_event_back(operation) else ()
     _require(view.key, view.trust, affected)
 
 
-def require_trust_of_run(stage: TransactionStage, run: PutRun) -> None:
+def require_trust_of_run(overlay: Overlay, transaction: Transaction, run: PutRun) -> None:
     """Do the same for a run of plain writes."""
-    if UNDOES not in stage.transaction.metadata:
+    if UNDOES not in transaction.metadata:
         for key in [key for key in run.keys if "//" in key]:
-            _require(key, stage.transaction.trust, _record_of_file(stage, run.space, key))
+            _require(key, transaction.trust, _record_of_file(overlay, run.space, key))
 
 
 def require_trust_over_values(view: ChangeView, operation: Operation) -> None:
@@ -87,11 +87,11 @@ def _affected(view: ChangeView, datatype: str, name: str, given: _Arguments) -> 
     return find(view, given) if find is not None and given else ()
 
 
-def _record_of_file(stage: TransactionStage, space: SpaceName, key: str) -> tuple[Entry, ...]:
+def _record_of_file(overlay: Overlay, space: SpaceName, key: str) -> tuple[Entry, ...]:
     """Return the record of the file to which a key belongs: it has the file's trust."""
     file = file_of(key)
-    table = stage.overlay.state.find(space, REGISTER)
-    return () if file is None or table is None else as_siblings(stage.overlay.slot(table, file))
+    table = overlay.state.find(space, REGISTER)
+    return () if file is None or table is None else as_siblings(overlay.slot(table, file))
 
 
 def _takes_event_back(operation: Operation) -> bool:
