@@ -139,4 +139,6 @@ def test_put_many_over_a_trusted_file_is_refused_like_a_put(memory: SyncMemory) 
         bot.put(record, 1)
     with pytest.raises(Forbidden):
         bot.put_many({"free": 1, record: 1})
+    with pytest.raises(Forbidden):
+        bot.put_many({"free": 1, record: {"path": "elsewhere"}})
     assert (bot.get("free"), bot.files.read("notes.md")) == (None, "trusted")

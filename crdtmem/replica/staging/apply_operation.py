@@ -733,7 +733,7 @@ def _put_edits(
 ) -> Generator[None, None, None]:
     """Stage a run of register writes with their marks, a slice at a time."""
     if policy.trust_ordered:
-        require_trust_of_run(stage, run)
+        require_trust_of_run(stage.overlay, stage.transaction, run)
     table = stage.overlay.state.table(run.space, run.datatype)
     marks = RunMarks(stage.batch.replica, stage.order)
     for first in range(0, len(run.keys), _EDITS_AT_ONCE):
