@@ -5,7 +5,7 @@ The space of a session commits each write; the space of a transaction adds it as
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Generic, Never, TypeVar
 
 from crdtmem.api.backend import CommitSteps, InternalBackend
@@ -27,6 +27,7 @@ from crdtmem.api.listing import keys_by_datatype, keys_of
 from crdtmem.api.places import code_of
 from crdtmem.api.policies import find_policy, policy_write
 from crdtmem.api.transaction_calls import TransactionCalls
+from crdtmem.api.value_update import ValueUpdate
 from crdtmem.common.html_tables import Results
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
@@ -70,7 +71,7 @@ class Space(Generic[R]):
 
     Each datatype has a method that returns the *handle* of a key, without reading or writing
     anything. The datatype is part of the address, so a counter and a set may share a key. ``put``,
-    ``get`` and ``delete`` are short forms for registers.
+    ``get``, ``update`` and ``delete`` work on registers.
 
     ```python
     notes = memory.space("team", "notes")
@@ -302,6 +303,57 @@ class Space(Generic[R]):
                 hint="pass a dict of keys and values",
             )
         return self._put_many(self.name, values)
+
+    def update(
+        self,
+        key: str,
+        function: Callable[[Any], Any],
+        default: Any = None,
+        *,
+        ttl_ms: int | None = None,
+        attempts: int = 100,
+    ) -> Awaitable[Any]:
+        """Replace the value of a register by what ``function`` returns for it, and return that.
+
+        ```python
+        profiles = memory.space("profiles")
+        await profiles.update("ada", lambda old: {**old, "city": "Rome"}, default={})
+        ```
+
+        No update is lost among the tasks, threads and processes that write at one node: if the
+        register changes meanwhile, ``function`` is called again with the newer value. So it should
+        have no side effects. After ``attempts`` calls, ``ConditionFailed`` is raised. Updates at
+        different nodes merge like any ``put``, so count with a ``counter``. A conflict in a part
+        that the function leaves alone stays listed.
+
+        - ``function`` gets a copy of the value, or of ``default`` if there is none. If it raises,
+          or returns the stored value, nothing is written. The result ``None`` raises
+          ``InvalidValue``, since it usually means that a ``return`` is missing.
+        - The new value is about the persons of the old one, and expires when that would have. With
+          ``ttl_ms`` it expires after so many milliseconds instead.
+
+        A synchronous memory calls ``function`` on the caller's thread. An asynchronous one awaits a
+        coroutine function, and calls any other in a thread.
+
+        Raises ``InvalidValue`` in a transaction, which could not be tried again. There, pass
+        ``base`` or ``expect`` to ``Register.set``.
+        """
+        return self._update(key, function, default, ttl_ms, attempts)._run()
+
+    def _update(
+        self,
+        key: str,
+        function: Callable[[Any], Any],
+        default: Any,
+        ttl_ms: int | None,
+        attempts: int,
+    ) -> ValueUpdate:
+        if self._commit is None or self._in_transaction:
+            raise InvalidValue(
+                "update takes transactions of its own",
+                hint="in a transaction, read the register, and pass base or expect to its set",
+            )
+        return ValueUpdate(self.register(key), self._commit, function, default, ttl_ms, attempts)
 
     def delete(self, key: str) -> R:
         """Delete a register: short for ``register(key).delete()``."""

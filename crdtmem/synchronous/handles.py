@@ -2164,7 +2164,7 @@ class SyncSpace(Shell, Generic[R]):
 
     Each datatype has a method that returns the *handle* of a key, without reading or writing
     anything. The datatype is part of the address, so a counter and a set may share a key. ``put``,
-    ``get`` and ``delete`` are short forms for registers.
+    ``get``, ``update`` and ``delete`` work on registers.
 
     ```python
     notes = memory.space("team", "notes")
@@ -2277,6 +2277,41 @@ class SyncSpace(Shell, Generic[R]):
 
     def put_many(self, values: Mapping[str, Any]) -> R:
         """Set several registers, by key, in one transaction."""
+
+    def update(
+        self,
+        key: str,
+        function: Callable[[Any], Any],
+        default: Any = None,
+        *,
+        ttl_ms: int | None = None,
+        attempts: int = 100,
+    ) -> Any:
+        """Replace the value of a register by what ``function`` returns for it, and return that.
+
+        ```python
+        profiles = memory.space("profiles")
+        profiles.update("ada", lambda old: {**old, "city": "Rome"}, default={})
+        ```
+
+        No update is lost among the tasks, threads and processes that write at one node: if the
+        register changes meanwhile, ``function`` is called again with the newer value. So it should
+        have no side effects. After ``attempts`` calls, ``ConditionFailed`` is raised. Updates at
+        different nodes merge like any ``put``, so count with a ``counter``. A conflict in a part
+        that the function leaves alone stays listed.
+
+        - ``function`` gets a copy of the value, or of ``default`` if there is none. If it raises,
+          or returns the stored value, nothing is written. The result ``None`` raises
+          ``InvalidValue``, since it usually means that a ``return`` is missing.
+        - The new value is about the persons of the old one, and expires when that would have. With
+          ``ttl_ms`` it expires after so many milliseconds instead.
+
+        A synchronous memory calls ``function`` on the caller's thread. An asynchronous one awaits a
+        coroutine function, and calls any other in a thread.
+
+        Raises ``InvalidValue`` in a transaction, which could not be tried again. There, pass
+        ``base`` or ``expect`` to ``Register.set``.
+        """
 
     def delete(self, key: str) -> R:
         """Delete a register: short for ``register(key).delete()``."""

@@ -47,6 +47,7 @@ S = TypeVar("S", bound="Shell")
 
 _SIGNAL_POLL_S: Final = 0.2
 _PLAIN: Final = frozenset({type(None), bool, int, float, str, bytes, list, dict})
+_UPDATE: Final = inspect.signature(Space.update)
 
 _log = logging.getLogger("crdtmem.memory")
 
@@ -342,6 +343,13 @@ class Shell:
             kwargs["error"] = meant_error(kwargs["error"])
         self._call("release", *args[:1], *map(meant_error, args[1:]), **kwargs)
 
+    def _update(self, *args: Any, **kwargs: Any) -> Any:
+        """Carry out ``Space.update``, whose function may need the caller's thread."""
+        self._follow_fork()
+        given = _UPDATE.bind(self._inner, *args, **kwargs)
+        given.apply_defaults()
+        return Space._update(**given.arguments)._run_blocking(self._loop.run)
+
     def _shell(self, result: Any) -> Any:
         """Return a shell around a result with asynchronous methods, any other result unchanged."""
         if type(result) in _PLAIN:
@@ -417,6 +425,7 @@ _ON_CALLERS_THREAD: Final[dict[tuple[type, str], Callable[..., Any]]] = {
     (MemoryProtocol, "space"): Shell._space,
     (OpenTransaction, "space"): Shell._space,
     (Session, "space"): Shell._space,
+    (Space, "update"): Shell._update,
     (Stream, "work"): Shell._work,
     (Tasks, "work"): Shell._work,
     (Tasks, "release"): Shell._release,

@@ -226,6 +226,7 @@ def _of_space() -> list[Case]:
     return [
         Case("Space.put", lambda w: w.space.put(w.middle, 1)),
         Case("Space.put_many", lambda w: w.space.put_many({w.middle: 1})),
+        Case("Space.update", lambda w: w.space.update(w.middle, lambda old: int(old != 1))),
         Case("Space.get_many", lambda w: w.space.get_many([w.middle])),
         Case("Space.get", lambda w: w.space.get(w.middle)),
         Case("Space.delete", lambda w: w.space.delete(w.middle)),

@@ -77,6 +77,7 @@ RELEASED = {
 
 ADDED = named("""
 Policy: chosen
+Space SyncSpace: update
 """)
 """The Python names that this version documents too. Its list takes their place."""
 

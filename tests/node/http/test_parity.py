@@ -83,7 +83,7 @@ _WITHOUT_ROUTE: Final = {
     "it concerns the caller's process": "MemoryProtocol.close MemoryProtocol.draw_number "
     "MemoryProtocol.now_us SharedSubscription.pause SharedSubscription.resume",
     "it runs a function of the caller": "Facts.decided_by Facts.judge Facts.keep_judging "
-    "Tasks.work Stream.work Document.edit Facts.settle Space.settle",
+    "Tasks.work Stream.work Document.edit Facts.settle Space.settle Space.update",
     "it is a step of another method, whose route takes it": "MemoryProtocol.find_facts "
     "MemoryProtocol.recall MemoryProtocol.read_updates MemoryProtocol.erasures_digest "
     "Facts.drift_filter SharedSubscription.refresh",
