@@ -31,6 +31,8 @@ from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import parse_dot, unpack_dot
 from crdtmem.crdt.name_changes import merge_dicts
 from crdtmem.crdt.prolonging import PROLONGS
+from crdtmem.crdt.resolvers import EDITS
+from crdtmem.crdt.resolvers.combine import edits
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.table_index import RIGHTS_LABEL
 from crdtmem.crdt.version_vector import AnyContext, AnyObserved, Context, Observed
@@ -233,13 +235,8 @@ class Expiring(Handle[R]):
         return self._do("prolong", (self._expiry_us(ttl_ms),))
 
 
-def _changed_names(base: Any, value: Any) -> list[str] | None:
+def _changed_names(base: Reading, value: Any) -> list[str] | None:
     """Return the names of a dict that differ from a reading; ``None`` if a value is no dict."""
-    if not isinstance(base, Reading):
-        raise InvalidValue(
-            f"the base of a write is a {type(base).__name__}, but must be a Reading",
-            hint="pass the result of read() from which the value was made",
-        )
     before = base.value if base.exists else {}
     if type(before) is list:
         # Several values, or a list by the space's resolver: the dict that they merge to.
@@ -257,6 +254,26 @@ def _changed_names(base: Any, value: Any) -> list[str] | None:
     )
 
 
+def is_read_by_edits(reading: Reading) -> bool:
+    """Return whether the value of a reading is that of the resolver ``edits``, in any version."""
+    return reading.resolver.partition("@")[0] == EDITS
+
+
+def _value_as_read(reading: Reading) -> Any:
+    """Return a value by the resolver ``edits``, without changes that were made in place."""
+    entries = reading.entries
+    if len({stamp.trust for _, _, stamp in entries}) != 1:
+        # Only the node knows whether its policy has hidden the less trusted ones.
+        return reading.value
+    return edits(entries)
+
+
+def _empty_like(value: Any) -> Any:
+    """Return the frozen empty dict, list or text for a value of that type, and else ``None``."""
+    kind = type(freeze(value))
+    return kind() if kind in (dict, tuple, str) else None
+
+
 class Register(Expiring[R]):
     """A single value. Concurrent values are all kept, and the space's policy picks what is read.
 
@@ -267,8 +284,9 @@ class Register(Expiring[R]):
     await city.set("Oslo", expect=reading.observed)  # ConditionFailed if it has changed
     ```
 
-    With the default resolver this is a last-writer-wins (LWW) register. ``Space.multi_value``
-    returns a multi-value (MV) register, which is read as a list of all concurrent values.
+    The default resolver merges concurrent edits of a dict, list or text. With ``latest`` this is a
+    last-writer-wins (LWW) register. ``Space.multi_value`` returns a multi-value (MV) register,
+    which is read as a list of all concurrent values.
     """
 
     __slots__ = ()
@@ -289,9 +307,12 @@ class Register(Expiring[R]):
         - ``expect``, also the ``observed`` of a reading, raises ``ConditionFailed`` unless this
           replica still holds exactly those entries. With the reading of an empty key, only the
           first writer succeeds.
-        - ``base`` is the reading from which a dict was made. Only the names that differ from it are
-          written, into the dict that the replica holds by then; without a difference nothing is
-          written. It cannot be combined with ``observed`` or ``expect``.
+        - ``base`` is the reading from which the value was made. Only what differs from it is
+          written, into the value that the replica holds by then: names of dicts, items of lists and
+          lines of texts, at any depth. Where both changed one part, the other value stays listed as
+          a conflict. Without a difference nothing is written. With a resolver other than ``edits``,
+          and in a ``multi_value``, only the top-level names of a dict are compared. ``base`` cannot
+          be combined with ``observed`` or ``expect``.
         - ``ttl_ms`` lets the value expire after so many milliseconds.
         - ``metadata`` is stored with the value, and shown in the ``siblings`` of a reading.
 
@@ -306,12 +327,21 @@ class Register(Expiring[R]):
                 "a write has a base, and observed or expect beside it",
                 hint="pass base to change a dict, or expect to refuse a write after a change",
             )
+        if not isinstance(base, Reading):
+            raise InvalidValue(
+                f"the base of a write is a {type(base).__name__}, but must be a Reading",
+                hint="pass the result of read() from which the value was made",
+            )
+        if not base.exists and freeze(value) == _empty_like(value):
+            # An empty value has no parts that could be written into a concurrent one.
+            return self._do("set", (value,), observed=base.observed, **options)
+        # Only nodes of an upgraded cluster read with this resolver, and they take a base.
+        if is_read_by_edits(base) and self._code == REGISTER:
+            before = _value_as_read(base) if base.exists else _empty_like(value)
+            return self._do("change", ([], value, before), **options)
         changed = _changed_names(base, value)
         if changed is None:
             return self._do("set", (value,), **options)
-        if not base.exists and not changed:
-            # An empty dict has no names that could be written into a concurrent value.
-            return self._do("set", (value,), observed=base.observed, **options)
         return self._do("change", (changed, value), **options)
 
 

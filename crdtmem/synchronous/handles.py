@@ -172,8 +172,9 @@ class SyncRegister(SyncExpiring[R]):
     city.set("Oslo", expect=reading.observed)  # ConditionFailed if it has changed
     ```
 
-    With the default resolver this is a last-writer-wins (LWW) register. ``Space.multi_value``
-    returns a multi-value (MV) register, which is read as a list of all concurrent values.
+    The default resolver merges concurrent edits of a dict, list or text. With ``latest`` this is a
+    last-writer-wins (LWW) register. ``Space.multi_value`` returns a multi-value (MV) register,
+    which is read as a list of all concurrent values.
     """
 
     def set(
@@ -192,9 +193,12 @@ class SyncRegister(SyncExpiring[R]):
         - ``expect``, also the ``observed`` of a reading, raises ``ConditionFailed`` unless this
           replica still holds exactly those entries. With the reading of an empty key, only the
           first writer succeeds.
-        - ``base`` is the reading from which a dict was made. Only the names that differ from it are
-          written, into the dict that the replica holds by then; without a difference nothing is
-          written. It cannot be combined with ``observed`` or ``expect``.
+        - ``base`` is the reading from which the value was made. Only what differs from it is
+          written, into the value that the replica holds by then: names of dicts, items of lists and
+          lines of texts, at any depth. Where both changed one part, the other value stays listed as
+          a conflict. Without a difference nothing is written. With a resolver other than ``edits``,
+          and in a ``multi_value``, only the top-level names of a dict are compared. ``base`` cannot
+          be combined with ``observed`` or ``expect``.
         - ``ttl_ms`` lets the value expire after so many milliseconds.
         - ``metadata`` is stored with the value, and shown in the ``siblings`` of a reading.
 

@@ -186,3 +186,24 @@ def test_erasure_removes_a_value_that_was_updated_without_about() -> None:
             space.update(key, lambda old: {**old, "seen": True}, default={})
         memory.erase("ada", reason="asked")
         assert space.get_many(["ada", "other"]) == [None, {"seen": True}]
+
+
+def test_updates_of_two_regions_merge_and_keep_an_unrelated_conflict() -> None:
+    with Regions("eu", "us") as regions:
+        eu, us = (regions.sync(name).space("team") for name in regions)
+        rest = {"name": "Ada", "city": "Rome", "language": "it", "since": 2020}
+        eu.put("ada", {**rest, "seat": "any", "likes": ["tea"]})
+        regions.converge()
+        regions.cut("eu")
+        eu.update("ada", lambda old: {**old, "seat": "aisle", "likes": ["figs", *old["likes"]]})
+        regions.advance(ms=1_000)
+        us.update("ada", lambda old: {**old, "seat": "window", "likes": [*old["likes"], "rye"]})
+        regions.heal()
+        regions.converge()
+        eu.update("ada", lambda old: {**old, "paid": True})
+        regions.converge()
+        merged = {**rest, "seat": "window", "likes": ["figs", "tea", "rye"], "paid": True}
+        assert eu.get("ada") == us.get("ada") == merged
+        assert [conflict.key for conflict in us.conflicts()] == ["ada"]
+        us.update("ada", lambda old: {**old, "seat": "middle"})
+        assert list(us.conflicts()) == []

@@ -13,12 +13,13 @@ from typing import Any, Final, NamedTuple
 
 from langgraph.store.base import GetOp, Item, ListNamespacesOp, PutOp, SearchItem, SearchOp
 
+from crdtmem.api.handles import Register, is_read_by_edits
 from crdtmem.api.select import Item as Found
 from crdtmem.api.session import MemoryProtocol, OpenTransaction
 from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.codec import freeze, pack, thaw
-from crdtmem.crdt.name_changes import merge_dicts
-from crdtmem.crdt.resolvers import MERGE
+from crdtmem.crdt.edits import UNITES
+from crdtmem.crdt.resolvers import EDITS, MERGE
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.subjects import persons_of, with_persons
 from crdtmem.errors import ConditionFailed, Forbidden, InvalidValue, LimitExceeded
@@ -30,6 +31,7 @@ from crdtmem.integrations.langgraph.large import (
     has_references,
     stored_item_of,
 )
+from crdtmem.integrations.langgraph.merged_items import are_upgraded, merged_item
 from crdtmem.integrations.langgraph.shown import Shown
 from crdtmem.integrations.langgraph.text_index import TextIndex, Vectors
 from crdtmem.replica.read_results import Reading
@@ -155,7 +157,8 @@ class OperationBatch:
         self._index = index
         self._shown = shown
         self._stale: dict[SpaceKey, _Stale] = {}
-        self._new: set[SpaceKey] = set()
+        # The puts without a base that a node stages in bulk, and still marks as it has to.
+        self._plain: set[SpaceKey] = set()
         # Of several puts of one item the last counts.
         self._puts = {self._place(op): op for op in self._ops if isinstance(op, PutOp)}
 
@@ -220,15 +223,15 @@ class OperationBatch:
     ) -> dict[str, Any] | None:
         """Return an item's complete value, and record which version the caller has read.
 
-        A later put by the same caller is treated as a change to that version.
+        A later put in the same step of a graph is treated as a change to that version.
         """
 
         async def again() -> dict[str, Any] | None:
-            latest = _merged(await _reading(self._memory, place))
+            latest = merged_item(await _reading(self._memory, place))
             self._shown.note(place, latest)
             return latest
 
-        value = _merged(reading)
+        value = merged_item(reading)
         self._shown.note(place, value)
         if value is not None and has_references(value):
             value = await self._parts_of(place).whole(value, again)
@@ -253,9 +256,10 @@ class OperationBatch:
         """Return the first items of the spaces below a prefix."""
         found: dict[SpaceKey, Found] = {}
         after: str | None = None
+        resolver = EDITS if await are_upgraded(self._memory, [prefix]) else MERGE
         while (left := count - len(found)) > 0:
             page = await self._memory.select(
-                prefix, after=after, limit=min(left, ITEMS_AT_MOST), resolver=MERGE, **asked
+                prefix, after=after, limit=min(left, ITEMS_AT_MOST), resolver=resolver, **asked
             )
             # An item that was written since the first page is listed again.
             found.update({(item.space, item.key): item for item in page})
@@ -293,7 +297,8 @@ class OperationBatch:
         return Parts(self._memory, place, partial(self._transaction, place))
 
     async def _put(self) -> None:
-        shown = self._shown.find(self._puts)
+        self._is_upgraded = await are_upgraded(self._memory, {space for space, _ in self._puts})
+        shown = self._read_before = self._shown.find(self._puts)
         bases = self._bases = dict(shown)
         await self._find_bases()
         large = {
@@ -312,17 +317,36 @@ class OperationBatch:
             for puts in parts:
                 await self._write(puts)
         for place, form in large.items():
-            metadata = self._metadata(place)
-            await self._write_large(place, form, bases[place], metadata)
-        self._shown.forget(shown)
+            await self._write_large(place, form, self._base_of(place), self._metadata(place))
+        written = {}
+        for place in self._shown.remembered(self._puts):
+            op = self._puts[place]
+            if op.value is None:
+                self._shown.renew(place, None)
+                continue
+            value = large[place].value if place in large else freeze(dict(op.value))
+            self._shown.renew(place, value)
+            if self._index is not None and place in shown and op.index is not False:
+                written[place] = _Written(value, self._index.texts_of(op.value, op.index), op.index)
         if self._index is not None:
-            written = {}
-            for place, op in self._puts.items():
-                if place in shown and op.value is not None and op.index is not False:
-                    value = large[place].value if place in large else freeze(dict(op.value))
-                    texts = self._index.texts_of(op.value, op.index)
-                    written[place] = _Written(value, texts, op.index)
             await self._note_stale(written)
+
+    def _base_of(self, place: SpaceKey) -> Reading | None:
+        """Return the base of a put, or ``None`` if it replaces the item."""
+        if self._is_upgraded and place not in self._read_before:
+            return None
+        return self._as_base(self._bases[place])
+
+    def _as_base(self, value: dict[str, Any] | None) -> Reading:
+        resolver = EDITS if self._is_upgraded else MERGE
+        return Reading(value, (), contested=False, resolver=resolver, exists=value is not None)
+
+    def _set(
+        self, register: Register[Any], value: Any, base: Reading | None, metadata: dict[str, Any]
+    ) -> None:
+        """Write an item. It always has metadata, so it is written also if it equals its base."""
+        written = {**metadata, UNITES: True} if self._is_upgraded else metadata or {_TTL: 0}
+        register.set(value, base=base, ttl_ms=metadata.get(_TTL), metadata=written)
 
     async def _find_bases(self) -> None:
         """Find the value that each put replaces: the one its caller read, or the current one.
@@ -344,7 +368,12 @@ class OperationBatch:
             asked = [spaces[space].register(key).read() for space, key in part]
             readings = await asyncio.gather(*asked) if asked[1:] else [await asked[0]]
             for place, reading in zip(part, readings, strict=True):
-                self._bases.setdefault(place, _merged(reading))
+                is_simple = not reading.exists or (
+                    is_read_by_edits(reading) and len(reading.entries) == 1
+                )
+                if self._is_upgraded and is_simple and place not in self._bases:
+                    self._plain.add(place)
+                self._bases.setdefault(place, merged_item(reading))
                 self._note_persons(place, reading)
 
     async def _known(self, places: list[SpaceKey]) -> list[SpaceKey]:
@@ -360,7 +389,7 @@ class OperationBatch:
                     if value is None:
                         self._note_persons((space, key), None)
                         if (space, key) not in self._bases:
-                            self._new.add((space, key))
+                            self._plain.add((space, key))
                             self._bases[space, key] = None
                     else:
                         known.append((space, key))
@@ -383,7 +412,7 @@ class OperationBatch:
                 if size > limits.value_bytes:
                     beyond.append(place)
                     continue
-                size += len(pack(freeze(self._metadata(place))))
+                size += len(pack((freeze(self._metadata(place)), self._read_before.get(place))))
             if not parts or size > left or len(parts[-1]) >= limits.batch_deltas // 4:
                 parts.append({})
                 left = limits.batch_bytes // 2
@@ -395,8 +424,17 @@ class OperationBatch:
         """Write puts in one transaction."""
         if not puts:
             return
-        new: dict[SpaceName, dict[str, Any]] = {}
-        async with self._transaction() as transaction:
+        plain: dict[SpaceName, dict[str, Any]] = {}
+        # Items of one person are marked by their transaction, so that they are staged in bulk.
+        first = next(iter(puts))
+        persons = self._persons.get(first, [])
+        is_of_one = len(persons) == 1 and all(self._persons.get(one) == persons for one in puts)
+        async with self._transaction(first if is_of_one else None) as transaction:
+            if self._is_upgraded:
+                transaction.transaction.metadata = {
+                    **transaction.transaction.metadata,
+                    UNITES: True,
+                }
             spaces = {space: transaction.space(*space) for space, _ in puts}
             for place, op in puts.items():
                 space, key = place
@@ -404,36 +442,28 @@ class OperationBatch:
                     spaces[space].delete(key)
                     forget_parts(transaction, place)
                     continue
-                before, value = self._bases[place], dict(op.value)
-                metadata = self._metadata(place)
-                if not metadata and place in self._new:
-                    new.setdefault(space, {})[key] = value
-                    continue
-                if not metadata and before is not None and freeze(value) == before:
-                    # With metadata the item is written although no name differs.
-                    metadata = {_TTL: 0}
-                ttl_ms = metadata.get(_TTL) or None
-                register = spaces[space].register(key)
-                register.set(value, base=_base(before), ttl_ms=ttl_ms, metadata=metadata)
-            for space, values in new.items():
+                value, metadata = dict(op.value), self._metadata(place, with_subjects=not is_of_one)
+                if not metadata and place in self._plain:
+                    plain.setdefault(space, {})[key] = value
+                else:
+                    self._set(spaces[space].register(key), value, self._base_of(place), metadata)
+            for space, values in plain.items():
                 spaces[space].put_many(values)
 
     async def _write_large(
         self,
         place: SpaceKey,
         form: StoredItem,
-        before: dict[str, Any] | None,
+        base: Reading | None,
         metadata: dict[str, Any],
     ) -> None:
         """Write an item with its parts, and remove those that it no longer needs."""
         space, key = place
-        ttl_ms = metadata.get(_TTL) or None
+        ttl_ms = metadata.get(_TTL)
         parts = self._parts_of(place)
 
         def put(transaction: OpenTransaction) -> None:
-            register = transaction.space(*space).register(key)
-            written = metadata or {_TTL: 0}
-            register.set(form.value, base=_base(before), ttl_ms=ttl_ms, metadata=written)
+            self._set(transaction.space(*space).register(key), form.value, base, metadata)
 
         await parts.write(form.held, ttl_ms, put)
         await parts.settle(form.held, ttl_ms)
@@ -443,8 +473,8 @@ class OperationBatch:
         about = self._persons[place]
         return with_persons({}, self._marks.of_session.union(about) if about else ())
 
-    def _metadata(self, place: SpaceKey) -> dict[str, Any]:
-        op, metadata = self._puts[place], self._subject_metadata(place)
+    def _metadata(self, place: SpaceKey, *, with_subjects: bool = True) -> dict[str, Any]:
+        op, metadata = self._puts[place], self._subject_metadata(place) if with_subjects else {}
         if op.ttl is not None:
             metadata[_TTL] = max(1, round(op.ttl * 60_000))
         texts = [] if self._index is None else self._index.texts_of(op.value, op.index)
@@ -460,7 +490,7 @@ class OperationBatch:
         assert self._index is not None
         for place, (value, texts, index) in written.items():
             reading = await _reading(self._memory, place)
-            merged = _merged(reading)
+            merged = merged_item(reading)
             if merged is None or merged == value:
                 continue
             whole = merged
@@ -488,14 +518,13 @@ class OperationBatch:
                 metadata[_TTL] = ttl_ms
             if has_references(value):
                 form = StoredItem(value, await self._parts_of(place).held(value))
-                await self._write_large(place, form, value, metadata)
+                await self._write_large(place, form, self._as_base(value), metadata)
             else:
                 small.append((place, value, metadata))
         async with self._transaction() as transaction:
             for (space, key), value, metadata in small:
                 register = transaction.space(*space).register(key)
-                ttl_ms = metadata.get(_TTL)
-                register.set(thaw(value), base=_base(value), ttl_ms=ttl_ms, metadata=metadata)
+                self._set(register, thaw(value), self._as_base(value), metadata)
         await self._note_stale({place: one.now for place, one in self._stale.items()})
 
 
@@ -509,16 +538,6 @@ def _latest_write(item: Found) -> tuple[int, int]:
 
 async def _reading(memory: MemoryProtocol, place: SpaceKey) -> Reading:
     return await memory.space(*place[0]).register(place[1]).read()
-
-
-def _merged(reading: Reading) -> dict[str, Any] | None:
-    """Return the frozen dict that concurrent versions make together, under any policy."""
-    return merge_dicts(reading.entries) if reading.exists else None
-
-
-def _base(value: dict[str, Any] | None) -> Reading:
-    """Return a reading of a value, as the base of a put."""
-    return Reading(value, (), contested=False, resolver="", exists=value is not None)
 
 
 def _times(reading: Reading) -> dict[str, Any]:
@@ -550,7 +569,7 @@ async def _prolong(memory: MemoryProtocol, read: Mapping[SpaceKey, Reading]) -> 
             continue
         ends_us = max(stamp.expires_at_us or 0 for _, _, stamp in reading.entries)
         if ends_us < now_us + ttl_ms * 1_000 * (FRESH_PART - 1) // FRESH_PART:
-            due[place] = ttl_ms, has_references(_merged(reading))
+            due[place] = ttl_ms, has_references(merged_item(reading))
     if not due:
         return
     try:

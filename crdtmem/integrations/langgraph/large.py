@@ -24,9 +24,9 @@ from crdtmem.crdt.batch import SpaceKey
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.datatypes.codes import MAP
 from crdtmem.crdt.limits import Limits
-from crdtmem.crdt.name_changes import merge_dicts
 from crdtmem.crdt.slices import sliced
 from crdtmem.errors import ConditionFailed, LimitExceeded
+from crdtmem.integrations.langgraph.merged_items import merged_item
 from crdtmem.replica.read_results import Reading
 
 ITEM_BYTES: Final = 256 * 1024 * 1024
@@ -209,7 +209,7 @@ class Parts:
         for _ in range(_ATTEMPTS):
             marks = await self._marks()
             reading = await self._memory.space(*self._space).register(self._key).read()
-            lacking = await self._lacking(known, merge_dicts(reading.entries), marks)
+            lacking = await self._lacking(known, merged_item(reading), marks)
             if not lacking:
                 break
             # Another writer removed them before this write ended, or added them since it began.

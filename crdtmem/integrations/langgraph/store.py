@@ -2,8 +2,9 @@
 
 A namespace is the space ``(root, *namespace)``, an item a register that holds the item's own dict.
 The puts of a batch are one transaction; its reads see the state before them, as in LangGraph's own
-stores. An item that two tasks or regions change at the same time has the changes of both, name by
-name: see ``shown``. A read that refreshes a TTL prolongs the item, which hides no other write.
+stores. An item that two regions change at the same time has the changes of both: see
+``merged_items``. So has one that parallel nodes of a graph change: see ``shown``. A read that
+refreshes a TTL prolongs the item, which hides no other write.
 """
 
 from __future__ import annotations
@@ -35,9 +36,10 @@ _START_S: Final = 5.0
 class CrdtStore(BaseStore, AdapterMemory):
     """LangGraph's long-term memory (a ``BaseStore``), shared by all processes and regions.
 
-    If two tasks or regions read and change one item at the same time, it keeps the changes of both,
-    field by field. The methods without ``await`` work on any thread that runs no event loop, the
-    others on any loop.
+    If two regions, or two nodes of graphs, change one item at the same time, it keeps the changes
+    of both: by field, list item and line of text. Outside a graph, a put replaces the item that its
+    node holds. The methods without ``await`` work on any thread that runs no event loop, the others
+    on any loop.
 
     An item whose namespace or key names the user of the writing run is marked as that user's data,
     so that an erasure removes it. Other items may be shared, and stay.

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import functools
+import inspect
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
+
+from langgraph.graph import START, StateGraph
 
 from crdtmem import Shared
 from tests.support.linked import linked_nodes
@@ -28,6 +32,34 @@ def with_regions(tmp_path: Path, scene: Callable[..., Awaitable[None]]) -> None:
                 await scene(pair, here, there)
 
     asyncio.run(run())
+
+
+def graph_of(*steps: Callable[[], Any]) -> Any:
+    """Return a graph whose parallel nodes each call a function or coroutine function."""
+
+    def node_of(step: Callable[[], Any]) -> Any:
+        async def awaiting(_: Any) -> None:
+            await step()
+
+        def calling(_: Any) -> None:
+            step()
+
+        return awaiting if inspect.iscoroutinefunction(step) else calling
+
+    builder = StateGraph(dict)
+    for number, step in enumerate(steps):
+        builder.add_node(f"n{number}", node_of(step)).add_edge(START, f"n{number}")
+    return builder.compile()
+
+
+def in_a_step(test: Callable[..., None]) -> Callable[..., None]:
+    """Let a test run as the only node of a graph."""
+
+    @functools.wraps(test)
+    def run(*args: Any, **kwargs: Any) -> None:
+        graph_of(lambda: test(*args, **kwargs)).invoke({})
+
+    return run
 
 
 def config_of(thread: str) -> Any:

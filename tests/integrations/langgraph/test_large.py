@@ -12,7 +12,7 @@ from langgraph.store.base import PutOp
 from crdtmem import LimitExceeded, Shared
 from crdtmem.integrations.langgraph import CrdtStore, large
 from crdtmem.integrations.langgraph.conformance import letters
-from tests.integrations.langgraph.scenes import joined, with_regions
+from tests.integrations.langgraph.scenes import in_a_step, joined, with_regions
 from tests.support.linked import LinkedNodes
 from tests.support.processes import NodeProcess
 from tests.support.waiting import wait_until
@@ -69,6 +69,7 @@ def test_node_keeps_large_items(tmp_path: Path) -> None:
         check_large_item(memory)
 
 
+@in_a_step
 def test_changes_of_tasks_to_one_large_item_are_all_kept() -> None:
     async def run(store: CrdtStore) -> None:
         await store.aput(_DOCS, "a", {"text": _TEXT, "other": _OTHER})

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from functools import partial
 from pathlib import Path
 from typing import Any, TypedDict
 
@@ -14,7 +15,7 @@ from langgraph.types import Command, interrupt
 from crdtmem import Shared
 from crdtmem.errors import NotCovered
 from crdtmem.integrations.langgraph import CrdtSaver, CrdtStore, batch
-from tests.integrations.langgraph.scenes import joined, with_regions
+from tests.integrations.langgraph.scenes import graph_of, joined, with_regions
 from tests.support.linked import LinkedNodes
 
 _DOCS = ("team", "docs")
@@ -59,9 +60,8 @@ def test_concurrent_changes_of_one_item_are_all_kept(tmp_path: Path) -> None:
         await stores[0].aput(_DOCS, "plan", {"begun": True})
         await joined(here, there)
         pair.part()
-        await asyncio.gather(
-            *[add(stores[number % 2], "plan", f"n{number}") for number in range(20)]
-        )
+        steps = [partial(add, stores[number % 2], "plan", f"n{number}") for number in range(20)]
+        await graph_of(*steps).ainvoke({})
         pair.join()
         await joined(here, there)
         for store in stores:

@@ -1,22 +1,24 @@
-"""A store keeps the changes of all tasks that read an item, change it and put it back."""
+"""A store keeps the changes of parallel nodes of a graph; outside a graph, a put replaces."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from threading import Barrier
 from typing import Any
 
 import pytest
+from langchain_core.runnables.config import ContextThreadPoolExecutor
 from langgraph.graph import START, StateGraph
 from langgraph.runtime import Runtime
 from langgraph.store.base import GetOp, PutOp
 
 from crdtmem import Forbidden, InvalidValue, LimitExceeded, Memory, Shared, SyncMemory
-from crdtmem.integrations.langgraph import CrdtStore, batch, large
+from crdtmem.integrations.langgraph import CrdtStore, batch, large, shown
 from crdtmem.integrations.langgraph.conformance import letters
+from tests.integrations.langgraph.scenes import graph_of, in_a_step
 from tests.support.keyed import make_key
 from tests.support.processes import NodeProcess
 
@@ -28,7 +30,8 @@ def value_of(store: CrdtStore, key: str) -> Any:
     return None if item is None else item.value
 
 
-def test_changes_of_tasks_that_read_the_same_item_are_all_kept() -> None:
+@in_a_step
+def test_changes_of_tasks_of_one_step_that_read_the_same_item_are_all_kept() -> None:
     async def run(store: CrdtStore) -> None:
         await store.aput(_DOCS, "plan", {"old": 0, "gone": 0})
         all_read = asyncio.Barrier(20)
@@ -48,8 +51,9 @@ def test_changes_of_tasks_that_read_the_same_item_are_all_kept() -> None:
         asyncio.run(run(store))
 
 
-def test_changes_of_threads_that_read_the_same_item_are_all_kept() -> None:
-    with CrdtStore("memory:") as store, ThreadPoolExecutor(8) as threads:
+@in_a_step
+def test_changes_of_threads_of_one_step_that_read_the_same_item_are_all_kept() -> None:
+    with CrdtStore("memory:") as store, ContextThreadPoolExecutor(8) as threads:
         store.put(_DOCS, "plan", {})
         all_read = Barrier(8)
 
@@ -62,19 +66,106 @@ def test_changes_of_threads_that_read_the_same_item_are_all_kept() -> None:
         assert value_of(store, "plan") == {f"n{number}": number for number in range(8)}
 
 
+@in_a_step
 def test_task_puts_back_what_its_parent_read() -> None:
+    async def run(mine: CrdtStore, other: CrdtStore) -> None:
+        await mine.aput(_DOCS, "plan", {})
+        item = await mine.aget(_DOCS, "plan")
+        assert item is not None
+        await other.aput(_DOCS, "plan", {"a": 1})
+        await asyncio.create_task(mine.aput(_DOCS, "plan", {**item.value, "b": 1}))
+
+    with Shared("memory:") as memory:
+        asyncio.run(run(CrdtStore(memory), CrdtStore(memory)))
+        assert value_of(CrdtStore(memory), "plan") == {"a": 1, "b": 1}
+
+
+@pytest.mark.parametrize("reads", [False, True])
+@pytest.mark.parametrize("where", ["node", "task", "subgraph"])
+def test_node_takes_back_its_own_put_and_keeps_anothers(where: str, reads: bool) -> None:
+    async def change() -> None:
+        if reads:
+            await mine.aget(_DOCS, "mail")
+        await mine.aput(_DOCS, "mail", {"on": True})
+
+    async def step() -> None:
+        old = await mine.aget(_DOCS, "mail")
+        assert old is not None
+        if where == "subgraph":
+            await graph_of(change).ainvoke({})
+        else:
+            await (change() if where == "node" else asyncio.create_task(change()))
+        await other.aput(_DOCS, "mail", {"on": True, "seen": 1})
+        await mine.aput(_DOCS, "mail", old.value)
+
+    with Shared("memory:") as memory:
+        mine, other = CrdtStore(memory), CrdtStore(memory)
+        mine.put(_DOCS, "mail", {"on": False})
+        asyncio.run(graph_of(step).ainvoke({}))
+        assert value_of(mine, "mail") == {"on": False, "seen": 1}
+
+
+def test_put_of_a_node_replaces_what_was_read_before_its_step() -> None:
     async def run(store: CrdtStore) -> None:
-        await store.aput(_DOCS, "plan", {})
-        item = await store.aget(_DOCS, "plan")
-        assert item is not None
-        for name in ("a", "b"):
-            await asyncio.create_task(store.aput(_DOCS, "plan", {**item.value, name: 1}))
-        item = await store.aget(_DOCS, "plan")
-        assert item is not None
-        assert item.value == {"a": 1, "b": 1}
+        await store.aput(_DOCS, "mail", {"on": False})
+        await store.aget(_DOCS, "mail")
+        for on in (True, False):
+            await graph_of(partial(store.aput, _DOCS, "mail", {"on": on})).ainvoke({})
 
     with CrdtStore("memory:") as store:
         asyncio.run(run(store))
+        assert value_of(store, "mail") == {"on": False}
+
+
+def test_read_of_one_step_is_forgotten_in_the_next() -> None:
+    with Shared("memory:") as memory:
+        mine, other = CrdtStore(memory), CrdtStore(memory)
+        mine.put(_DOCS, "mail", {"on": False})
+        steps = [
+            ("read", lambda _: mine.get(_DOCS, "mail") and None),
+            ("other", lambda _: other.put(_DOCS, "mail", {"on": True, "seen": 1})),
+            ("put", lambda _: mine.put(_DOCS, "mail", {"on": False})),
+        ]
+        StateGraph(dict).add_sequence(steps).add_edge(START, "read").compile().invoke({})
+        assert value_of(mine, "mail") == {"on": False}
+
+
+def test_put_outside_a_graph_replaces_also_after_a_read() -> None:
+    with Shared("memory:") as memory:
+        mine, other = CrdtStore(memory), CrdtStore(memory)
+        mine.put(_DOCS, "mail", {"on": False})
+        old = value_of(mine, "mail")
+        other.put(_DOCS, "mail", {"on": True, "seen": 1})
+        mine.put(_DOCS, "mail", old)
+        assert value_of(other, "mail") == old
+
+
+@in_a_step
+def test_step_forgets_its_oldest_read_beyond_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shown, "SHOWN_AT_MOST", 2)
+    with Shared("memory:") as memory:
+        mine, other = CrdtStore(memory), CrdtStore(memory)
+        assert [value_of(mine, key) for key in "abc"] == [None] * 3
+        for store, name in ((other, "theirs"), (mine, "mine")):
+            store.batch([PutOp(_DOCS, key, {name: 1}) for key in "abc"])
+        assert [len(value_of(other, key)) for key in "abc"] == [1, 2, 2]
+
+
+def test_parallel_nodes_keep_each_others_lines_and_list_a_clash() -> None:
+    both_read = Barrier(2)
+
+    def edit(old: str, new: str) -> None:
+        item = value_of(store, "likes")
+        both_read.wait()
+        store.put(_DOCS, "likes", {**item, "text": item["text"].replace(old, new), "by": new})
+
+    with SyncMemory.open("memory:") as memory:
+        store, rest = CrdtStore(memory), {"encoding": "utf-8", "kind": "note", "owner": "ann"}
+        store.put(_DOCS, "likes", {**rest, "text": "tea: green\nseat: any\ncity: Rome\n", "by": ""})
+        graph_of(partial(edit, "green", "black"), partial(edit, "Rome", "Oslo")).invoke({})
+        assert value_of(store, "likes")["text"] == "tea: black\nseat: any\ncity: Oslo\n"
+        (conflict,) = memory.space("store", *_DOCS).conflicts()
+        assert {one["value"]["by"] for one in conflict.siblings} == {"black", "Oslo"}
 
 
 def test_changes_of_parallel_nodes_of_a_graph_are_all_kept() -> None:
@@ -99,17 +190,18 @@ def test_changes_of_parallel_nodes_of_a_graph_are_all_kept() -> None:
         assert value_of(store, "plan") == {"city": "Oslo", "flight": True, "hotel": True}
 
 
+@in_a_step
 def test_put_without_a_read_replaces_the_item_whole() -> None:
     with Shared("memory:") as memory:
         mine, other = CrdtStore(memory), CrdtStore(memory)
         mine.put(_DOCS, "state", {"state": "idle"})
-        assert value_of(mine, "state") == {"state": "idle"}
         mine.put(_DOCS, "state", {"state": "idle", "turn": 1})
         other.put(_DOCS, "state", {"state": "busy", "by": "bob"})
         mine.put(_DOCS, "state", {"state": "idle", "turn": 1})
         assert value_of(other, "state") == {"state": "idle", "turn": 1}
 
 
+@in_a_step
 def test_put_that_failed_is_repeated_upon_the_same_reading(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(large, "ITEM_BYTES", 1_200_000)
     with Shared("memory:") as memory:
@@ -158,6 +250,7 @@ def test_namespaces_of_any_depth_are_listed_and_searched() -> None:
             store.batch([GetOp((*deep[:7], "h.i"), "k")])
 
 
+@in_a_step
 def test_item_deleted_since_its_read_is_put_back_whole() -> None:
     with Shared("memory:") as memory:
         mine, other = CrdtStore(memory), CrdtStore(memory)
@@ -168,6 +261,7 @@ def test_item_deleted_since_its_read_is_put_back_whole() -> None:
         assert value_of(other, "a") == {"x": 2, "y": 1}
 
 
+@in_a_step
 def test_merged_item_is_found_by_the_texts_of_both_changes() -> None:
     embedded: list[str] = []
 

@@ -134,7 +134,7 @@ _WITHOUT_FIELD: Final = {
     "headers carry it": "MemoryProtocol.commit.options commit.options commit.traceparent",
     "each of its values has a route": "Facts.get.key Facts.delete.key index.action rotate.action "
     "index.space keys.datatype MemoryProtocol.undo.dry_run",
-    "the operation `change` takes the names that differ from it": "Register.set.base",
+    "the operation `change` takes its value": "Register.set.base",
     "only the console's page of a user does without events": "mentions.with_events",
     "only the console's page of a user does without older entries": "mentions.newest",
     "a prompt fills it with the agents of its topics": "team_records.agents",

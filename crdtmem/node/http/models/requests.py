@@ -193,6 +193,33 @@ class ChangeNames(OperationBody):
     )
 
 
+class ChangeValue(OperationBody):
+    """Write only what you changed of a value. Give ``base`` or ``names``."""
+
+    operation: Literal["change"]
+    names: Annotated[list[str], Field(strict=False)] = Field(
+        default=[],
+        description="The top-level fields that differ from the object as it was read, removed "
+        "fields included.",
+    )
+    value: Value = Field(description="The whole new value; with `names`, an object.")
+    base: Value = Field(
+        default=None,
+        description="The value as it was read. Fields, list items and lines that differ from it "
+        "are written, at any depth.",
+    )
+
+    def arguments(self, plain: Plain) -> tuple[Any, ...]:
+        """Return names and value, and the base if there is one. Raises ``InvalidValue``."""
+        has_base = "base" in self.model_fields_set
+        if has_base == ("names" in self.model_fields_set):
+            raise InvalidValue(
+                "a change takes either base or names",
+                hint="give as base the value that you have read",
+            )
+        return super().arguments(plain)[: 3 if has_base else 2]
+
+
 class Prolong(OperationBody):
     """Postpone the expiry of the entries under a key, without writing a value.
 
@@ -400,12 +427,7 @@ _AMOUNT: Final = (Amount, ...)
 _ONE: Final = (Amount, 1)
 
 _DELETE: Final = _operation("delete", "Remove the observed entries; concurrent writes survive.")
-_REGISTER: Final = (
-    _operation("set", "Write a value.", "SetValue", value=_ANY),
-    ChangeNames,
-    Prolong,
-    _DELETE,
-)
+_SET_VALUE: Final = _operation("set", "Write a value.", "SetValue", value=_ANY)
 _FLAG: Final = (
     _operation("enable", "Set the flag to true."),
     _operation("disable", "Set the flag to false."),
@@ -426,8 +448,8 @@ _SET: Final = (
 )
 
 OPERATIONS: Final[Mapping[str, tuple[type[OperationBody], ...]]] = {
-    "register": _REGISTER,
-    "multi_value": _REGISTER,
+    "register": (_SET_VALUE, ChangeValue, Prolong, _DELETE),
+    "multi_value": (_SET_VALUE, ChangeNames, Prolong, _DELETE),
     "flag": (*_FLAG, Prolong),
     "flag_disable_wins": _FLAG,
     "g_counter": (_INCREMENT, _DELETE),

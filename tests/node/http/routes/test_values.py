@@ -62,6 +62,10 @@ _PLAYED: dict[str, list[tuple[dict[str, Any], tuple[Any, ...]]]] = {
     "register": [
         ({"operation": "set", "value": {"a": [1, None, 2.5]}}, ({"a": [1, None, 2.5]},)),
         ({"operation": "change", "names": ["b"], "value": {"b": 1}}, (["b"], {"b": 1})),
+        (
+            {"operation": "change", "value": {"a": [1, 3]}, "base": {"a": [1]}},
+            ([], {"a": [1, 3]}, {"a": [1]}),
+        ),
         ({"operation": "delete"}, ()),
         ({"operation": "set", "value": {"$bytes": "AAH/"}}, (b"\x00\x01\xff",)),
     ],
@@ -182,6 +186,19 @@ def test_operations_over_http_and_embedded_have_equal_results(
                 assert _unstamped(json.loads(value)) == _unstamped(to_json(reading.value))
                 assert seen["exists"] == reading.exists
                 assert seen["contested"] == reading.contested
+
+    run(tmp_path, scene)
+
+
+def test_change_takes_either_a_base_or_names(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        path, change = "/v1/spaces/team/register/list", {"operation": "change", "value": ["a", "c"]}
+        await served.good("PUT", path, {"value": ["b", "a"]})
+        for wrong in ({}, {"names": [], "base": ["a"]}):
+            with pytest.raises(AssertionError, match="either base or names"):
+                await served.good("POST", path, change | wrong)
+        await served.good("POST", path, change | {"base": ["a"]})
+        assert (await served.good("GET", path))["value"] == ["b", "a", "c"]
 
     run(tmp_path, scene)
 
