@@ -299,6 +299,7 @@ FIGURES: Final[dict[str, Callable[[], Lines]]] = {
     **{name: partial(_chosen, name) for name in _CHOSEN},
     "suites": _suites,
     "disagreements": _disagreements,
+    "merges": _merges,
     "locomo": _locomo,
     "changing": _changing,
     "languages": partial(_languages, "recall", "static"),
