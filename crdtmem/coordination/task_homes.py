@@ -23,7 +23,9 @@ def members_by_age(epoch: Epoch) -> list[int]:
 def writes_in_step(step: PutRun | Operation) -> Iterator[tuple[str, str, Any]]:
     """Yield the key, the name of the operation and the value of each write of a step."""
     if isinstance(step, Operation):
-        value = step.arguments[-1] if step.arguments else None
+        # The value of a change follows its names, and may be followed by its base.
+        given = step.arguments[:2] if step.name == "change" else step.arguments
+        value = given[-1] if given else None
         yield step.key, step.name, value.value if type(value) is Frozen else value
         return
     for key, value in zip(step.keys, step.values, strict=True):

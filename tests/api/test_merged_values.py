@@ -181,6 +181,24 @@ def test_chosen_latest_reads_one_side_whole_and_a_put_settles_it(regions):
     assert not listed(regions)
 
 
+def test_transaction_that_unites_marks_its_bulk_writes_under_any_resolver(regions):
+    team(regions, "eu").set_policy(Policy(resolver="latest"))
+    for number in (1, 2):
+        with regions.sync("eu").transaction() as batch:
+            batch.transaction.metadata = {"$u": True}
+            batch.space("team").put_many({"ada": {"n": number}})
+    assert "$p" in team(regions, "eu").register("ada").read().entries[0][2].metadata
+
+
+def test_change_with_a_base_leaves_no_stub_beside_a_task(regions):
+    register = regions.sync("eu").space("team", "tasks").register("task/a")
+    register.set({**PROFILE, "state": "open", "n": 0})
+    base = register.read()
+    register.set({**PROFILE, "state": "claimed", "n": 1})
+    register.set({**PROFILE, "state": "done", "n": 0}, base=base)
+    assert [one.value for one in register.read().siblings] == [{**PROFILE, "n": 1, "state": "done"}]
+
+
 def test_stub_expires_with_the_value_and_is_never_read_alone(regions):
     merged = clash(regions)
     space = team(regions, "us")

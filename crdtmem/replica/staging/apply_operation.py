@@ -38,7 +38,15 @@ from crdtmem.crdt.datatypes.member import MemberView, lone_name
 from crdtmem.crdt.datatypes.running_totals import RunningTotals
 from crdtmem.crdt.datatypes.set import AddWinsSet, RemoveWinsSet
 from crdtmem.crdt.datatypes.stream import StreamType
-from crdtmem.crdt.edits import MARKS, NO_BASE, UNITES, RunMarks, has_parts, is_same, is_stub
+from crdtmem.crdt.edits import (
+    MARKS,
+    NO_BASE,
+    RunMarks,
+    has_parts,
+    is_same,
+    is_stub,
+    three_way,
+)
 from crdtmem.crdt.entries import (
     EMPTY,
     EXPIRY,
@@ -71,7 +79,8 @@ from crdtmem.crdt.prolonging import (
     spans_of_key,
 )
 from crdtmem.crdt.protection import orders_by_trust
-from crdtmem.crdt.resolvers import MERGE
+from crdtmem.crdt.resolvers import EDITS, MERGE
+from crdtmem.crdt.resolvers.pick_one import latest
 from crdtmem.crdt.slices import finish, sliced
 from crdtmem.crdt.subjects import persons_of, with_persons
 from crdtmem.crdt.table import Overlay, Table
@@ -89,9 +98,11 @@ from crdtmem.replica.read_results import SpaceReader, describe
 from crdtmem.replica.staging.edits import (
     Write,
     has_edits,
-    may_be_edit,
+    is_mergeable,
+    require_upgrade,
     stage_edit,
     stage_plain_edits,
+    unites,
 )
 from crdtmem.replica.staging.fast_paths import COUNT_RUN, PUT_RUN
 from crdtmem.replica.staging.log import StagedLog, staged_log, uncover_copies
@@ -430,9 +441,7 @@ class StagedView:
         """Stage an entry with its final metadata, to which an edit adds its marks."""
         place = self._table, self.key, field
         if base is not NO_BASE or (
-            (dots or MARKS in metadata)
-            and (UNITES in metadata or not self._records_changes)
-            and may_be_edit(self._policy, *place, value, metadata)
+            (dots or MARKS in metadata) and self._merges(metadata) and is_mergeable(*place, value)
         ):
             write = Write(*place, value, dots, metadata, self._read(field))
             settles = self._options.observed is not None and base is NO_BASE
@@ -441,7 +450,17 @@ class StagedView:
 
     def put_changes(self, base: Any, value: Any, field: Field | None = None) -> int:
         """Stage the present value with the differences between two others; returns its dot."""
+        require_upgrade(self._stage)
+        if not is_mergeable(self._table, self.key, field, value):
+            if live := self.live(field):
+                value, _ = three_way(base, latest(live), value)
+            base = NO_BASE
         return self.put(value, self.supersede(self.slot(field)), field, base=base)
+
+    def _merges(self, metadata: Metadata) -> bool:
+        """Return whether the value of a write is merged by its marks."""
+        is_default = self._policy.resolver == EDITS and not self._records_changes
+        return is_default or unites(self._stage, metadata)
 
     def _read(self, field: Field | None) -> tuple[Entry, ...]:
         """Return the entries that a write has to merge: those of ``live``, and all stubs."""

@@ -47,8 +47,10 @@ from crdtmem.crdt.own_records import own_records
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.resolvers import EDITS
 from crdtmem.crdt.table import Table
+from crdtmem.errors import InvalidValue
 from crdtmem.replica.staging.stage import TransactionStage
 from crdtmem.replica.transaction import PutRun
+from crdtmem.version import PREVIOUS_RELEASE, __version__
 
 _NEVER_EDITED: Final = SCALARS - {str}
 _TEXT: Final = frozenset({str})
@@ -71,12 +73,27 @@ class Write(NamedTuple):
     live: Sequence[Entry]
 
 
-def may_be_edit(
-    policy: Policy, table: Table, key: str, field: Field | None, value: Any, metadata: Metadata
-) -> bool:
-    """Return whether a write is of a program's plain value, in a place where edits are merged."""
-    if policy.resolver != EDITS and UNITES not in metadata:
-        return False
+def unites(stage: TransactionStage, metadata: Metadata = NO_METADATA) -> bool:
+    """Return whether a write asks to merge under any policy, and the cluster is upgraded."""
+    return (UNITES in metadata or UNITES in stage.transaction.metadata) and _is_upgraded(stage)
+
+
+def _is_upgraded(stage: TransactionStage) -> bool:
+    return stage.policies is not None and stage.policies.is_upgraded
+
+
+def require_upgrade(stage: TransactionStage) -> None:
+    """Refuse a change with a base while a member might read its stubs as values."""
+    if not _is_upgraded(stage):
+        raise InvalidValue(
+            f"a change has a base, which crdtmem {PREVIOUS_RELEASE} cannot merge, and this cluster "
+            "is not upgraded yet",
+            hint=f"name the changed fields instead, or install {__version__} on all members",
+        )
+
+
+def is_mergeable(table: Table, key: str, field: Field | None, value: Any) -> bool:
+    """Return whether a write is of a program's value, in a register or a plain member of a map."""
     if table.datatype == MAP and field is not None and lone_name(field) is None:
         if (member := parse_field(field)) is None or member.datatype != REGISTER:
             return False
@@ -97,11 +114,11 @@ def stage_edit(stage: TransactionStage, write: Write, *, settles: bool, base: An
     replica, marks = stage.batch.replica, None
     if base is not NO_BASE or (read and len(live) > 1):
         beside = [entry for entry in live if entry[0] not in superseded]
-        unites = UNITES in metadata
+        is_uniting = unites(stage, metadata)
         value, marks, kept, stubs = plan_write(
             value, replica, stage.order, stage.physical_us, read, beside,
-            settles=settles, unites=unites, base=base,
-            by_name=merge_dicts if unites or have_changes(read) else None,
+            settles=settles, unites=is_uniting, base=base,
+            by_name=merge_dicts if is_uniting or have_changes(read) else None,
         )  # fmt: skip
         until_us = metadata.get(EXPIRY)
         # A stub must not outlast the value, or it would be read in its place.
@@ -154,7 +171,9 @@ def _metadata_of_stub(stage: TransactionStage, stub: Stub, until_us: int | None)
 
 def has_edits(stage: TransactionStage, run: PutRun, policy: Policy) -> bool:
     """Return whether any write of a run may need marks or stubs."""
-    if policy.resolver != EDITS or run.datatype != REGISTER or own_records(run.space).fill_space:
+    if run.datatype != REGISTER or own_records(run.space).fill_space:
+        return False
+    if policy.resolver != EDITS and not unites(stage):
         return False
     overlay, keys = stage.overlay, run.keys
     table = overlay.state.table(run.space, REGISTER)

@@ -32,6 +32,7 @@ def task(state, worker=""):
         (task("waiting"), 1, ("set", task("cancelled")), False),
         (task("waiting"), 1, ("change", ["kind"], {"kind": "k"}), True),
         (task("waiting", "bo"), 1, ("change", ["state"], {"state": "done"}), False),
+        (task("waiting", "bo"), 1, ("change", [], {"state": "done"}, {"state": "waiting"}), False),
         (task("cancelled"), 1, ("set", task("waiting")), False),
         (task("cancelled"), 0, ("set", task("waiting")), True),
     ],
