@@ -76,6 +76,11 @@ RELEASED = {
 """The names that the previous release documents."""
 
 ADDED = named("""
+Memories: keeps_thinking
+Turn: aabandon apause areject pause
+crdtmem.integrations.adk.CrdtMemory: before_run_callback on_model_error_callback
+crdtmem.integrations.adk.CrdtMemory: on_run_error_callback on_tool_error_callback
+crdtmem.integrations.pydantic_ai.CrdtMemory: on_model_request_error on_run_error wrap_model_request
 """)
 """The Python names that this version documents too. Its list takes their place."""
 

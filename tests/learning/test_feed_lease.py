@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from contextlib import ExitStack
+from itertools import count
 
 import pytest
 
@@ -19,6 +20,7 @@ from crdtmem.testing import Regions
 from tests.support.scripted_model import homes_and_pets
 
 TAKEOVER_MS = 80_000
+IDS = count()
 
 
 async def answer(_, question):
@@ -75,7 +77,9 @@ class Workers:
 
 
 def tell(agent, text):
-    agent.of("alice", "may").before(text)
+    # Without an id, a repeated text would count as a retry.
+    message = {"role": "user", "content": text, "id": f"m{next(IDS)}"}
+    agent.of("alice", "may").before([message])
     assert agent.wait_for_learning()
 
 
