@@ -129,7 +129,7 @@ class BlockedMessages:
             elif origins[0] in rejected:
                 del earlier[origins[0]]
             elif (origin := earlier.pop(origins[0])).message.text == message.text:
-                kept.append(origin)
+                kept.append(origin._replace(message=message) if message.id else origin)
             else:
                 kept.append(Placed(message, "", 0, False))  # This turn's guard has judged it.
         return kept
