@@ -62,7 +62,9 @@ class _Clash:
             word
             for row in rows
             for one in row.held
-            if one.version is self._leader and not is_common(one.node.changed, versions)
+            if one.version is self._leader
+            # Versions that chose different leaders both know the change of a clashing line.
+            if (row.merged and row.merged.losers) or not is_common(one.node.changed, versions)
             for word in WORD.findall(one.value)
         }
 

@@ -249,3 +249,19 @@ def test_shared_marks_describe_each_entry_of_bulk_write() -> None:
         other = after(old, 3, 8, {**old[1], "z": 1})
         assert exported_marks(shared) == exported_marks(own)
         assert pack(merged_value([shared, other])) == pack({**new, "z": 1})
+
+
+def test_one_variant_of_line_is_read_after_writers_chose_different_leaders() -> None:
+    text = "# Dog\nGive {} mg daily\n# Cat\nTom\n# Fish\nNemo\n"
+    eu, us = parted(text.format(1), text.format(2), text.format(100))
+    asia = Register(3)
+    asia.pull(eu)
+    asia.put(asia.read().replace("Tom", "Max"), 40)
+    asia.pull(us)
+    us.pull(eu)
+    asia.put(asia.read().replace("Max", "Leo"), 50)
+    us.put(us.read().replace("Nemo", "Dory"), 60)
+    assert ("2 mg" in asia.read(), "100 mg" in us.read()) == (True, True)
+    exchange(asia, us)
+    assert us.read() == text.format(100).replace("Tom", "Leo").replace("Nemo", "Dory")
+    assert us.is_listed
