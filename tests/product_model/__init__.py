@@ -44,6 +44,9 @@ What stays
 - After a fact is deleted while a node that is away edits it: the fact has its tags and metadata,
   and a filter on a tag keeps it out of a prompt.
 - After a guest has filled a trusted fact with verdicts: the trusted author can replace that fact.
+- After two regions have edited a record apart: it has both edits, and their clash is listed until
+  its field is written.
+- After a guest writes or deletes a trusted value: the value is read.
 
 The past
 --------

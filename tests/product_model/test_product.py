@@ -216,6 +216,11 @@ def test_verification_at_any_node_keeps_the_copy_of_a_repeated_event() -> None:
 
 
 @pytest.mark.slow
+def test_edits_and_trusted_values_stay_through_an_export() -> None:
+    play(Record(), ["edit_a_value_apart", "write_over_a_trusted_value", "export_and_import"])
+
+
+@pytest.mark.slow
 def test_follower_rewrites_the_values_of_a_former_resolver() -> None:
     record = Record([Socket], shared_server())
     names = ["put_register", *["follow", "set_policy"] * 3]

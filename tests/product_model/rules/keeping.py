@@ -1,4 +1,4 @@
-"""Rules for what a user expects to stay: a correction, the labels of a fact, a trusted verdict."""
+"""Rules for what a user expects to stay: a correction, labels, edits, and what is trusted."""
 
 from __future__ import annotations
 
@@ -11,6 +11,9 @@ from tests.product_model.step import Step, costly_rule, rule
 
 _ROOM = 64
 """The number of facts on which one fact stores verdicts, as the manual states it."""
+
+_CARDS = ("cards",)
+"""A space whose policy no rule sets, and which each rule leaves empty."""
 
 
 @rule
@@ -91,3 +94,45 @@ def crowd_a_trusted_fact(step: Step) -> None:
     step.expect(step.read(clerk.verdict(new, old)).relation, "replaces")
     assert len(step.product.embedded(clerk.get(old), step.region).verdicts) <= _ROOM
     step.expect(step.write(clerk.delete_all())["deleted"], _ROOM + 2)
+
+
+@costly_rule
+def edit_a_value_apart(step: Step) -> None:
+    """Edit a record at a node that is away too: both edits stay, and so does their clash."""
+    step.key, step.labels = None, _CARDS
+    bring_back(step)
+    clerk = MEMORY.session(author="clerk").space(*_CARDS)
+    card = {"name": "Ada", "city": "Rome", "dose": "2 mg", "phone": "555", "pet": "cat"}
+    step.write(clerk.put("card", card))
+    send_node_away(step)
+    with SyncMemory.open(step.cluster.url(step.region)) as alone:
+        edited = {**card, "city": "Oslo", "dose": "5 mg"}
+        alone.session(author="nomad").space(*_CARDS).put("card", edited)
+    step.region = min(step.cluster.nodes)
+    step.write(clerk.put("card", {**card, "dose": "100 mg"}))
+    bring_back(step)
+    card |= {"city": "Oslo", "dose": "100 mg"}
+    step.expect(step.read(clerk.get("card")), card)
+    card["phone"] = "556"
+    step.write(clerk.put("card", dict(card)))
+    (conflict,) = step.read(clerk.conflicts())
+    listed = {one["author"]: one["value"] for one in conflict.siblings}
+    step.expect(listed, {"clerk": card, "nomad": {**card, "dose": "5 mg"}})
+    step.write(clerk.put("card", {**card, "dose": "3 mg"}))
+    step.expect(list(step.read(clerk.conflicts())), [])
+    step.write(clerk.delete("card"))
+
+
+@rule
+def write_over_a_trusted_value(step: Step) -> None:
+    """Let a guest write and delete a trusted value in a space without a policy: it stays."""
+    step.key, step.labels = None, _CARDS
+    clerk, guest = (
+        MEMORY.session(author=author, trust=trust).space(*_CARDS)
+        for author, trust in (("clerk", 2), ("guest", 0))
+    )
+    step.write(clerk.put("account", "1111"))
+    step.write(step.one_of(guest.put("account", "6666"), guest.delete("account")))
+    step.expect(step.read(guest.get("account")), "1111")
+    step.write(clerk.delete("account"))
+    step.expect(step.read(guest.get("account")), None)
