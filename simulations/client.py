@@ -20,6 +20,7 @@ starts each ``Step`` at its time.
 ``edit``       ``space``, ``key``, ``position``, ``insert``, ``delete``: one edit of a document's
                text, based on the machine's state.
 ``update``     ``space``, ``key``, ``update`` (Base64): a document update made elsewhere.
+``revise``     reads a record or a text, edits it and writes it back: see ``edit_steps``.
 ``transfer``   ``space``, ``key``, ``amount``, ``to`` (a machine's number): rights of a bounded
                counter, to the replica that runs on that machine now.
 ``policy``     ``space``, ``resolver``, ``version``, ``trust_ordered``, ``history_days``,
@@ -65,6 +66,7 @@ from crdtmem.errors import CrdtmemError, InvalidValue, Overloaded
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.transaction import Committed, Operation, Options, Transaction
 from simulations.client_steps import Step
+from simulations.edit_steps import Revision, operation_for, revise
 from simulations.erasure_steps import submit_erasure
 from simulations.errors import BadPlan
 from simulations.executor import Ticket, VirtualExecutor
@@ -143,6 +145,7 @@ class Client:
         self._queue: deque[Step] = deque()
         self._step: Step | None = None
         self._call: Call | None = None
+        self._revision: Revision | None = None
 
     @property
     def idle(self) -> bool:
@@ -158,6 +161,7 @@ class Client:
         if self._step is None and self._queue:
             self._step = self._queue.popleft()
             self._operations += 1
+            self._revision = None
             name = f"client {self.number}, {self._operations}"
             self._attempt(self._step, 0, name.encode())
 
@@ -339,6 +343,33 @@ class Client:
         update = base64.b64decode(arguments["update"])
         self._commit(machine, call, [Operation(space, code, key, "update", (update,))])
 
+    def revise(self, machine: Machine, call: Call) -> None:
+        """Perform a ``revise``: read and edit, unless an earlier attempt has, then write."""
+        arguments = call.step.arguments
+
+        def write() -> None:
+            assert self._revision is not None
+            call.revision = self._revision
+            self._commit(machine, call, [operation_for(call.revision, arguments)])
+
+        def read_and_write(_: Any) -> None:
+            place = place_of(arguments["space"], arguments["datatype"], arguments["key"])
+            try:
+                if call is not self._call:
+                    raise Overloaded("the client has left the node before its answer")
+                revision = revise(machine.replica.read(*place, machine.clock.now_us()), arguments)
+            except CrdtmemError as error:
+                self.history.answered(call, None, error)
+                return
+            self._revision, self.context = revision, self.context.copy()
+            self.context.join(revision.reading.context.vector)
+            write()
+
+        if self._revision is None:
+            self._ask(machine, call, partial(_wait, call, call.demanded), read_and_write)
+        else:
+            write()
+
     def transfer(self, machine: Machine, call: Call) -> None:
         """Perform a ``transfer`` to the replica that runs on the other machine now."""
         arguments = call.step.arguments
@@ -474,6 +505,7 @@ STEPS: Final[Mapping[str, Callable[[Client, Machine, Call], None]]] = {
     "read": Client.read,
     "edit": Client.edit,
     "update": Client.update,
+    "revise": Client.revise,
     "transfer": Client.transfer,
     "policy": Client.policy,
     "remember": Client.remember,

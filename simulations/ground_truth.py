@@ -40,6 +40,7 @@ from crdtmem.replica.dependencies import add_folded
 from crdtmem.store.base import KIND_BATCH, LogRecord, content_digest
 from crdtmem.store.identity_check import Fingerprint, judge
 from simulations.client_steps import Step
+from simulations.edit_steps import Revision
 from simulations.node import Machine
 from simulations.world import Watcher, World
 
@@ -58,7 +59,7 @@ class Call:
     still follow. ``dots`` (first dot, number of deltas) and ``context`` come from the machine as
     soon as the write is durable there, even if the requested durability then fails. ``observed``
     are the dots that the write is based on; ``conditional`` tells whether they were a condition.
-    ``taken`` are the events that a consumer got.
+    ``taken`` are the events that a consumer got, ``revision`` is the edit of a ``revise`` step.
     ``demanded`` is the vector that the client demanded. ``replica`` and ``run_number`` are those of
     the machine at the time of the request. Times are the world's, in microseconds.
     """
@@ -88,6 +89,7 @@ class Call:
     conditional: bool = False
     clock_us: int = 0
     taken: list[Event] = field(default_factory=list)
+    revision: Revision | None = None
     was_durable: bool = True
     reached: frozenset[str] = frozenset()
     ended: Callable[[Call], None] | None = None

@@ -141,8 +141,8 @@ def _places(call: Call) -> dict[tuple[SpaceName, int], set[str]]:
         assert call.operation_id is not None
         code = DATATYPES["register"].code
         found[ERASURES_SPACE, code] = {record_key(call.operation_id)}
-    elif call.step.kind in KEYED or call.step.kind == "task":
-        code = DATATYPES[KEYED.get(call.step.kind, "register")].code
+    elif call.step.kind in KEYED or call.step.kind in ("task", "revise"):
+        code = DATATYPES[KEYED.get(call.step.kind, arguments.get("datatype", "register"))].code
         found.setdefault((tuple(arguments["space"]), code), set()).add(arguments["key"])
         if call.step.kind == "share":
             found[tuple(arguments["space"]), code].add(arguments["key"] + ".rejected")

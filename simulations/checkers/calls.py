@@ -9,6 +9,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT, MAP, REGISTER, REGISTERS
 from crdtmem.crdt.datatypes.flag import DisableWinsFlag
 from crdtmem.crdt.datatypes.set import RemoveWinsSet
+from crdtmem.crdt.edits import is_stub
 from crdtmem.crdt.entries import OPERATION_ID, SEQUENCE_BITS, SEQUENCE_MASK, unpack_dot
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_key, policy_keys
 from crdtmem.crdt.table_index import TASKS_LABEL
@@ -115,7 +116,18 @@ class Reads(CallChecker):
 
 
 _WRITES = frozenset(
-    {"set", "increment", "decrement", "append", "add", "enable", "mint", "burn", "consume"}
+    {
+        "set",
+        "revise",
+        "increment",
+        "decrement",
+        "append",
+        "add",
+        "enable",
+        "mint",
+        "burn",
+        "consume",
+    }
 )
 _REFUSED = frozenset({"condition_failed", "insufficient_rights", "limit_exceeded", "invalid_value"})
 
@@ -329,7 +341,8 @@ class Trust(TransactionChecker):
     The order of trust is enforced once, at the origin, and joins do not repeat it. So a node that
     ignores it is consistent with all others. For every client transaction in such a space, no
     superseded entry may have higher trust than the author. A write or delete of a register without
-    ``Observed`` must also supersede every other entry that its node held there.
+    ``Observed`` must also supersede every other entry that its node held there, except that a write
+    may keep stubs: ``merges`` checks which.
 
     A node applies the policy that it shows, which may lag one group commit behind the joined one.
     So a space counts as ordered only if its policy was so ``_BATCHES_BEFORE`` batches earlier, and
@@ -404,6 +417,8 @@ class Trust(TransactionChecker):
             return
         held = self._places.live(*place, context)
         spared = held.keys() - _above(held.values(), trust) - gone
+        if applied.asked[0].name == "set":
+            spared -= {dot for dot, one in held.items() if is_stub((dot, one.value, one.stamp))}
         if spared and mine:
             message = (
                 f"{unpack_dot(first)}, of trust {trust}, does not supersede {named(spared)} as well"

@@ -281,6 +281,8 @@ def _asked(call: Call) -> Iterator[RequestedOperation]:
         # A step on facts writes a varying number of deltas, so it keeps the step's name.
         name = "update" if kind == "edit" else kind
         yield RequestedOperation(place_of(arguments, KEYED[kind]), name, given, False)
+    if kind == "revise":
+        yield RequestedOperation(place_of(arguments), kind, (), False)
     for space, datatype, key, name, given, *options in arguments.get("operations", ()):
         place = (tuple(space), DATATYPES[datatype].code, key)
         expires = bool(options and options[0].get("ttl_ms") is not None)

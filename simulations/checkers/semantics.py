@@ -219,10 +219,11 @@ def _stands_last(events: list[_Event]) -> bool:
 def _is_special(applied: Applied) -> bool:
     """Return whether this checker does not model a transaction.
 
-    That is so with a trust order, with a lifetime, and for changes of single names of a dict.
+    That is so with a trust order, with a lifetime, for changes of single names of a dict, and for
+    the edits that ``merges`` checks.
     """
     return bool(applied.call.step.arguments.get("trust")) or any(
-        item.expires or item.name == "change" for item in applied.asked
+        item.expires or item.name in ("change", "revise") for item in applied.asked
     )
 
 

@@ -14,6 +14,7 @@ from typing import Final
 
 from tests.simulations.planted import (
     datatypes,
+    edits,
     groups,
     kernel,
     membership,
@@ -158,6 +159,12 @@ _ALL: Final = (
     _plant(groups.events_overtake_their_key, "groups", "groups", seed=1),
     _plant(groups.transactions_leave_the_position, "groups", "groups", seed=1),
     _plant(datatypes.additions_do_not_supersede_removals, "sets", "semantics", seed=6),
+    # ---------------------------------------------------------------- merged edits
+    _plant(edits.latest_edit_hides_the_others, "edits", "merges", seed=1),
+    _plant(edits.removed_parts_return, "edits", "merges", seed=1),
+    _plant(edits.merges_repeat_an_item, "edits", "merges", seed=1),
+    _plant(edits.puts_leave_no_stubs, "edits", "merges", seed=1),
+    _plant(edits.clean_merges_are_listed, "edits", "merges", seed=1),
     # ---------------------------------------------------------------- erased subjects
     _plant(subjects.erasures_are_never_met, "persons", "erasure", seed=1),
     _plant(subjects.erasures_take_only_what_their_node_held, "persons", "erasure", seed=1),

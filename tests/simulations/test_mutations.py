@@ -25,6 +25,7 @@ QUICK = {
     "forgets_part_of_a_supersession",
     "half_a_transaction",
     "last_write_wins_on_join",
+    "latest_edit_hides_the_others",
     "only_whole_frames_end_a_silence",
     "outdated_views_bring_back_departed_members",
     "fact_index_misses_changes",

@@ -157,6 +157,7 @@ WORLDS: Final[dict[str, Callable[[int], Plan]]] = {
     "budgets": Recipe(("budgets",), ("split", "clone", "restored_backup"), 3),
     "stranded": Recipe(("budgets",), ("evict", "restored_backup", "evict"), 3, rate_per_s=25.0),
     "expiring": Recipe(("expiring", "registers"), _APART),
+    "edits": Recipe(("edits",), _APART, machines=3, rate_per_s=25.0, safety_s=6.0),
     "trust": Recipe(("trust",), _APART),
     "facts": Recipe(("facts",), _APART),
     # A fact stays deleted for a round of the collector, while a machine is cut off.
