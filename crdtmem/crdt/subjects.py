@@ -265,6 +265,12 @@ def with_persons(metadata: Metadata, persons: Collection[str]) -> Metadata:
     return ascending({**metadata, SUBJECTS: subjects})
 
 
+def about_only(metadata: Metadata, persons: Collection[str], shared: Metadata) -> Metadata:
+    """Return metadata with just these subjects, whichever its transaction's (``shared``) names."""
+    own = {**metadata, SUBJECTS: ()} if SUBJECTS in shared else metadata
+    return with_persons(ascending(own), persons)
+
+
 def is_by_erasure(stamp: Stamp, *, is_removal: bool) -> bool:
     """Return whether a delta is a removal written by an erasure; history and undo omit these.
 

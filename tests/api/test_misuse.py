@@ -288,5 +288,5 @@ def test_conflict_names_path_of_member(memory: Any) -> None:
         plan.set(("day 1", "city"), city, observed=unseen)
     (conflict,) = memory.conflicts(("contested",))
     assert conflict.path == ("day 1", "city")
-    plan.set(conflict.path, "Rome")
+    plan.set(conflict.path, "Rome", observed=plan.read().observed)
     assert memory.conflicts(("contested",)) == []

@@ -14,9 +14,8 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 from crdtmem.api.facts.claim_input import CheckedStatement
-from crdtmem.crdt.own_records import COMPARING
+from crdtmem.crdt.own_records import COMPARING, FINDER_CURSOR
 from crdtmem.crdt.turns import ASKED, MESSAGE, text_digest
-from crdtmem.learning.concurrent_facts import _CURSOR
 from crdtmem.learning.sweeping import saved_cursor
 from crdtmem.learning.turn_facts import MARK
 from crdtmem.learning.turns import ANSWERS
@@ -67,7 +66,7 @@ async def fill(memory: Any, user: int, numbers: range) -> None:
 async def save_cursors(memory: Any) -> None:
     """Save the cursors that a learner has after these turns, or the next would read them all."""
     cursor = str(await memory._backend.joined())
-    await memory.space(SPACE, COMPARING).register(_CURSOR).set(cursor)
+    await memory.space(SPACE, COMPARING).register(FINDER_CURSOR).set(cursor)
     await saved_cursor(memory.session(), (SPACE,), memory._backend.replica_id).set(cursor)
 
 

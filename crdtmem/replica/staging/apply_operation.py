@@ -82,7 +82,7 @@ from crdtmem.crdt.protection import orders_by_trust
 from crdtmem.crdt.resolvers import EDITS, MERGE
 from crdtmem.crdt.resolvers.pick_one import latest
 from crdtmem.crdt.slices import finish, sliced
-from crdtmem.crdt.subjects import persons_of, with_persons
+from crdtmem.crdt.subjects import about_only, persons_of, with_persons
 from crdtmem.crdt.table import Overlay, Table
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import (
@@ -486,10 +486,11 @@ class StagedView:
         self, entries: tuple[Entry, ...], value: Any, superseded: Iterable[int], field: Field
     ) -> int:
         """Stage an entry with the expiry and the subjects of these live ones; returns its dot."""
-        own: Metadata = {SUBJECTS: ()} if SUBJECTS in self._stage.transaction.metadata else {}
-        if (expires_at_us := _last_expiry(entries)) is not None:
-            own[EXPIRY] = expires_at_us
-        metadata = self._stage.interned(ascending(with_persons(own, persons_of(entries))))
+        expires_at_us = _last_expiry(entries)
+        own = NO_METADATA if expires_at_us is None else {EXPIRY: expires_at_us}
+        metadata = self._stage.interned(
+            about_only(own, persons_of(entries), self._stage.transaction.metadata)
+        )
         return self._append(value, tuple(superseded), field, metadata, NO_BASE)
 
     def _has_subjects(self, metadata: Metadata, persons: Collection[str]) -> bool:

@@ -35,7 +35,6 @@ from crdtmem.crdt.entries import (
     NO_METADATA,
     ORIGIN,
     RESCUE,
-    SUBJECTS,
     UNDOES,
     Entry,
     Field,
@@ -46,6 +45,7 @@ from crdtmem.crdt.name_changes import have_changes, merge_dicts
 from crdtmem.crdt.own_records import own_records
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.resolvers import EDITS
+from crdtmem.crdt.subjects import persons_of, with_persons
 from crdtmem.crdt.table import Table
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.staging.stage import TransactionStage
@@ -71,6 +71,20 @@ class Write(NamedTuple):
     superseded: tuple[int, ...]
     metadata: Metadata
     live: Sequence[Entry]
+
+
+class _End(NamedTuple):
+    """The expiry and the subjects of a write. Its stubs end with it, or they would be read alone."""
+
+    until_us: int | None
+    persons: Sequence[str]
+
+    def is_outlasted_by(self, stub: Entry) -> bool:
+        """Return whether a stub would stay after the value has expired or was erased."""
+        own_us = stub[2].expires_at_us
+        if self.until_us is not None and (own_us is None or own_us > self.until_us):
+            return True
+        return not persons_of([stub]).issuperset(self.persons)
 
 
 def unites(stage: TransactionStage, metadata: Metadata = NO_METADATA) -> bool:
@@ -120,11 +134,11 @@ def stage_edit(stage: TransactionStage, write: Write, *, settles: bool, base: An
             settles=settles, unites=is_uniting, base=base,
             by_name=merge_dicts if is_uniting or have_changes(read) else None,
         )  # fmt: skip
-        until_us = metadata.get(EXPIRY)
-        # A stub must not outlast the value, or it would be read in its place.
-        outlasting = [one for one in read if one[0] in kept and _outlasts(one, until_us)]
+        shared = stage.transaction.metadata.get(SUBJECTS, ())
+        end = _End(metadata.get(EXPIRY), metadata.get(SUBJECTS, shared))
+        outlasting = [one for one in read if one[0] in kept and end.is_outlasted_by(one)]
         for stub in (*stubs, *[Stub(one[1], one[2].metadata[MARKS], one) for one in outlasting]):
-            own = _metadata_of_stub(stage, stub, until_us)
+            own = _metadata_of_stub(stage, stub, end)
             stage.append(table, key, field, stub.value, (), (False, own))
         kept = kept.difference(map(_first, outlasting))
         superseded = tuple([dot for dot in superseded if dot not in kept])
@@ -148,12 +162,7 @@ def _keeps_marks(stage: TransactionStage, write: Write) -> bool:
     return is_stub((0, write.value, stage.stamp_of(write.metadata)))
 
 
-def _outlasts(entry: Entry, until_us: int | None) -> bool:
-    own_us = entry[2].expires_at_us
-    return until_us is not None and (own_us is None or own_us > until_us)
-
-
-def _metadata_of_stub(stage: TransactionStage, stub: Stub, until_us: int | None) -> Metadata:
+def _metadata_of_stub(stage: TransactionStage, stub: Stub, end: _End) -> Metadata:
     """Return the metadata of a stub: it is the loser's data, for an erasure and an undo too."""
     loser = stub.loser[2]
     metadata = {
@@ -162,11 +171,9 @@ def _metadata_of_stub(stage: TransactionStage, stub: Stub, until_us: int | None)
     }
     if loser.author != stage.transaction.author:
         metadata[AUTHOR] = loser.author
-    if SUBJECTS in loser.metadata:
-        metadata[SUBJECTS] = loser.metadata[SUBJECTS]
-    if ends := [time_us for time_us in (until_us, loser.expires_at_us) if time_us is not None]:
+    if ends := [time_us for time_us in (end.until_us, loser.expires_at_us) if time_us is not None]:
         metadata[EXPIRY] = min(ends)
-    return ascending(metadata)
+    return with_persons(ascending(metadata), {*persons_of([stub.loser]), *end.persons})
 
 
 def has_edits(stage: TransactionStage, run: PutRun, policy: Policy) -> bool:

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from crdtmem import Policy, SyncMemory
-from crdtmem.crdt.datatypes.register import RegisterType
 from crdtmem.errors import ConditionFailed, Forbidden, InvalidValue
 from crdtmem.testing import Regions
 
@@ -75,22 +74,15 @@ def test_gathered_write_replaces_a_path_of_its_own_transaction(memory: SyncMemor
     assert memory.space("s").map("k").get() == {"first": 0, "hotel": 99}
 
 
-def test_values_with_parts_replace_members_as_a_register_does(
-    memory: SyncMemory, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    tree, keys, write = memory.space("s").map("k"), list[str](), RegisterType.set
-
-    def noting(kind: RegisterType, view: Any, value: Any) -> int:
-        keys.append(view.key)
-        return write(kind, view, value)
-
-    monkeypatch.setattr(RegisterType, "set", noting)
+def test_values_with_parts_get_marks_as_in_a_register(memory: SyncMemory) -> None:
+    tree = memory.space("s").map("k")
     for _ in range(2):
         tree.update({"text": "a\nb", **{f"n{number}": "a" for number in range(40)}})
         tree.update({"list": [1]})
         tree.set("dict", HOTEL)
     tree.set(["dict", "name"], "Ritz")
-    assert keys == ["k/text", "k/list", "k/dict", "k/dict"]
+    marked = [value for _, value, stamp in tree.read().entries if "$p" in stamp.metadata]
+    assert marked == ["a\nb", (1,), {**HOTEL, "name": "Ritz"}]
 
 
 def test_removal_within_a_dict_keeps_its_other_fields(memory: SyncMemory) -> None:
