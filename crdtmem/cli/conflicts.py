@@ -15,6 +15,9 @@ from crdtmem.cli.file_keys import files_of
 from crdtmem.cli.tables import print_table
 from crdtmem.cli.terminal import one_line
 from crdtmem.cli.times import local_time
+from crdtmem.crdt.codec import freeze
+from crdtmem.crdt.edits import has_parts
+from crdtmem.crdt.resolvers import EDITS
 from crdtmem.crdt.space_names import space_text
 from crdtmem.teams.conflicts import support_text, topic_at
 from crdtmem.teams.topic import Topic
@@ -34,8 +37,9 @@ _FACT = "fact"
 def conflicts_command(space: str | None, limit: int, as_json: bool, **where: Any) -> None:
     """List what agents wrote concurrently, of SPACE or of all spaces.
 
-    Readers see the value that is marked: the space's resolver has chosen it. The next write of a
-    place settles its conflict. A team's topic has a row for each side, and its leader is marked.
+    Readers see the value that is marked: the space's resolver has chosen or merged it. Setting a
+    place settles its conflict; in a dict, list or text, only if that changes the contested part or
+    has --observed. A team's topic has a row for each side, and its leader is marked.
 
     \b
     crdtmem conflicts
@@ -89,6 +93,16 @@ def _rows(
     place = f"{space_text(conflict.space)}  {'/'.join([key, *conflict.path])}"
     if thread := forked_thread(conflict):
         place = f"{space_text(thread[:1])}  fork of thread {thread[1]}"
+    is_merge = all(sibling["value"] != conflict.value for sibling in conflict.siblings)
+    if (
+        is_merge
+        and conflict.resolver.startswith(f"{EDITS}@")
+        and key == conflict.key
+        and not thread
+    ):
+        if conflict.datatype in ("register", "map"):
+            yield place, "*", "(merged)", "", "", _text(conflict, conflict.value)
+            place = ""
     for sibling in conflict.siblings:
         value = sibling["value"]
         yield (
@@ -129,4 +143,9 @@ def _way_out(shown: list[Conflict], topics: Container[tuple[Any, str]]) -> str:
         return f"to settle one: crdtmem facts resolve {space} {first.key} --claim DOT"
     if first.datatype == "document":
         return "to settle one: edit that name, or open /conflicts of a node in a browser"
+    if first.datatype in ("register", "map") and has_parts(freeze(first.value)):
+        return (
+            "to settle one: change the contested part, set the value with --observed, or open "
+            "/conflicts of a node in a browser"
+        )
     return "to settle one: write its value again, or open /conflicts of a node in a browser"

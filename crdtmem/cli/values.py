@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any, Final
 
 import click
@@ -18,7 +19,11 @@ from crdtmem.cli.durations import ttl_options
 from crdtmem.cli.exit_codes import json_text, print_json, print_result
 from crdtmem.cli.times import find_moment, local_time, moment_field
 from crdtmem.client.client import Client
+from crdtmem.crdt.codec import freeze
 from crdtmem.crdt.datatypes import DATATYPES
+from crdtmem.crdt.datatypes.codes import MAP, REGISTER
+from crdtmem.crdt.datatypes.member import check_path
+from crdtmem.crdt.edits import has_parts
 from crdtmem.crdt.version_vector import Context, Observed
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.transaction import Committed, Operation, Options
@@ -261,15 +266,37 @@ def set_command(
             about=about or (),
             timeout_ms=rest["timeout_ms"],
         )
+        operation = Operation(parse_space(space), code, key, name, arguments, options)
+        operation = await _settling(client, operation)
         async with session.transaction() as opened:
-            place = parse_space(space), code, key
-            opened.transaction.add(Operation(*place, name, arguments, options))
+            opened.transaction.add(operation)
         assert opened.committed is not None
         return opened.committed
 
     committed = ask(write, **rest)
     context = str(committed.context)
     print_result({"context": context, "count": committed.count}, context, as_json=as_json)
+
+
+async def _settling(client: Client, operation: Operation) -> Operation:
+    """Return a write that also settles a conflict, if a person types the scalar that leads in it.
+
+    A plain write of that value would keep the conflict listed, since it changes nothing.
+    """
+    options, given = operation.options or Options(), operation.arguments
+    is_whole = bool(given) and not has_parts(freeze(given[-1]))
+    if operation.name != "set" or options.observed is not None or not is_whole:
+        return operation
+    place = operation.space, operation.datatype, operation.key
+    if operation.datatype == MAP and len(given) == 2:
+        reading = await client.read_member(*place, check_path(given[0]))
+    elif operation.datatype == REGISTER:
+        reading = await client.read(*place)
+    else:
+        return operation
+    if not reading.contested or reading.value != given[-1]:
+        return operation
+    return replace(operation, options=replace(options, observed=reading.observed.dots))
 
 
 def _options(observed: str | None, expect: str | None, ttl_ms: int | None) -> Options | None:

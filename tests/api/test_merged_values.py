@@ -245,6 +245,18 @@ def test_erasure_of_the_losers_person_removes_the_stub(regions):
     assert (team(regions, "eu").get("ada"), listed(regions)) == (now, [])
 
 
+@pytest.mark.parametrize("unmarked_puts", [0, 1])
+def test_erasure_of_the_values_person_leaves_no_stub(regions, unmarked_puts):
+    merged = clash(regions)
+    for _ in range(unmarked_puts):
+        team(regions, "us").put("ada", {**merged, "phone": "556"})
+    team(regions, "us", about="ada").put("ada", {**merged, "phone": "557"})
+    assert listed(regions, "us")
+    regions.sync("us").erase("ada", reason="asked")
+    regions.converge()
+    assert not team(regions, "eu").register("ada").read().exists
+
+
 @pytest.mark.parametrize("has_stub", [False, True])
 def test_undo_restores_merged_siblings_with_their_clash(regions, has_stub):
     merged = clash(regions)

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import json
+from pathlib import Path
+
 import pycrdt
 
 from crdtmem import connect_sync
 from crdtmem.crdt.version_vector import Observed
+from crdtmem.testing import Regions
 from tests.cli.conftest import Run
 from tests.support.processes import NodeProcess
 
@@ -62,3 +66,34 @@ def test_pending_writes_of_a_forked_thread_are_one_place(ask: Run, node: NodePro
     assert shown.count("fork of thread trip") == 1
     assert "$bytes" not in shown
     assert len(ask("conflicts", "saved/threads/trip/-", "--json").json["conflicts"]) == 3
+
+
+def test_setting_the_leading_scalar_settles_its_conflict(ask: Run, node: NodeProcess) -> None:
+    with connect_sync(node.url) as memory:
+        for city in ("Rome", "Oslo"):
+            memory.space("typed").register("city").set(city, observed=Observed(()))
+            memory.space("typed").map("trip").set("city", city, observed=Observed(()))
+    ask("set", "typed", "city", "Oslo")
+    ask("set", "typed", "trip", "city", "Oslo", "--type", "map")
+    assert ask("conflicts", "typed", "--json").json["conflicts"] == []
+
+
+def test_merged_value_is_marked_above_its_siblings(ask: Run, tmp_path: Path) -> None:
+    start = {"name": "Ada", "city": "Rome", "dose": 2, "age": 40, "pets": 0}
+    with Regions("eu", "us") as regions:
+        eu, us = (regions.sync(name).space("merged") for name in regions)
+        eu.put("ada", start)
+        regions.converge()
+        regions.cut("eu")
+        eu.put("ada", {**start, "dose": 5, "city": "Oslo"})
+        us.put("ada", {**start, "dose": 100, "age": 41})
+        regions.heal()
+        regions.converge()
+        lines = [json.dumps(record) for record in regions.sync("eu").export("merged")]
+    (tmp_path / "merged.jsonl").write_text("\n".join(lines))
+    ask("import", str(tmp_path / "merged.jsonl"))
+    shown = ask("conflicts", "merged")
+    marked = [line for line in shown.out.splitlines() if " * " in line]
+    assert len(marked) == 1
+    assert all(text in marked[0] for text in ("(merged)", "Oslo", "41"))
+    assert "--observed" in shown.err

@@ -35,6 +35,7 @@ from crdtmem.crdt.entries import (
     NO_METADATA,
     ORIGIN,
     RESCUE,
+    SUBJECTS,
     UNDOES,
     Entry,
     Field,
@@ -74,7 +75,7 @@ class Write(NamedTuple):
 
 
 class _End(NamedTuple):
-    """The expiry and the subjects of a write. Its stubs end with it, or they would be read alone."""
+    """The expiry and subjects of a write. Its stubs end with it, or they would be read alone."""
 
     until_us: int | None
     persons: Sequence[str]
