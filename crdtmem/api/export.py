@@ -25,13 +25,14 @@ import json
 import math
 import re
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from copy import copy
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.api.import_notes import origin_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, pack, thaw
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE, DataType
-from crdtmem.crdt.datatypes.base import field_element
+from crdtmem.crdt.datatypes.base import field_element, most_trusted
 from crdtmem.crdt.datatypes.bounded import NOBODY
 from crdtmem.crdt.datatypes.codes import DOCUMENT, REGISTER
 from crdtmem.crdt.datatypes.document import update_of, visible
@@ -41,7 +42,7 @@ from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.datatypes.yjs_removed import without_removed
-from crdtmem.crdt.edits import MARKS, exported_marks, marks_in
+from crdtmem.crdt.edits import MARKS, are_marked, exported_marks, folded, is_stub, marks_in
 from crdtmem.crdt.entries import (
     OPERATION_ID,
     ORIGIN,
@@ -59,11 +60,11 @@ from crdtmem.crdt.moves import as_if_unmoved, has_copies, without_pending
 from crdtmem.crdt.name_changes import CHANGES, exported_changes
 from crdtmem.crdt.policy import HIDDEN_SPACES, IMPORTS_SPACE, SYSTEM_SPACE, policy_key, policy_space
 from crdtmem.crdt.policy_choices import value_of
-from crdtmem.crdt.resolvers import MERGE
+from crdtmem.crdt.resolvers import EDITS, MERGE
 from crdtmem.crdt.slices import finish, sliced, sorted_in_slices
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.streams.fields import EVENT
-from crdtmem.crdt.subjects import with_persons
+from crdtmem.crdt.subjects import persons_of, with_persons
 from crdtmem.crdt.table_walks import TableViews
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.verdicts import other_of
@@ -552,6 +553,8 @@ def _slot_operations(
     kind: DataType, slot: Slot, reader: SpaceReader
 ) -> Iterator[_ExportedOperation]:
     live = sorted(reader.live(slot), key=_write_order)
+    if kind.name == "register" and reader.policy.resolver == EDITS and are_marked(live):
+        live = _as_merged(live, reader)
     if kind.name in ("register", "multi_value"):
         for entry in live:
             yield "set", (entry[1],), entry, len(live) > 1
@@ -559,6 +562,21 @@ def _slot_operations(
         yield "enable", (), _representative(live, reader), False
     else:
         yield from _counter_operations(kind, slot, reader)
+
+
+def _as_merged(live: list[Entry], reader: SpaceReader) -> list[Entry]:
+    """Return a register's siblings with the merged ones as one, about the persons of them all."""
+    shown = most_trusted(tuple(live)) if reader.policy.protects_values else tuple(live)
+    if len([entry for entry in shown if not is_stub(entry)]) < 2:
+        return live
+    found = [entry for entry in live if entry not in shown]
+    ends_us = [stamp.expires_at_us or 0 for _, _, stamp in shown]
+    for (dot, _, held), value, marks in folded(shown):
+        stamp = copy(held)
+        stamp.metadata = with_persons({**held.metadata, MARKS: marks}, persons_of(shown))
+        stamp.expires_at_us = max(ends_us) if all(ends_us) else None
+        found.append((dot, value, stamp))
+    return found
 
 
 def _rank(entry: Entry, reader: SpaceReader) -> int:

@@ -34,6 +34,7 @@ from crdtmem.crdt.prolonging import PROLONGS
 from crdtmem.crdt.resolvers import EDITS
 from crdtmem.crdt.resolvers.combine import edits
 from crdtmem.crdt.space_names import space_text
+from crdtmem.crdt.subjects import persons_of, with_persons
 from crdtmem.crdt.table_index import RIGHTS_LABEL
 from crdtmem.crdt.version_vector import AnyContext, AnyObserved, Context, Observed
 from crdtmem.errors import HistoryGap, InsufficientRights, InvalidValue
@@ -332,6 +333,9 @@ class Register(Expiring[R]):
                 f"the base of a write is a {type(base).__name__}, but must be a Reading",
                 hint="pass the result of read() from which the value was made",
             )
+        if persons := persons_of(base.entries):
+            # The value repeats their data, which must not come back after an erasure.
+            options |= {"metadata": with_persons(metadata or {}, persons), "read": base.context}
         if not base.exists and freeze(value) == _empty_like(value):
             # An empty value has no parts that could be written into a concurrent one.
             return self._do("set", (value,), observed=base.observed, **options)

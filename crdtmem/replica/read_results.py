@@ -197,6 +197,8 @@ class SpaceReader:
         if len(entries) > 1 and self.policy.trust_ordered is None and resolve is not None:
             # Values are protected. In a ``trust_ordered`` space, the resolver's version does this.
             entries = most_trusted(entries)
+        if self.policy.resolver != EDITS:
+            entries = self.as_listed(entries)
         if self.policy.resolver not in (EDITS, MERGE) or predicate is not None:
             # Copies of a change may be based on different values, so a merge needs all of them.
             entries = without_copies(entries)

@@ -301,6 +301,63 @@ def test_export_keeps_the_merge_and_the_clash(regions, tmp_path, has_stub, way):
         assert listed(other) == [[{**now, "dose": "5 mg"}, now]]
 
 
+def test_export_lacks_a_field_that_a_merged_sibling_has_removed(regions):
+    without = {name: part for name, part in PROFILE.items() if name != "phone"}
+    edit_apart(regions, eu=lambda _: without, us={"city": "Oslo"})
+    values = [record["arguments"] for record in regions.sync("us").export("team")]
+    assert values == [[{**without, "city": "Oslo"}]]
+
+
+def test_less_trusted_change_stays_listed_after_an_unrelated_trusted_put(regions):
+    team(regions, "eu").put("ada", PROFILE)
+    regions.converge()
+    regions.cut("eu")
+    team(regions, "eu").put("ada", {**PROFILE, "allergies": ["soy"]})
+    team(regions, "us", trust=1).put("ada", {**PROFILE, "city": "Oslo"})
+    regions.heal()
+    regions.converge()
+    for phone in ("556", "557"):
+        now = team(regions, "us", trust=1).update(
+            "ada", lambda old, new=phone: {**old, "phone": new}
+        )
+        regions.converge()
+        assert listed(regions) == [[{**now, "allergies": ["soy"]}, now]]
+        assert [one.trust for one in team(regions, "eu").register("ada").read().siblings] == [0, 1]
+    team(regions, "us", trust=1).put("ada", {**now, "allergies": []})
+    assert not listed(regions, "us")
+
+
+def test_edit_of_a_small_record_keeps_a_rival_with_other_fields_listed(regions):
+    edit_apart(regions, start=None, eu=lambda _: {"allergy": "nuts"}, us=lambda _: {"city": "Oslo"})
+    team(regions, "us").put("ada", {"city": "Bergen"})
+    assert listed(regions, "us") == [[{"allergy": "nuts"}, {"city": "Bergen"}]]
+
+
+@pytest.mark.parametrize("is_erased_first", [False, True])
+def test_write_with_a_base_does_not_outlast_the_erasure_of_its_value(regions, is_erased_first):
+    team(regions, "eu", about="ada").put("ada", PROFILE)
+    register = team(regions, "eu").register("ada")
+    base = register.read()
+    if is_erased_first:
+        regions.sync("eu").erase("ada", reason="asked")
+        with pytest.raises(ConditionFailed):
+            register.set({**PROFILE, "city": "Oslo"}, base=base)
+    else:
+        register.set({**PROFILE, "city": "Oslo"}, base=base)
+        regions.sync("eu").erase("ada", reason="asked")
+    assert register.get() is None
+
+
+def test_other_resolvers_and_rules_get_whole_values_and_each_loser_once(regions):
+    merged = clash(regions)
+    edit_apart(regions, start=None, eu={"phone": "556"}, us={"name": "Ada L."})
+    asked = []
+    team(regions, "eu").settle(lambda one: asked.extend(one.siblings), follow=False)
+    assert sorted(one["value"]["dose"] for one in asked) == ["100 mg", "100 mg", "5 mg"]
+    team(regions, "eu").set_policy(Policy(resolver="keep_all"))
+    assert [one.keys() for one in team(regions, "eu").get("ada")] == [merged.keys()] * 3
+
+
 def test_past_moment_shows_the_merged_value(regions):
     merged = clash(regions)
     moment = regions.sync("eu").joined()
@@ -378,3 +435,18 @@ def test_three_regions_keep_each_change_that_no_other_region_touched(steps, seed
         assert others == [first, first]
         assert {name: first[name] for name in NAMES} == expected
         assert sorted(first["items"]) == items
+
+
+@pytest.mark.parametrize("way", ["base", "update", "transaction"])
+def test_derived_value_is_about_its_former_persons_and_those_of_the_session(regions, way):
+    team(regions, "eu", about="ada").put("ada", PROFILE)
+    session, new = regions.sync("eu").session(about="bo"), {**PROFILE, "city": "Oslo"}
+    register = session.space("team").register("ada")
+    if way == "update":
+        session.space("team").update("ada", lambda _: new)
+    elif way == "base":
+        register.set(new, base=register.read())
+    else:
+        with session.transaction() as batch:
+            batch.space("team").register("ada").set(new, base=register.read())
+    assert register.read().siblings[0].metadata["s"] == ["ada", "bo"]

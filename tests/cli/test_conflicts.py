@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import json
-from pathlib import Path
-
 import pycrdt
 
 from crdtmem import connect_sync
+from crdtmem.cli.conflicts import _rows, _way_out
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.testing import Regions
 from tests.cli.conftest import Run
@@ -78,7 +76,7 @@ def test_setting_the_leading_scalar_settles_its_conflict(ask: Run, node: NodePro
     assert ask("conflicts", "typed", "--json").json["conflicts"] == []
 
 
-def test_merged_value_is_marked_above_its_siblings(ask: Run, tmp_path: Path) -> None:
+def test_merged_value_is_marked_above_its_siblings() -> None:
     start = {"name": "Ada", "city": "Rome", "dose": 2, "age": 40, "pets": 0}
     with Regions("eu", "us") as regions:
         eu, us = (regions.sync(name).space("merged") for name in regions)
@@ -89,11 +87,7 @@ def test_merged_value_is_marked_above_its_siblings(ask: Run, tmp_path: Path) -> 
         us.put("ada", {**start, "dose": 100, "age": 41})
         regions.heal()
         regions.converge()
-        lines = [json.dumps(record) for record in regions.sync("eu").export("merged")]
-    (tmp_path / "merged.jsonl").write_text("\n".join(lines))
-    ask("import", str(tmp_path / "merged.jsonl"))
-    shown = ask("conflicts", "merged")
-    marked = [line for line in shown.out.splitlines() if " * " in line]
-    assert len(marked) == 1
-    assert all(text in marked[0] for text in ("(merged)", "Oslo", "41"))
-    assert "--observed" in shown.err
+        (conflict,) = eu.conflicts()
+    (marked,) = [" ".join(row) for row in _rows(conflict, {}) if row[1] == "*"]
+    assert all(text in marked for text in ("(merged)", "Oslo", "41"))
+    assert "--observed" in _way_out([conflict], ())

@@ -15,7 +15,7 @@ from crdtmem.crdt.edits.reading import are_marked, forget_merges, has_clash, mer
 from crdtmem.crdt.edits.stored import LOST, MARKS, UNITES, marks_in
 from crdtmem.crdt.edits.stubs import is_stub
 from crdtmem.crdt.edits.values import has_parts, is_edit, is_same
-from crdtmem.crdt.edits.writing import NO_BASE, Stub, Written, exported_marks, plan_write
+from crdtmem.crdt.edits.writing import NO_BASE, Stub, Written, exported_marks, folded, plan_write
 
 __all__ = [
     "LOST",
@@ -27,6 +27,7 @@ __all__ = [
     "Written",
     "are_marked",
     "exported_marks",
+    "folded",
     "forget_merges",
     "has_clash",
     "has_parts",

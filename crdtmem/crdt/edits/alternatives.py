@@ -9,13 +9,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from crdtmem.crdt.codec import pack
 from crdtmem.crdt.edits.nodes import Key, Node, long
 from crdtmem.crdt.edits.reading import READER, merge_siblings
 from crdtmem.crdt.edits.stored import LOST, MARKS, decoded, latest_first
 from crdtmem.crdt.edits.stubs import Loss, Piece, by_member, gathered, is_stub, loss_of
 from crdtmem.crdt.edits.values import ABSENT, members
 from crdtmem.crdt.edits.versions import Member
-from crdtmem.crdt.entries import Entry, Stamp
+from crdtmem.crdt.entries import OPERATION_ID, Entry, Stamp
 
 
 def with_whole_stubs(entries: tuple[Entry, ...], shown: Sequence[Entry]) -> tuple[Entry, ...]:
@@ -44,6 +45,8 @@ def _stamp(stamp: Stamp, loss: Loss) -> Stamp:
         case (str() as region, int() as physical_us):
             pass
     metadata = {**stamp.metadata, MARKS: (*stamp.metadata[MARKS][:-1], ((),))}
+    # Regions that each kept the same loser have written copies of one stub.
+    metadata[OPERATION_ID] = pack((LOST, loss.rank))
     order = min([*loss.rank[1:2], stamp.order - 1])
     return Stamp(
         stamp.replica, order, physical_us, stamp.author, region, stamp.trust, stamp.expires_at_us,

@@ -30,6 +30,9 @@ MOST_STUBS: Final = 8
 """The most stubs that a write leaves at a key; those of the oldest losers go first."""
 
 _RANK_ITEMS: Final = 3
+_FIELDS_OF_NEW_RECORD: Final = 3
+"""A write that replaces fewer fields does not end a loss with names that its writer never saw."""
+
 _NOWHERE: Final = -1
 """The place of a member that the loser has removed."""
 
@@ -153,7 +156,7 @@ class Rewrite:
         self._old, self._node, self._new = old, long(node), new
         self._is_same = is_same(old, new)
         self._below: dict[Any, Rewrite] = {}
-        self._is_mostly_new = False
+        self._is_mostly_new = self._is_new_record = False
         self._keyed: dict[Key, tuple[Any, Node]] = {}
         self._counts = Counter[bytes](), Counter[bytes]()
         self._records: dict[bytes | None, Any] = {}
@@ -170,6 +173,7 @@ class Rewrite:
             self._records = {id_of(item): item for item in after}
             kept, size = (self._counts[0] & self._counts[1]).total(), len(before)
         self._is_mostly_new = 2 * kept < size
+        self._is_new_record = self._is_mostly_new and size - kept >= _FIELDS_OF_NEW_RECORD
 
     def ends(self, piece: Piece) -> bool:
         """Return whether the write rewrites the part that a piece contests, or adopts the piece."""
@@ -178,6 +182,9 @@ class Rewrite:
         if not is_edit(self._old, self._new):
             return True
         if not piece.path:
+            if type(piece.value) is type(self._old) is dict:
+                if not piece.value.keys() <= {*self._old, *self._new}:
+                    return self._is_new_record
             return self._is_mostly_new or is_same(self._new, piece.value)
         step, rest = piece.path[0], Piece(piece.path[1:], piece.value)
         if isinstance(step, Member) == (type(self._old) is dict):
@@ -186,7 +193,7 @@ class Rewrite:
             return self._ends_at_member(step.key, rest)
         old, new = self._old.get(step, ABSENT), self._new.get(step, ABSENT)
         if old is ABSENT and new is ABSENT:
-            return self._is_mostly_new
+            return self._is_mostly_new if piece.value is ABSENT else self._is_new_record
         return self._part(step, old, self._node.child(step), new).ends(rest)
 
     def _ends_at_member(self, key: Key, piece: Piece) -> bool:

@@ -8,8 +8,8 @@ from typing import Any, Final, NamedTuple
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.edits.marking import marked
 from crdtmem.crdt.edits.merging import merge_edits
-from crdtmem.crdt.edits.nodes import short, writes_in
-from crdtmem.crdt.edits.reading import are_marked, latest_stub, merge_siblings
+from crdtmem.crdt.edits.nodes import long, short, writes_in
+from crdtmem.crdt.edits.reading import are_marked, latest_stub, merge_siblings, merged_value
 from crdtmem.crdt.edits.stored import (
     LAST_ORDER,
     MARKS,
@@ -29,6 +29,7 @@ from crdtmem.crdt.edits.stubs import (
     rekeyed,
     stub_of,
 )
+from crdtmem.crdt.edits.values import ABSENT, is_same
 from crdtmem.crdt.edits.versions import REPLICA_BITS, REPLICA_MASK, Merged, Version, write_name
 from crdtmem.crdt.entries import Entry
 
@@ -75,12 +76,14 @@ def plan_write(
     unites: bool = False,
     base: Any = NO_BASE,
     by_name: _ByName | None = None,
+    outranked: Sequence[Entry] = (),
 ) -> Written:
     """Return what a write stores that supersedes the live entries ``read`` and leaves ``beside``.
 
     A write that ``settles`` ends all clashes of ``read``. With a ``base``, the value is merged with
     what has changed since, and leads where the two clash. ``by_name`` is how the writer has
     merged dicts of which none is marked; without it, the latest of them leads as a whole.
+    ``outranked`` are superseded siblings that were not read, because of their lower trust.
     """
     siblings = latest_first([decoded(entry) for entry in read if not is_stub(entry)])
     staying = [decoded(entry) for entry in beside if not is_stub(entry)]
@@ -97,7 +100,9 @@ def plan_write(
     if not settles:
         others = [entry for entry in read if entry[0] != shown[0]]
         rewrite = Rewrite(present.value, present.node, value)
-        listed = _outliving(rewrite, [*_new_losses(present, siblings), *_held_losses(others)])
+        losses = [*_new_losses(present, siblings), *_held_losses(others)]
+        losses += [_loss_by_trust(decoded(one), present.value, siblings) for one in outranked]
+        listed = _outliving(rewrite, losses)
     for loser in dict.fromkeys([contest.loser for contest in edited.contests]):
         pieces = [Piece(one.path, one.value) for one in edited.contests if one.loser is loser]
         loss = Loss(_rank(now_us, write), rekeyed(pieces, value, edited.node, node))
@@ -106,6 +111,23 @@ def plan_write(
     marks = encoded(created_us, version, node, unites=unites)
     room = max(MOST_STUBS - (len(beside) - len(staying)), 0)
     return Written(value, marks, *_stubs(listed, created_us, room))
+
+
+def folded(entries: Sequence[Entry]) -> list[tuple[Entry, Any, Any]]:
+    """Return siblings as a put of their merge would leave them: entries with values and marks.
+
+    The latest comes last, with the merged value. A loser keeps its contested parts, and a sibling
+    that has merged wholly is left out, so nothing stays that another sibling has removed.
+    """
+    versions = latest_first([decoded(entry) for entry in entries if not is_stub(entry)])
+    if len(versions) < 2:
+        return [(entry, entry[1], exported_marks(entry)) for entry in entries]
+    first = versions[0]
+    replica, order = first.held.version.write & REPLICA_MASK, first.entry[2].order
+    written = plan_write(merged_value(entries), replica, order, first.written_us, entries, ())
+    kept = [(one, one[1], exported_marks(one)) for one in entries if one[0] in written.kept]
+    stubs = [(stub.loser, stub.value, stub.marks) for stub in written.stubs]
+    return [*kept, *stubs, (first.entry, written.value, written.marks)]
 
 
 def exported_marks(entry: Entry) -> Any:
@@ -164,6 +186,20 @@ def _new_losses(present: Merged, siblings: Sequence[Sibling]) -> list[_Listed]:
         loss = Loss(_rank(one.written_us, version.write), pieces)
         found.append(_Listed(one.entry, loss, is_held=False))
     return found
+
+
+def _loss_by_trust(loser: Sibling, shown: Any, read: Sequence[Sibling]) -> _Listed:
+    """Return the loss of an unread sibling: of a dict the names that it changed, else the whole."""
+    version, value, node = loser.held
+    pieces = [] if is_same(value, shown) else [Piece((), value)]
+    if type(value) is type(shown) is dict:
+        pieces = [
+            Piece((name,), part)
+            for name, part in value.items()
+            if not is_same(part, shown.get(name, ABSENT))
+            and not any(one.held.version.sees(long(node.child(name)).changed) for one in read)
+        ]
+    return _Listed(loser.entry, Loss(_rank(loser.written_us, version.write), pieces), is_held=False)
 
 
 def _held_losses(entries: Sequence[Entry]) -> list[_Listed]:

@@ -443,7 +443,7 @@ class StagedView:
         if base is not NO_BASE or (
             (dots or MARKS in metadata) and self._merges(metadata) and is_mergeable(*place, value)
         ):
-            write = Write(*place, value, dots, metadata, self._read(field))
+            write = Write(*place, value, dots, metadata, *self._read(field))
             settles = self._options.observed is not None and base is NO_BASE
             return stage_edit(self._stage, write, settles=settles, base=base)
         return self._stage.append(*place, value, dots, (False, metadata))
@@ -455,23 +455,23 @@ class StagedView:
             if live := self.live(field):
                 value, _ = three_way(base, latest(live), value)
             base = NO_BASE
-        return self.put(value, self.supersede(self.slot(field)), field, base=base)
+        # The result repeats the present value, so an erasure of its persons has to reach it.
+        persons = persons_of(self.live(field))
+        return self.put(value, self.supersede(self.slot(field)), field, about=persons, base=base)
 
     def _merges(self, metadata: Metadata) -> bool:
         """Return whether the value of a write is merged by its marks."""
         is_default = self._policy.resolver == EDITS and not self._records_changes
         return is_default or unites(self._stage, metadata)
 
-    def _read(self, field: Field | None) -> tuple[Entry, ...]:
-        """Return the entries that a write has to merge: those of ``live``, and all stubs."""
+    def _read(self, field: Field | None) -> tuple[tuple[Entry, ...], tuple[Entry, ...]]:
+        """Return the live entries of a place, and the versions that lose there by their trust."""
         slot: Any = self._stage.overlay.slot(self._table, self.key, field)
         if type(slot) is tuple and slot[2].expires_at_us is None:
-            return (slot,)
+            return (slot,), ()
         live = self.reader().live(slot)
         shown = most_trusted(live) if self.trust_ordered else live
-        if len(shown) == len(live):
-            return live
-        return tuple([entry for entry in live if entry in shown or is_stub(entry)])
+        return live, tuple([one for one in live if one not in shown and not is_stub(one)])
 
     def is_like(self, entries: tuple[Entry, ...]) -> bool:
         """Return whether a new entry would have the expiry and the subjects of these live ones."""

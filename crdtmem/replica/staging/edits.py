@@ -36,6 +36,7 @@ from crdtmem.crdt.entries import (
     ORIGIN,
     RESCUE,
     SUBJECTS,
+    TRUST,
     UNDOES,
     Entry,
     Field,
@@ -63,7 +64,7 @@ _Group = tuple[Metadata, list[str], list[Any]]
 
 
 class Write(NamedTuple):
-    """A write of one place. ``live`` are the entries that its author could read there."""
+    """A write of one place. Of the ``live`` entries there, readers miss the ``outranked``."""
 
     table: Table
     key: str
@@ -72,6 +73,7 @@ class Write(NamedTuple):
     superseded: tuple[int, ...]
     metadata: Metadata
     live: Sequence[Entry]
+    outranked: Sequence[Entry]
 
 
 class _End(NamedTuple):
@@ -120,19 +122,20 @@ def stage_edit(stage: TransactionStage, write: Write, *, settles: bool, base: An
 
     A write that ``settles`` leaves no stubs. With a ``base``, only the differences to it count.
     """
-    table, key, field, value, superseded, metadata, live = write
+    table, key, field, value, superseded, metadata, live, outranked = write
     if MARKS in metadata:
         if _keeps_marks(stage, write):
             return stage.append(table, key, field, value, superseded, (False, metadata))
         metadata = {name: item for name, item in metadata.items() if name != MARKS}
-    read = [entry for entry in live if entry[0] in superseded]
+    read = [entry for entry in live if entry[0] in superseded and entry not in outranked]
     replica, marks = stage.batch.replica, None
     if base is not NO_BASE or (read and len(live) > 1):
         beside = [entry for entry in live if entry[0] not in superseded]
+        unread = [entry for entry in outranked if entry[0] in superseded]
         is_uniting = unites(stage, metadata)
         value, marks, kept, stubs = plan_write(
             value, replica, stage.order, stage.physical_us, read, beside,
-            settles=settles, unites=is_uniting, base=base,
+            settles=settles, unites=is_uniting, base=base, outranked=unread,
             by_name=merge_dicts if is_uniting or have_changes(read) else None,
         )  # fmt: skip
         shared = stage.transaction.metadata.get(SUBJECTS, ())
@@ -172,6 +175,8 @@ def _metadata_of_stub(stage: TransactionStage, stub: Stub, end: _End) -> Metadat
     }
     if loser.author != stage.transaction.author:
         metadata[AUTHOR] = loser.author
+    if loser.trust != stage.transaction.trust:
+        metadata[TRUST] = loser.trust
     if ends := [time_us for time_us in (end.until_us, loser.expires_at_us) if time_us is not None]:
         metadata[EXPIRY] = min(ends)
     return with_persons(ascending(metadata), {*persons_of([stub.loser]), *end.persons})

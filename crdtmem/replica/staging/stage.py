@@ -27,6 +27,7 @@ from crdtmem.crdt.entries import (
     OPERATION_ID,
     SEQUENCE_BITS,
     SEQUENCE_MASK,
+    TRUST,
     Entry,
     Field,
     Metadata,
@@ -141,6 +142,7 @@ class TransactionStage:
             rest = {**rest, **metadata}
             rest.pop(EXPIRY, None)
             rest.pop(AUTHOR, None)
+            rest.pop(TRUST, None)
             if transaction.operation_id:
                 rest[OPERATION_ID] = transaction.operation_id
             rest = ascending(rest)
@@ -150,7 +152,7 @@ class TransactionStage:
             self.physical_us,
             metadata.get(AUTHOR, transaction.author),
             self.batch.region,
-            transaction.trust,
+            metadata.get(TRUST, transaction.trust),
             metadata.get(EXPIRY),
             rest or NO_METADATA,
         )
