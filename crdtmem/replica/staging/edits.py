@@ -139,7 +139,7 @@ def stage_edit(stage: TransactionStage, write: Write, *, settles: bool, base: An
             by_name=merge_dicts if is_uniting or have_changes(read) else None,
         )  # fmt: skip
         shared = stage.transaction.metadata.get(SUBJECTS, ())
-        end = _End(metadata.get(EXPIRY), metadata.get(SUBJECTS, shared))
+        end = _End(metadata.get(EXPIRY), metadata.get(SUBJECTS) or shared)
         outlasting = [one for one in read if one[0] in kept and end.is_outlasted_by(one)]
         for stub in (*stubs, *[Stub(one[1], one[2].metadata[MARKS], one) for one in outlasting]):
             own = _metadata_of_stub(stage, stub, end)
