@@ -271,6 +271,8 @@ def _read_for_peer(
 
     Events that were cut are not sent. An empty row stands for the last of them of each replica, so
     that the peer can tell its readers whether they have missed any. Nor are their copies sent.
+
+    The cursor of a page that is stuck without rows covers the writes that are known to add nothing.
     """
     place = gap.space, gap.stream
     after = gap.after.copy()
@@ -281,7 +283,10 @@ def _read_for_peer(
     while True:
         page = table.read(*place, after, through=gap.through, **limits)
         rows = [*heads, *without_copies_of(table, begin, page.rows)]
-        if rows or page.ended or page.stuck:
+        if page.stuck and not rows:
+            passed = table.before_next_events(*place, page.cursor, gap.through)
+            return replace(page, rows=[], cursor=table.before_gaps(*place, gap.after, passed))
+        if rows or page.ended:
             return replace(page, rows=rows)
         after = page.cursor
 

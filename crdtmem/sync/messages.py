@@ -497,7 +497,8 @@ class EventsPart(Message):
     """Answers ``EventsRequest`` with ``(replica, sequence, data)`` of the next events, in order.
 
     ``ended`` means that these are the last events of the gap, ``stuck`` that the sender lacks the
-    next ones itself.
+    next ones itself. A part that is stuck without events may have ``passed``: up to that vector,
+    the requested writes added no event to the stream. The previous release refuses that field.
     """
 
     CODE: ClassVar[int] = 68
@@ -506,17 +507,24 @@ class EventsPart(Message):
     events: tuple[tuple[int, int, bytes], ...]
     ended: bool
     stuck: bool
+    passed: VersionVector | None = None
+
+    def body(self) -> tuple[Any, ...]:
+        """Return the fields; ``passed`` as a flat list, and only if there is one."""
+        passed = () if self.passed is None else (self.passed.flat(),)
+        return self.gap, self.events, self.ended, self.stuck, *passed
 
     @classmethod
     def parse(cls, parts: tuple[Any, ...]) -> Self:
         """Check the fields."""
-        gap, events, ended, stuck = parts
+        gap, events, ended, stuck, *passed = parts
+        check(len(passed) <= 1, "the number of fields")
         check(type(ended) is type(stuck) is bool, "a flag")
         rows = [
             (positive(replica), positive(sequence), byte_string(data))
             for replica, sequence, data in array(events)
         ]
-        return cls(number(gap), tuple(rows), ended, stuck)
+        return cls(number(gap), tuple(rows), ended, stuck, *map(vector_in, passed))
 
 
 # ------------------------------------------------------------------ history

@@ -5,6 +5,10 @@ installs one notes a gap for each stream. This module requests the events of a g
 from a peer that has joined all of them. It changes to another peer if that one disconnects, does
 not answer, or has a gap there itself. What was stored is never requested again.
 
+A gap is a range of writes, of which most add no event to its stream. A peer that has a gap there
+itself says how far it knows that to be so, and the gap shrinks by these writes. Otherwise members
+that are connected only through each other could wait for each other for ever, over no event.
+
 Of the events that were cut from a stream, a peer sends only the last one of each replica, without
 its data. Events that every member lacks are given up: see ``lost_events``.
 """
@@ -12,10 +16,11 @@ its data. Events that every member lacks are given up: see ``lost_events``.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Set
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import count
 from typing import Final
 
+from crdtmem.crdt.features import THIS_RELEASE
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.streams.event import EventGap, EventPage, received_row
 from crdtmem.replica.effects import Alarm, Effect, FillGap, ReadEvents
@@ -126,7 +131,10 @@ class EventGaps:
     def read(self, session: PeerSession, gap: EventGap, page: EventPage) -> list[Effect]:
         """Send the events that were read for a peer."""
         events = tuple([(row.replica, row.sequence, row.data) for row in page.rows])
-        return [session.send(EventsPart(gap.position, events, page.ended, page.stuck))]
+        has_passed = page.stuck and not events and not gap.after.dominates(page.cursor)
+        is_understood = session.hello is not None and THIS_RELEASE in session.hello.features
+        passed = page.cursor if has_passed and is_understood else None
+        return [session.send(EventsPart(gap.position, events, page.ended, page.stuck, passed))]
 
     def received(self, session: PeerSession, message: EventsPart, now_us: int) -> list[Effect]:
         """Store the events that a peer sent, if they were requested of it."""
@@ -136,7 +144,11 @@ class EventGaps:
         if pending is None or pending.session is not session or not pending.is_stored:
             return []
         gap = pending.gap
-        if message.stuck and not message.events:
+        after = gap.after.copy()
+        after.join(gap.through.meet(message.passed or {}))
+        if after != gap.after:
+            gap = replace(gap, after=after)
+        elif message.stuck and not message.events:
             self._ask_again_us[gap.position, session.replica] = now_us + self._config.request_us
             pending.session = None
             pending.lacking.add(session.replica)

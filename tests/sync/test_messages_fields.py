@@ -28,7 +28,7 @@ EXAMPLES = [
     m.ReconcileBuckets(1, SHORT), m.ReconcileOnly(1, b"f"), m.RepairStart(1, SHORT, OTHER),
     m.RepairFind(1, (2,)), m.RepairFound(1, (b"e",)), m.RepairSettle(1, (b"e",), (2,), (b"c",)),
     m.RepairEntries(1, (b"c",)), m.EventsRequest(1, ("s",), "t", A, B),
-    m.EventsPart(1, ((2, 3, b"d"),), True, False),
+    m.EventsPart(1, ((2, 3, b"d"),), True, False), m.EventsPart(1, (), False, True, A),
     m.HistoryPart(1, 2, ((3, b"b"),), (A, 4, 5), 6, b"e", ((("s",), B), (("t",), B))),
     m.Piece(1, 2, b"d"), m.Resume(SHORT, 1), m.Refuse("c", "m"), m.Evicted(0), m.Ping(1),
     m.Pong(1, 2), m.Batches((b"b",)), m.Acknowledge(A), m.Request(((1, 2, 3),)),

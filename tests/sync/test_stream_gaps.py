@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
-from crdtmem.crdt.streams.event import EventGap
+from crdtmem.crdt.features import PREVIOUS_FEATURES
+from crdtmem.crdt.streams.event import EventGap, EventPage
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.replica.effects import FillGap
 from crdtmem.sync.messages import EventsPart, EventsRequest
 from crdtmem.sync.session import SyncConfig
 from crdtmem.sync.stream_gaps import EventGaps
-from tests.sync.sessions import SECOND, sent, session_to
+from tests.sync.sessions import SECOND, hello_of, sent, session_to
 
 PLACE = ("notes",), "events", VersionVector({9: 1}), VersionVector({9: 5})
 GAP = EventGap(1, *PLACE)
@@ -61,6 +64,22 @@ def test_page_is_taken_once_and_the_next_is_requested_when_it_is_stored():
     assert peers(gaps.filled(1, GAP, 0)) == [2]
     assert gaps.filled(1, None, 0) == gaps.filled(1, None, 0) == []
     assert (len(gaps), gaps.next_us) == (0, None)
+
+
+def test_gap_shrinks_by_the_writes_that_a_stuck_peer_has_passed():
+    peer, part = session_to(2, {9: 5}), EventsPart(1, (), False, True, VersionVector({9: 3, 8: 1}))
+    gaps, rest = gaps_with(peer), replace(GAP, after=VersionVector({9: 3}))
+    gaps.plan(0)
+    assert gaps.received(peer, part, 0) == [FillGap(rest, [], False)]
+    assert peers(gaps.filled(1, rest, 0)) == [2]
+    assert (gaps.received(peer, part, 0), GAP.after) == ([], {9: 1})
+
+
+def test_previous_release_is_not_told_of_passed_writes():
+    gaps, page = gaps_with(), EventPage([], VersionVector({9: 3}), ended=False, stuck=True)
+    previous = session_to(3, hello=hello_of(3, features=tuple(PREVIOUS_FEATURES)))
+    assert sent(gaps.read(session_to(2), GAP, page))[0].passed == {9: 3}
+    assert sent(gaps.read(previous, GAP, page))[0].body() == (1, (), False, True)
 
 
 def test_at_most_eight_gaps_are_filled_at_a_time():

@@ -524,20 +524,48 @@ class EventTable:
         """Return the first gap that lacks events beyond ``after``, and within ``through`` if given.
 
         Other gaps do not stop a read, so two peers that installed each other's snapshots can fill
-        each other's gaps.
+        each other's gaps. For the same reason, with ``through`` a gap begins after its filled part.
         """
-        for position, *lacking in self.connection.execute(
-            "SELECT position, after, through FROM event_gap WHERE stream = ? ORDER BY position",
-            (stream,),
-        ).fetchall():
-            held, end = map(_vector, lacking)
-            if through is None or any(
+        for position, filled, held, end in self._gaps_of(stream):
+            if through is None:
+                return position
+            if any(
                 min(last, through.get(replica, 0))
                 > max(held.get(replica, 0), after.get(replica, 0))
                 for replica, last in end.items()
             ):
-                return int(position)
+                return position + filled
         return None
+
+    def _gaps_of(self, stream: int | None) -> list[tuple[int, int, VersionVector, VersionVector]]:
+        """Return position, number of filled positions, ``after`` and ``through`` of each gap."""
+        found = self.connection.execute(
+            "SELECT position, filled, after, through FROM event_gap WHERE stream = ? "
+            "ORDER BY position",
+            (stream,),
+        ).fetchall()
+        return [(at, filled, _vector(held), _vector(end)) for at, filled, held, end in found]
+
+    def before_gaps(
+        self, space: SpaceName, stream: str, after: Mapping[int, int], through: VersionVector
+    ) -> VersionVector:
+        """Return ``through``, lowered to before the first writes beyond ``after`` in a gap."""
+        for _, _, held, end in self._gaps_of(self._find(space, stream)):
+            held.join(after)
+            lacking = {replica: held.get(replica, 0) for replica in end.beyond(held)}
+            through = through.meet(through | lacking)
+        return through
+
+    def before_next_events(
+        self, space: SpaceName, stream: str, after: Mapping[int, int], through: VersionVector
+    ) -> VersionVector:
+        """Return ``through``, lowered to before each replica's first event beyond ``after``."""
+        found = self._find(space, stream)
+        find = "SELECT min(sequence) FROM event WHERE stream = ? AND replica = ? AND sequence > ?"
+        firsts = {
+            one: self._value(find, (found, signed(one), after.get(one, 0))) for one in through
+        }
+        return through.meet(through | {one: first - 1 for one, first in firsts.items() if first})
 
     def cut_heads(self, space: SpaceName, stream: str, begin: Mapping[int, int]) -> VersionVector:
         """Return the last event of each replica that ``begin`` covers."""

@@ -10,9 +10,10 @@ from functools import partial
 import pytest
 
 from crdtmem.crdt.codec import pack
-from crdtmem.crdt.streams.event import EventRow, order_of
+from crdtmem.crdt.streams.event import EventGap, EventRow, order_of
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import StoreCorrupt
+from crdtmem.runtime.maintenance import _read_for_peer
 from crdtmem.store import open_store
 from crdtmem.store.streams.table import EventTable
 from tests.store.streams.event_rows import LIMITS, SPACE, insert
@@ -149,6 +150,48 @@ def test_gaps_end_where_the_state_ends(place: Place) -> None:
     store.sync()
     (gap,) = store.read_events(EventTable.gaps)
     assert (gap.stream, gap.through) == ("calls", {A: 3, B: 2})
+
+
+def asked_by_peer(store, after, through):
+    gap = EventGap(1, SPACE, "calls", VersionVector(after), VersionVector(through))
+    ask = partial(_read_for_peer, gap=gap, begin=VersionVector(), limit_bytes=1 << 20)
+    return store.read_events(ask)
+
+
+def open_gap(store, after, through) -> None:
+    vectors = VersionVector(after), VersionVector(through)
+    store.change_events(lambda table: table.open_gap(SPACE, "calls", *vectors))
+    store.sync()
+
+
+def test_peer_gets_the_filled_part_of_a_gap(place: Place) -> None:
+    store = place.open()
+    open_gap(store, {}, {A: 5})
+    insert(store, row(A, 6))
+    (gap,) = store.read_events(EventTable.gaps)
+    store.change_events(partial(EventTable.fill, gap=gap, rows=[row(A, 2)], ended=False))
+    store.sync()
+    page = asked_by_peer(store, {}, {A: 6})
+    assert (dots(page), page.stuck) == ([(A, 2)], True)
+
+
+@pytest.mark.parametrize(
+    ("after", "later", "passed"),
+    [
+        ({}, [], {A: 3, B: 9}),
+        ({}, [row(B, 7)], {A: 3, B: 6}),
+        ({}, [row(B, 1)], {A: 3}),
+        ({A: 4, B: 7}, [row(B, 7)], {A: 4, B: 9}),
+        ({A: 5}, [], {A: 6, B: 9}),
+    ],
+)
+def test_stuck_peer_passes_writes_up_to_its_gaps_and_its_next_events(place, after, later, passed):
+    store = place.open()
+    open_gap(store, {A: 3, B: 2}, {A: 5, B: 2})
+    open_gap(store, {A: 6, B: 2}, {A: 7, B: 2})
+    insert(store, row(A, 10), *later)
+    page = asked_by_peer(store, after, {A: 9, B: 9})
+    assert (page.rows, page.stuck, page.cursor) == ([], True, passed)
 
 
 def test_stores_with_gaps_fill_each_others(place: Place) -> None:
