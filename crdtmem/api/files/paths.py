@@ -49,11 +49,16 @@ def file_path(path: str) -> str:
 
 def conflict_path(path: str, hashed: str) -> str:
     """Return the path of the conflict copy of a content: ``NAME (conflict HASH).EXT``."""
-    folder, slash, name = _CONFLICT.sub("", path).rpartition("/")
+    folder, slash, name = original_path(path).rpartition("/")
     stem, point, ending = name.rpartition(".")
     if not stem:
         stem, point, ending = name, "", ""
     return f"{folder}{slash}{stem} (conflict {hashed[:6]}){point}{ending}"
+
+
+def original_path(path: str) -> str:
+    """Return the path of the file of which ``path`` names a conflict copy."""
+    return _CONFLICT.sub("", path)
 
 
 def is_conflict_path(path: str) -> bool:

@@ -46,11 +46,11 @@ from crdtmem.api.texts.updates import ROOT, text_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import DOCUMENT, MULTI_VALUE, REGISTER
 from crdtmem.crdt.datatypes.document import updates_of
-from crdtmem.crdt.entries import UNDOES, parse_dot
+from crdtmem.crdt.entries import ORIGIN, UNDOES, parse_dot
 from crdtmem.crdt.file_keys import is_file_key
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.version_vector import AnyContext, Context, VersionVector
-from crdtmem.errors import ConditionFailed, HistoryGap, NotCovered
+from crdtmem.errors import ConditionFailed, HistoryGap, InvalidToken, NotCovered
 
 if TYPE_CHECKING:
     from crdtmem.replica.read_results import EntryView
@@ -68,13 +68,15 @@ class StoredRecord(NamedTuple):
     """A file's record as it was read from its register.
 
     ``dots`` identify the register's entries, for a conditional write. ``about`` names the persons
-    whose data the file is, and ``trust`` is the highest of its entries.
+    whose data the file is, and ``trust`` is the highest of its entries. ``restored`` are the
+    record's ``editions`` if an undo wrote one of its entries.
     """
 
     record: FileRecord
     dots: frozenset[int]
     about: frozenset[str]
     trust: int = 0
+    restored: frozenset[str] | None = None
 
 
 _Written = TypeVar("_Written", StoredRecord, "EntryView")
@@ -143,13 +145,13 @@ class FileReader:
         if len(trusted) < len(reading.siblings) and record.merges:
             # The text may contain an edit that was concurrent with the first trusted one.
             record = replace(record, size=None, hash=None)
-        if any(UNDOES in one.metadata for one in trusted):
+        restored = record.editions if any(UNDOES in one.metadata for one in trusted) else None
+        if _is_concurrent_with_undo(trusted):
             # An undo restores an earlier edition, which a concurrent edit would outdate.
             record = replace(record, editions=None)
         dots = frozenset([entry[0] for entry in reading.entries])
-        return StoredRecord(
-            record, dots, persons_of(reading.entries), max(one.trust for one in trusted)
-        )
+        trust = max(one.trust for one in trusted)
+        return StoredRecord(record, dots, persons_of(reading.entries), trust, restored)
 
     async def ids_at(self, path: str) -> list[str]:
         """Return the ids of the files that lie or lay at a path, sorted."""
@@ -309,6 +311,8 @@ class FileReader:
         editions = await self.editions(held.record)
         is_related = editions is not None and len({one.origin for one in editions}) < 2
         merged = None if is_related else await self._merged_from_history(held, woven.text)
+        if merged is None and held.restored:
+            editions = await self.editions(replace(held.record, editions=held.restored))
         if merged is None and editions:
             merged = merge_editions(editions)
         if merged == woven:
@@ -391,7 +395,11 @@ class FileReader:
     async def _merged_from_history(self, held: StoredRecord, woven: str) -> MergedText | None:
         """Merge the texts of concurrent writers; ``None`` if the history does not have them."""
         file = held.record.id
-        dots = await self.record_hashes(file)
+        reading = await self._backend.read(self._space, REGISTER, file, as_of=self._as_of)
+        said = [one for one in sorted(reading.siblings, key=_order_key) if is_record(one.value)]
+        # The records that one undo restores share a moment: only their originals tell the texts.
+        is_mixed = _is_concurrent_with_undo(said)
+        dots = [one.dot if is_mixed else str(one.metadata.get(ORIGIN, one.dot)) for one in said]
         if not dots:
             return None
         try:
@@ -404,11 +412,18 @@ class FileReader:
             readers = [FileReader(self._backend, self._space, one) for one in contexts]
             if await readers[0].held(file) is None:
                 return None
-            base, joined, *written = [await one.text(file) for one in readers]
+            base, joined = [await one.text(file) for one in readers[:2]]
+            written = [await one._written_text(file) for one in readers[2:]]
         except HistoryGap:
             return None
         # Other programs may have edited the document alone.
         return merge_edits(base, written) if joined == woven else None
+
+    async def _written_text(self, file: str) -> str:
+        """Return the text that a write left: the merge of its records if an undo wrote several."""
+        held = await self.held(file)
+        editions = await self.editions(held.record) if held and held.restored else None
+        return merge_editions(editions).text if editions else await self.text(file)
 
     async def _blob(self, file: str, hashed: str, *, is_text: bool) -> str | bytes:
         """Return a content that is a blob."""
@@ -421,6 +436,22 @@ class FileReader:
             path = file.rpartition("//")[0]
             raise ConditionFailed(f"{path!r:.80} is being replaced", hint="read it again")
         return data.decode() if is_text else data
+
+
+def _is_concurrent_with_undo(entries: Sequence[EntryView]) -> bool:
+    """Return whether an undo wrote one of a record's entries without having seen another one."""
+    for mark in [one.metadata[UNDOES] for one in entries if UNDOES in one.metadata]:
+        try:
+            author, _, until = mark
+            seen = Context.of(until).vector
+        except (TypeError, ValueError, InvalidToken):
+            return True
+        for one in entries:
+            its_mark = one.metadata.get(UNDOES)
+            is_same_undo = type(its_mark) is list and its_mark[:1] == [author]
+            if not is_same_undo and not seen.covers(parse_dot(one.dot) or 0):
+                return True
+    return False
 
 
 def _paths_with_later_keys(key: str) -> list[str]:

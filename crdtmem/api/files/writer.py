@@ -186,7 +186,8 @@ class FileWriter:
     async def _next_edition(self, held: StoredRecord, text: str) -> dict[str, Any]:
         """Return the stored form of the edition that follows a file's present text."""
         former, node = held.record, await backend_of(self._backend, self._space)
-        earlier = await self._reader.editions(former) or []
+        # After an undo a new origin begins, or a concurrent edit would bring the undone text back.
+        earlier = [] if held.restored is not None else await self._reader.editions(former) or []
         old = next((one.text for one in earlier if content_hash(one.text) == former.hash), None)
         if old is None:
             old = (await self._reader.merged([former])).text

@@ -8,11 +8,13 @@ update.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import pycrdt
 
+from crdtmem.api.texts.updates import text_in, text_of
 from crdtmem.api.undo.places import GAP_REASON, UndoContext
 from crdtmem.api.undo.writes import (
     AuthorWrites,
@@ -24,12 +26,14 @@ from crdtmem.api.undo.writes import (
     dot_of,
     is_missing,
     persons_in,
+    writes_undone_by,
 )
 from crdtmem.api.versions import Version
 from crdtmem.crdt.datatypes.yjs_displaced import deleting_update
-from crdtmem.crdt.datatypes.yjs_format import parse, without_deletions
+from crdtmem.crdt.datatypes.yjs_format import Deletions, Item, Unreadable, parse, without_deletions
 from crdtmem.crdt.datatypes.yjs_updates import absorb, displaced_items, materialise, plain_value
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
+from crdtmem.crdt.file_keys import is_file_key
 from crdtmem.crdt.slices import finish
 from crdtmem.replica.place_operations import Place, operation_at
 from crdtmem.replica.transaction import Options, with_added_subjects
@@ -79,7 +83,11 @@ class DocumentHistory:
         """Add to a plan the update that takes the edits back; ``client`` is its client id."""
         shown = None if place.path is None else list(place.path)
         updates = self._updates_of_others_and_author()
-        written = {one.dot for one in updates if self._counts(one)}
+        # Sessions that write down the same merge send equal updates, which count once.
+        others = [one for one in _not_undone(updates) if not self._is_own(one)]
+        of_others = {_bytes_of(one) for one in others}
+        own = [one for one in updates if self._is_own(one) and _bytes_of(one) not in of_others]
+        written = {one.dot for one in own if self._counts(one)}
         if not written and not any(map(self._counts, self._removals)):
             return
         again = self._restoring_undo_dots(updates, written)
@@ -101,8 +109,12 @@ class DocumentHistory:
         else:
             now = [one for one in updates if not _is_removed(one, self._removals)]
             if again:
-                written = written | again | {one.dot for one in updates if self._is_own(one)}
-            update = _difference(updates, now, written, client)
+                written = written | again | {one.dot for one in own}
+            undo = partial(_difference, updates, now, client=client)
+            if is_file_key(place.key):
+                update = _file_difference(undo, updates, now, written, others)
+            else:
+                update = undo(written)
             if update is not None:
                 # The update may return text of any earlier one.
                 step = with_added_subjects(
@@ -162,12 +174,78 @@ class DocumentHistory:
         return self._writes.include(version) and not self._undos.took_back(version)
 
 
+def _not_undone(updates: list[Version]) -> list[Version]:
+    """Return the updates that no undo among them has taken back."""
+    marks = [mark for mark in map(writes_undone_by, updates) if mark is not None]
+    return [one for one in updates if not any(mark.include(one) for mark in marks)]
+
+
+def _file_difference(
+    undo: Callable[..., bytes | None],
+    updates: list[Version],
+    now: list[Version],
+    written: set[str],
+    others: list[Version],
+) -> bytes | None:
+    """Return the update that undoes edits of a file, and makes no line that nobody wrote.
+
+    Words that another author has replaced too do not return. If edits that others have built on
+    cannot be taken out of their lines, only those after the last edit of others are undone.
+    """
+    edits = [one for one in others if _is_edit(one)]
+    deleted = parse(pycrdt.merge_updates(*map(_bytes_of, edits)))[1] if edits else None
+    update = undo(written, deleted=deleted)
+    last = max([one.order for one in edits], default=0)
+    latest = {one.dot for one in updates if one.dot in written and one.order > last}
+    if update is None or not latest or latest == written:
+        return update
+    unknown = {*text_of([*map(_bytes_of, now), update]).split("\n")}
+    own = [one for one in updates if one.dot in written and _is_edit(one)]
+    for versions in (_without_corrections(edits, own), updates):
+        document = materialise([])
+        for version in versions:
+            absorb(document, _bytes_of(version))
+            unknown.difference_update(text_in(document).split("\n"))
+    return undo(latest, deleted=deleted) if unknown else update
+
+
+def _is_edit(version: Version) -> bool:
+    """Return whether a version is a readable update, and neither compacted nor of an undo."""
+    if type(version.value) is not bytes or writes_undone_by(version):
+        return False
+    try:
+        parse(version.value)
+    except Unreadable:
+        return False
+    return True
+
+
+def _without_corrections(edits: list[Version], own: list[Version]) -> list[Version]:
+    """Return the edits, except those that only delete words which lost a clash with ``own``."""
+    replaced = parse(pycrdt.merge_updates(*map(_bytes_of, own)))[1] if own else Deletions(())
+    rivals: list[Item] = []
+    kept: list[Version] = []
+    for version in edits:
+        items, deletions = parse(version.value)
+        if not deletions.without(replaced).cover(deletions):
+            rivals += items
+        if items or not any(map(deletions.within, rivals)):
+            kept.append(version)
+    return kept
+
+
 def _difference(
-    updates: list[Version], now: list[Version], written: set[str], client: int
+    updates: list[Version],
+    now: list[Version],
+    written: set[str],
+    *,
+    client: int,
+    deleted: Deletions | None = None,
 ) -> bytes | None:
     """Return the update that turns a document into the same without some updates.
 
-    Returns ``None`` if both show the same. ``now`` are the updates that are there.
+    Returns ``None`` if both show the same. ``now`` are the updates that are there. The ids in
+    ``deleted`` do not return.
     """
     present = materialise([_bytes_of(version) for version in now])
     whole = materialise([_bytes_of(version) for version in updates])
@@ -176,8 +254,11 @@ def _difference(
     manager = pycrdt.UndoManager(scopes=roots, capture_timeout_millis=0)
     manager.include_origin(_AUTHOR)
     for version in updates:
-        with document.transaction(origin=_AUTHOR if version.dot in written else None):
-            absorb(document, _bytes_of(version))
+        data, is_written = _bytes_of(version), version.dot in written
+        if is_written and deleted is not None and _is_edit(version):
+            data = without_deletions(data, deleted)
+        with document.transaction(origin=_AUTHOR if is_written else None):
+            absorb(document, data)
     while manager.can_undo():
         manager.undo()
     own = _displaced_of_author(now, present, written)

@@ -1,24 +1,29 @@
-"""Keeps an undo from returning a file to a path that another file has taken meanwhile.
+"""Keeps an undo from returning a file to a taken path, and from deleting a needed conflict copy.
 
 Two files at one path are read as one text, so the return would change another author's file. A
 path is also taken by a file below it, or by one in place of a parent folder. What counts is where
 the other files lie after the undo, so the answer does not depend on the order of its batches.
+
+A conflict copy is written by whichever session meets the clash, but its text is another author's.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from typing import NamedTuple
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any, Final, NamedTuple
 
 from crdtmem.api.backend import InternalBackend
-from crdtmem.api.files.paths import is_below, parents_of
+from crdtmem.api.files.paths import is_below, is_conflict_path, original_path, parents_of
 from crdtmem.api.files.reader import FileReader
-from crdtmem.api.files.records import FileRecord, RecordEntry, resolve
+from crdtmem.api.files.records import FileRecord, RecordEntry, is_first_content, is_record, resolve
 from crdtmem.api.undo.writes import AuthorWrites, UndoPlan, writes_undone_by
+from crdtmem.api.versions import KeyHistory
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
 
 PlanKey = Callable[[SpaceName, str, int], Awaitable[UndoPlan]]
+
+_COPY_REASON: Final = "it is the conflict copy of a version that another author wrote"
 
 
 class _Move(NamedTuple):
@@ -45,11 +50,14 @@ class ReturningFiles:
         self._of_leaving: dict[tuple[SpaceName, str], _Obstacles] = {}
 
     async def refusal(self, space: SpaceName, file: str, plan: UndoPlan | None) -> str:
-        """Return why a file cannot return; empty if it can. ``plan`` is that of its record."""
+        """Return why a file must stay as it is, or nothing. ``plan`` is that of its record."""
         plan = plan or await self._plan_key(space, file, REGISTER)
         if plan.left:
             # The blobs of a large file stay with its record.
             return plan.left[0].reason
+        is_removed = plan.undone and not _restored_path(file, plan)
+        if is_removed and await self._is_needed_copy(space, file):
+            return _COPY_REASON
         found, seen = [await self._obstacles(space, file, plan)], {file}
         while found:
             obstacles = found.pop()
@@ -62,6 +70,30 @@ class ReturningFiles:
                     self._of_leaving[space, other] = await self._obstacles(space, other, its_plan)
                 found.append(self._of_leaving[space, other])
         return ""
+
+    async def _is_needed_copy(self, space: SpaceName, file: str) -> bool:
+        """Return whether a file keeps another author's version, which the undo does not restore."""
+        path, is_needed = file.rpartition("//")[0], False
+        if not is_conflict_path(path):
+            return False
+        for original in await FileReader(self._memory, space, None).ids_at(original_path(path)):
+            back = _restored_values(await self._plan_key(space, original, REGISTER))
+            if len(back) == 1 and _has_first_content_of(file, back[0]):
+                return False
+            async for page in self._history(space, original):
+                same = [one for one in page.versions if _has_first_content_of(file, one.value)]
+                is_needed |= not all(map(self._writes.include, same))
+                is_needed |= bool(page.missing) and not same
+        return is_needed
+
+    async def _history(self, space: SpaceName, file: str) -> AsyncIterator[KeyHistory]:
+        """Yield the pages of a record's versions."""
+        cursor: str | None = None
+        while True:
+            page = await self._memory.history(space, REGISTER, file, after=cursor, limit=1_000)
+            yield page
+            if (cursor := page.cursor) is None:
+                return
 
     async def _obstacles(self, space: SpaceName, file: str, plan: UndoPlan) -> _Obstacles:
         reader, path = FileReader(self._memory, space, None), _restored_path(file, plan)
@@ -91,9 +123,7 @@ class ReturningFiles:
     async def _orders(self, space: SpaceName, file: str) -> tuple[int, int]:
         """Return the orders of a record's last version that stays, and of the version after it."""
         kept = following = 0
-        cursor: str | None = None
-        while True:
-            page = await self._memory.history(space, REGISTER, file, after=cursor, limit=1_000)
+        async for page in self._history(space, file):
             for version in page.versions:
                 mark = writes_undone_by(version)
                 is_undo = mark is not None and mark.author == self._writes.author
@@ -101,8 +131,7 @@ class ReturningFiles:
                     kept = following = version.order
                 elif following == kept:
                     following = version.order
-            if (cursor := page.cursor) is None:
-                return kept, following
+        return kept, following
 
 
 async def _move(reader: FileReader, file: str, plan: UndoPlan) -> _Move:
@@ -113,8 +142,16 @@ async def _move(reader: FileReader, file: str, plan: UndoPlan) -> _Move:
 
 def _restored_path(file: str, plan: UndoPlan) -> str:
     """Return the path of the record that a plan writes; empty if the file then does not exist."""
-    values = [step.operation.arguments[0] for step in plan.steps if step.operation.name == "set"]
+    values = _restored_values(plan)
     return _path_of(resolve(file, [RecordEntry(at, "", one) for at, one in enumerate(values)]))
+
+
+def _restored_values(plan: UndoPlan) -> list[Any]:
+    return [step.operation.arguments[0] for step in plan.steps if step.operation.name == "set"]
+
+
+def _has_first_content_of(file: str, record: Any) -> bool:
+    return is_record(record) and is_first_content(file, record.get("hash"))
 
 
 def _path_of(record: FileRecord | None) -> str:

@@ -22,6 +22,7 @@ from crdtmem.api.importing.formats import read_events
 from crdtmem.api.importing.writing import import_events
 from crdtmem.errors import HistoryGap
 from crdtmem.testing import Regions
+from tests.api.files.diverging import agreed, diverge, files_in
 from tests.api.importing.event_files import write_lines
 
 ANN, BOB = "## Ann\n- likes tea\n", "## Bob\n- drinks beer\n"
@@ -69,40 +70,6 @@ def regions() -> Iterator[Regions]:
 def no_history(monkeypatch: pytest.MonkeyPatch) -> None:
     gap = HistoryGap("the history has expired", hint="")
     monkeypatch.setattr(Memory, "moment", AsyncMock(side_effect=gap))
-
-
-def files_in(regions: Regions, name: str) -> Any:
-    return regions.sync(name).space("notes").files
-
-
-def diverge(regions: Regions, base: str | None, *texts: str) -> None:
-    """Write one text in each region during a cut, the last one latest, and heal."""
-    if base is not None:
-        files_in(regions, "eu").write("a.md", base)
-        regions.converge()
-    for name, text in zip(regions, texts, strict=False):
-        regions.cut(name)
-        regions.advance(ms=10)
-        files_in(regions, name).write("a.md", text)
-    regions.heal()
-    regions.converge()
-
-
-def contents(files: Any) -> dict[str, str]:
-    files.read("a.md")
-    return {one.path: files.read(one.path) for one in files.list()}
-
-
-def agreed(regions: Regions) -> tuple[str, list[str]]:
-    """Return the text and its copies, which each region has first read on its own."""
-    for name in regions:
-        regions.cut(name)
-    found = [contents(files_in(regions, name)) for name in regions]
-    regions.heal()
-    regions.converge()
-    found += [contents(files_in(regions, name)) for name in regions]
-    assert all(one == found[0] for one in found)
-    return found[0].pop("a.md"), sorted(found[0].values())
 
 
 def check(regions: Regions, case: tuple[Any, ...]) -> None:
