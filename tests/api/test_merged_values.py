@@ -270,6 +270,16 @@ def test_undo_restores_merged_siblings_with_their_clash(regions, has_stub):
     assert "5 mg" in repr(listed(regions))
 
 
+@pytest.mark.parametrize("authors", [("eu", "us"), ("us", "eu")])
+def test_undo_of_two_concurrent_edits_in_turn_restores_their_ancestor(regions, authors):
+    regions.sync("eu").space("team").put("ada", PROFILE)
+    since = moment_of(regions)
+    edit_apart(regions, start=None, eu={"phone": "556"}, us={"city": "Oslo"})
+    for author in authors:
+        regions.sync("eu").undo(author=author, since=since)
+    assert team(regions, "eu").get("ada") == PROFILE
+
+
 def test_undo_merges_with_a_concurrent_edit_of_the_undone_value(regions):
     team(regions, "eu").put("ada", PROFILE)
     team(regions, "eu").put("ada", before := {**PROFILE, "phone": "556"})

@@ -74,6 +74,7 @@ class FieldHistory:
     """
 
     __slots__ = (
+        "_covered",
         "_overwrites",
         "_hidden_since",
         "_hidden",
@@ -98,6 +99,8 @@ class FieldHistory:
         # By the latest version of another author that replaced a write: what left
         # ``without_writes`` by it.
         self._overwrites: dict[str, tuple[Version, dict[str, Version]]] = {}
+        # By live version of another author: what left ``without_writes`` by it.
+        self._covered: dict[str, tuple[Version, dict[str, Version]]] = {}
         self.changed_by: str | None = None
         """Another author who has changed what the writes left."""
         self.is_gap = False
@@ -121,6 +124,8 @@ class FieldHistory:
         self.is_last_written = is_written
         for dot in replaced or ():
             self.live.pop(dot, None)
+            if (cover := self._covered.pop(dot, None)) and version.removed and not is_written:
+                self._uncover(version, *cover)
         if not version.removed:
             self.live[version.dot] = version
         if is_written and self._overwrites:
@@ -150,11 +155,22 @@ class FieldHistory:
         if touches or continued:
             self._overwrites[version.dot] = version, covered if touches else continued[0]
         if not version.removed:
+            self._covered[version.dot] = version, covered
             origin = origin_of(version)
             for dot, other in list(self.without_writes.items()):
                 if origin_of(other) == origin and same_value(version, other):
                     del self.without_writes[dot]
             self.without_writes[version.dot] = version
+
+    def _uncover(self, removal: Version, version: Version, covered: dict[str, Version]) -> None:
+        """Bring back what an undone version had replaced concurrently with one of the writes.
+
+        That undo restored nothing, since the write still stood in the place of these entries.
+        """
+        mark = writes_undone_by(removal)
+        if mark is not None and mark.include(version):
+            hidden = {dot for live in self.live for dot in self._hidden.get(live, ())}
+            self.without_writes |= {dot: one for dot, one in covered.items() if dot in hidden}
 
     def _account_for_other_undo(self, version: Version, hidden: frozenset[str]) -> frozenset[str]:
         """Return ``hidden``, corrected for the case that ``version`` undoes another author's write.

@@ -45,6 +45,9 @@ def _is_allowed(case: Case, role: str, space: str) -> bool:
         return role == "admin" and (case.verb in _ADMINS or space in ("", "team"))
     if case.verb in _WRITES and role == "read":
         return False
+    if case.verb == "is_upgraded":
+        # Its space only selects the shard, and may lie above those of the key.
+        return True
     if ("teams", "scouts") in _spaces_of(case):
         return not space
     return space in ("", "team") or not any(one in _OF_TEAM for one in _spaces_of(case))
