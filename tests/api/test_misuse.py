@@ -127,7 +127,7 @@ def test_conflicts_of_all_spaces_are_listed_without_an_argument(memory: SyncMemo
     city.set("Rome")
     city.set("Oslo", observed=nothing)
     assert [found.space for found in memory.conflicts()] == [("contested",)]
-    city.set("Oslo")
+    city.set("Oslo", observed=city.read().observed)
 
 
 def test_objects_show_what_they_stand_for(memory: SyncMemory) -> None:

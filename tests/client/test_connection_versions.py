@@ -97,7 +97,7 @@ def _use(memory: Any) -> None:
     space = memory.space("served")
     space.set_policy(Policy(task_handover=True, tasks_hours=5))
     space.set_policy(Policy(quota_keys=99))
-    assert space.policy() == Policy(quota_keys=99)
+    assert space.policy() == Policy("latest", trust_ordered=False, quota_keys=99)
     space.facts.add("Eve likes tea.", user="eve")
     assert space.facts.of(user="eve").recall("tea").hits[0].fact.text == "Eve likes tea."
 

@@ -81,7 +81,7 @@ from tests.compatibility.stores.contents import check_past, check_present
 version, release, url, notes = sys.argv[1:]
 assert crdtmem.__version__ == version
 with crdtmem.connect_sync(url, timeout_ms=60_000) as memory:
-    check_present(memory, release, is_import=False)
+    check_present(memory, release, is_import=False, is_mixed=True)
     check_past(memory, release, json.loads(notes))
 """
 

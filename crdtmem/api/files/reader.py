@@ -399,7 +399,12 @@ class FileReader:
         said = [one for one in sorted(reading.siblings, key=_order_key) if is_record(one.value)]
         # The records that one undo restores share a moment: only their originals tell the texts.
         is_mixed = _is_concurrent_with_undo(said)
-        dots = [one.dot if is_mixed else str(one.metadata.get(ORIGIN, one.dot)) for one in said]
+        dots = [
+            str(one.metadata.get(ORIGIN, one.dot))
+            if UNDOES in one.metadata and not is_mixed
+            else one.dot
+            for one in said
+        ]
         if not dots:
             return None
         try:
@@ -414,7 +419,8 @@ class FileReader:
                 return None
             base, joined = [await one.text(file) for one in readers[:2]]
             written = [await one._written_text(file) for one in readers[2:]]
-        except HistoryGap:
+        except (HistoryGap, NotCovered):
+            # The original of a restored import was written in another cluster.
             return None
         # Other programs may have edited the document alone.
         return merge_edits(base, written) if joined == woven else None

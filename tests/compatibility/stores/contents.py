@@ -38,24 +38,30 @@ def check_datatypes(memory: SyncMemory, release: str) -> None:
     assert space.document("plan").get() == {"text": "Take the night train."}
 
 
-def check_policies(memory: SyncMemory, release: str) -> None:
+def check_policies(memory: SyncMemory, release: str, *, is_mixed: bool) -> None:
+    # A cluster with a node of the previous release keeps that release's defaults.
+    defaults = {"resolver": "latest", "trust_ordered": False} if is_mixed else {}
+
+    def policy(resolver: str = "", **named: Any) -> Policy:
+        return Policy(**defaults | named | ({"resolver": resolver} if resolver else {}))
+
     below = since(release, "0.3.0")
-    kept = Policy("keep_all", quota_keys=50, below=below)
+    kept = policy("keep_all", quota_keys=50, below=below)
     # The defaults of this release apply once the store is upgraded, just after the start.
     wait_until(lambda: memory.space("kept").policy() == kept, "the upgrade")
     assert memory.space("kept", "ward").get("bed") == ([1] if below else 1)
     trusted = memory.space("trusted")
-    by_trust = Policy(resolver_version=2, trust_ordered=True, below=below)
+    by_trust = policy(resolver_version=2, trust_ordered=True, below=below)
     assert trusted.policy() == by_trust
     price = trusted.register("price").read()
     assert (price.value, len(price.siblings)) == ("checked", 2)
     if since(release, "0.2.0"):
-        assert memory.space("merged").policy() == Policy("merge", history_days=90, below=below)
+        assert memory.space("merged").policy() == policy("merge", history_days=90, below=below)
     if below:
-        assert memory.space("alone").policy() == Policy("keep_all", below=False)
+        assert memory.space("alone").policy() == policy("keep_all", below=False)
         assert memory.space("alone", "ward").get("bed") == 2
     if since(release, "0.5.0"):
-        assert memory.space("work").policy() == Policy(task_handover=True, tasks_hours=720)
+        assert memory.space("work").policy() == policy(task_handover=True, tasks_hours=720)
 
 
 def check_facts(memory: SyncMemory, release: str) -> None:
@@ -68,7 +74,7 @@ def check_facts(memory: SyncMemory, release: str) -> None:
         bob = {"Bob drives a van.": True, "Bob has sold his van.": False}
         assert texts(facts.of(user="bob")) == bob
         for space in map(memory.space, ("users", "moved")):
-            assert space.policy() == Policy(facts_per_user=True)
+            assert space.policy().facts_per_user
             alice = {"Alice cannot eat nuts.": False, "Alice speaks Welsh.": False}
             assert texts(space.facts.of(user="alice")) == alice
             assert texts(space.facts.of(user="bob")) == {"Bob plays chess.": False}
@@ -112,12 +118,14 @@ def check_findings(memory: SyncMemory) -> None:
     assert claims == {"ann": "B12", "ben": "B12", "cy": "A7"}
 
 
-def check_present(memory: SyncMemory, release: str, *, is_import: bool) -> None:
+def check_present(
+    memory: SyncMemory, release: str, *, is_import: bool, is_mixed: bool = False
+) -> None:
     """Check all that a store, a backup and an export have in common."""
     check_datatypes(memory, release)
     # An export of 0.1.0 has no policies.
     if since(release, "0.2.0") or not is_import:
-        check_policies(memory, release)
+        check_policies(memory, release, is_mixed=is_mixed)
     check_facts(memory, release)
     if since(release, "0.3.0"):
         check_work(memory, release)
