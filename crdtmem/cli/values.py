@@ -23,7 +23,7 @@ from crdtmem.crdt.codec import freeze
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import MAP, REGISTER
 from crdtmem.crdt.datatypes.member import check_path
-from crdtmem.crdt.edits import has_parts
+from crdtmem.crdt.edits import has_parts, is_stub
 from crdtmem.crdt.version_vector import Context, Observed
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.transaction import Committed, Operation, Options
@@ -266,37 +266,42 @@ def set_command(
             about=about or (),
             timeout_ms=rest["timeout_ms"],
         )
-        operation = Operation(parse_space(space), code, key, name, arguments, options)
-        operation = await _settling(client, operation)
-        async with session.transaction() as opened:
-            opened.transaction.add(operation)
-        assert opened.committed is not None
-        return opened.committed
+
+        async def commit(step: Operation) -> Committed:
+            async with session.transaction() as opened:
+                opened.transaction.add(step)
+            assert opened.committed is not None
+            return opened.committed
+
+        step = Operation(parse_space(space), code, key, name, arguments, options)
+        committed = await commit(step)
+        settling = await _settling(client, step)
+        return committed if settling is None else await commit(settling)
 
     committed = ask(write, **rest)
     context = str(committed.context)
     print_result({"context": context, "count": committed.count}, context, as_json=as_json)
 
 
-async def _settling(client: Client, operation: Operation) -> Operation:
-    """Return a write that also settles a conflict, if a person types the scalar that leads in it.
+async def _settling(client: Client, written: Operation) -> Operation | None:
+    """Return the write that settles a conflict in which a person has typed the leading scalar.
 
-    A plain write of that value would keep the conflict listed, since it changes nothing.
+    The plain write of that value has kept the conflict listed, since it changed nothing.
     """
-    options, given = operation.options or Options(), operation.arguments
+    options, given = written.options or Options(), written.arguments
     is_whole = bool(given) and not has_parts(freeze(given[-1]))
-    if operation.name != "set" or options.observed is not None or not is_whole:
-        return operation
-    place = operation.space, operation.datatype, operation.key
-    if operation.datatype == MAP and len(given) == 2:
+    if written.name != "set" or options.observed is not None or not is_whole:
+        return None
+    place = written.space, written.datatype, written.key
+    if written.datatype == MAP and len(given) == 2:
         reading = await client.read_member(*place, check_path(given[0]))
-    elif operation.datatype == REGISTER:
+    elif written.datatype == REGISTER:
         reading = await client.read(*place)
     else:
-        return operation
-    if not reading.contested or reading.value != given[-1]:
-        return operation
-    return replace(operation, options=replace(options, observed=reading.observed.dots))
+        return None
+    if not any(map(is_stub, reading.entries)) or reading.value != given[-1]:
+        return None
+    return replace(written, options=replace(options, observed=reading.observed.dots))
 
 
 def _options(observed: str | None, expect: str | None, ttl_ms: int | None) -> Options | None:
