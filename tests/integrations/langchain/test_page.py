@@ -61,7 +61,7 @@ def test_readme_runs_as_one_story_whose_agent_knows_the_facts_and_learns(
         for name in ("OPENAI_BASE_URL", "OPENAI_API_BASE"):
             monkeypatch.setenv(name, model.url)
         monkeypatch.setenv("OPENAI_API_KEY", "none")
-        assert run_page(story, short_folder) == 4
+        assert run_page(story, short_folder) == 5
         # The program may have ended before its learner, and left the task to the next.
         extractor = ModelExtractor(model.url, "scripted")
         with AgentMemory(f"sqlite:///{short_folder}/agents.db", extractor) as memory:
