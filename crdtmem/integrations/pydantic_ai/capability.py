@@ -177,13 +177,13 @@ class CrdtMemory(AbstractCapability[Any]):
         return result
 
     async def wrap_output_process(
-        self, ctx: Any, *, output_context: Any, output: Any, handler: Any
+        self, ctx: Any, *, output: Any, handler: Any, output_context: Any = None, **_: Any
     ) -> Any:
         """Run an output function like a tool, since it may hand off to another agent."""
         try:
             return await self.wrap_tool_execute(ctx, args=output, handler=handler)
         except Exception as error:
-            if not output_context.has_function:
+            if output_context is not None and not output_context.has_function:
                 self._guards_error = error  # A validator has raised it.
             raise
 

@@ -136,3 +136,18 @@ def write_over_a_trusted_value(step: Step) -> None:
     step.expect(step.read(guest.get("account")), "1111")
     step.write(clerk.delete("account"))
     step.expect(step.read(guest.get("account")), None)
+
+
+def _with_visit(card: dict[str, int]) -> dict[str, int]:
+    return {**card, "visits": card["visits"] + 1}
+
+
+@rule
+def update_a_value(step: Step) -> None:
+    """Create a value by ``update``, and change it so again."""
+    step.key, step.labels = None, _CARDS
+    clerk = MEMORY.session(author="clerk").space(*_CARDS)
+    for visits in (1, 2):
+        step.write(clerk.update("visits", _with_visit, {"visits": 0}))
+        step.expect(step.read(clerk.get("visits")), {"visits": visits})
+    step.write(clerk.delete("visits"))
