@@ -16,7 +16,14 @@ from crdtmem.api.backend import CommitSteps, InternalBackend
 from crdtmem.api.files.editions import MergedText
 from crdtmem.api.files.merge_anew import correct_merge
 from crdtmem.api.files.merging import merge_edits
-from crdtmem.api.files.paths import clean_path, file_path, is_below, parents_of
+from crdtmem.api.files.paths import (
+    clean_path,
+    file_path,
+    is_below,
+    is_conflict_path,
+    original_path,
+    parents_of,
+)
 from crdtmem.api.files.reader import FileReader, StoredRecord
 from crdtmem.api.files.records import FileInfo, FileRecord, RecordEntry, content_hash, resolve
 from crdtmem.api.files.writer import FileWriter, RecordChanged, retry_if_changed
@@ -200,7 +207,7 @@ class Files:
         raise _unknown(path)
 
     async def _at(self, path: str) -> Sequence[StoredRecord]:
-        """Return the files at a path; a merge of concurrent edits is written down first."""
+        """Return the files at a path; the texts that lost a clash get their copies first."""
         held = await self.reader.at(path)
         existing = [one for one in held if one.record.exists]
         if await correct_merge(self.reader, self.writer, existing):
@@ -272,6 +279,12 @@ class Files:
             return self.writer.deleted(held)
 
         await self._change_all(cleaned, deleted)
+        if is_conflict_path(cleaned):
+            # The clash has been reviewed, so it is listed no longer.
+            held = [
+                one for one in await self.reader.at(original_path(cleaned)) if one.record.exists
+            ]
+            await correct_merge(self.reader, self.writer, held, settles=True)
 
     async def purge(self, folder: str = "") -> int:
         """Free the memory of the deleted files in a folder; return the number of files.

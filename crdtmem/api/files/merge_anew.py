@@ -1,9 +1,11 @@
 """Writes down the merge of a text that two regions edited concurrently.
 
-A read needs none of this. But the version that lost a clash becomes a conflict copy only by a
-write, and the file's document, which other programs read, holds a weave of both sides' letters. So
-the next session that reads or writes the file, and may write, keeps the copies and corrects the
-document. Equal copies and corrections count once, so several sessions may do this at the same time.
+The version that lost a clash becomes a conflict copy only by a write, so the next session that
+reads or writes the file, and may write, keeps the copies. Equal copies count once.
+
+The file's document holds a weave of both sides' letters until the next edit. A reader corrects it
+only if the file has no editions, since its merge then depends on the history. Otherwise a mere read
+would count as a change by another author, and block the undo of either side.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ async def correct_merge(
     try:
         for lost in losers:
             await writer.keep_conflict_copy(held.record.path, lost, existing)
-        if others:
+        if others or (not settles and await reader.editions(held.record)):
             return False
         update = text_update(await reader.updates(held.record.id), text)
         is_open = settles and {*(await reader.record_hashes(held.record.id)).values()} != {

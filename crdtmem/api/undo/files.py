@@ -5,6 +5,7 @@ path is also taken by a file below it, or by one in place of a parent folder. Wh
 the other files lie after the undo, so the answer does not depend on the order of its batches.
 
 A conflict copy is written by whichever session meets the clash, but its text is another author's.
+So the undo of that author deletes the copy, and the undo of the session does not.
 """
 
 from __future__ import annotations
@@ -13,13 +14,22 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.backend import InternalBackend
-from crdtmem.api.files.paths import is_below, is_conflict_path, original_path, parents_of
+from crdtmem.api.files.paths import (
+    conflict_path,
+    is_below,
+    is_conflict_path,
+    original_path,
+    parents_of,
+)
 from crdtmem.api.files.reader import FileReader
 from crdtmem.api.files.records import FileRecord, RecordEntry, is_first_content, is_record, resolve
+from crdtmem.api.files.writer import FileWriter
 from crdtmem.api.undo.writes import AuthorWrites, UndoPlan, writes_undone_by
 from crdtmem.api.versions import KeyHistory
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.entries import parse_dot
+from crdtmem.replica.transaction import Operation
 
 PlanKey = Callable[[SpaceName, str, int], Awaitable[UndoPlan]]
 
@@ -71,13 +81,48 @@ class ReturningFiles:
                 found.append(self._of_leaving[space, other])
         return ""
 
+    async def deletions_of_copies(
+        self, space: SpaceName, file: str, plan: UndoPlan
+    ) -> list[Operation]:
+        """Return the deletions of the conflict copies that other sessions made, and nobody needs.
+
+        These are unchanged, and hold a text of the author or the one that the file has again.
+        """
+        own: set[tuple[str, str]] = set()
+        of_others: set[tuple[str, str]] = set()
+        async for page in self._history(space, file):
+            for one in page.versions:
+                if is_record(one.value):
+                    written = one.value["path"], str(one.value.get("hash"))
+                    (own if self._writes.include(one) else of_others).add(written)
+        reader = FileReader(self._memory, space, None)
+        found: list[Operation] = []
+        left = await self._records_after(space, file, plan)
+        back = {(one["path"], str(one.get("hash"))) for one in left if len(left) == 1}
+        for path, hashed in sorted((own - of_others) | back):
+            for copy in await reader.at(conflict_path(path, hashed)):
+                if copy.record.exists and copy.record.hash == hashed:
+                    if not (await self._plan_key(space, copy.record.id, REGISTER)).undone:
+                        found += FileWriter(self._memory, space, None, reader).deleted(copy)
+        return found
+
+    async def _records_after(self, space: SpaceName, file: str, plan: UndoPlan) -> list[Any]:
+        """Return the records of an existing file that stay or return by a plan."""
+        steps = [step.operation.options for step in (*plan.steps, *plan.removals)]
+        gone = {dot for options in steps if options for dot in options.observed or ()}
+        held = (await self._memory.read(space, REGISTER, file)).siblings
+        values = [one.value for one in held if parse_dot(one.dot) not in gone]
+        values += _restored_values(plan)
+        return [one for one in values if is_record(one) and one.get("exists", True)]
+
     async def _is_needed_copy(self, space: SpaceName, file: str) -> bool:
         """Return whether a file keeps another author's version, which the undo does not restore."""
         path, is_needed = file.rpartition("//")[0], False
         if not is_conflict_path(path):
             return False
         for original in await FileReader(self._memory, space, None).ids_at(original_path(path)):
-            back = _restored_values(await self._plan_key(space, original, REGISTER))
+            plan = await self._plan_key(space, original, REGISTER)
+            back = await self._records_after(space, original, plan) if plan.undone else []
             if len(back) == 1 and _has_first_content_of(file, back[0]):
                 return False
             async for page in self._history(space, original):

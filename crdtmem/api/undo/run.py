@@ -16,7 +16,7 @@ from functools import cache, partial
 from typing import Any, Final, Protocol
 
 from crdtmem.api.backend import InternalBackend
-from crdtmem.api.bridge_records import is_record
+from crdtmem.api.bridge_records import RECORD, is_record
 from crdtmem.api.places import AnySpace, moment_us, space_name
 from crdtmem.api.policies import find_policy
 from crdtmem.api.shards.tenants import backends_of, tenant_of
@@ -293,6 +293,10 @@ class _Run:
         if not reason and (file := file_of(key)) and any(plan.undone for plan in plans):
             of_record = dict(zip(keys, plans, strict=True)).get((space, file, REGISTER))
             reason = await self._returning.refusal(space, file, of_record)
+            if not reason and of_record is not None:
+                deletions = await self._returning.deletions_of_copies(space, file, of_record)
+                trust = self._session.options.trust
+                of_record.removals += [UndoStep(one, trust) for one in deletions]
         if reason:
             # The record of a file describes its content exactly, so both stay.
             for plan in plans:
@@ -302,7 +306,7 @@ class _Run:
 
     async def _plan_key(self, space: SpaceName, key: str, datatype: int) -> UndoPlan:
         memory, past = self._memory, KeyPlanner(space, datatype, key, self.writes)
-        if BRIDGES in space[-2:] and is_record((await memory.read(space, datatype, key)).entries):
+        if BRIDGES in space[-2:] and await self._is_of_bridge(space, key, datatype):
             return replace(new_plan(), left=[NotUndone(None, _BRIDGE_REASON)])
         if space[-1] == SPACE_LABEL and datatype == REGISTER:
             if await self._is_decided_by_home(space, key):
@@ -323,6 +327,16 @@ class _Run:
         if plan.replacements:
             self.lacking_older_facts[space, key, datatype] = None
         return plan
+
+    async def _is_of_bridge(self, space: SpaceName, key: str, datatype: int) -> bool:
+        """Return whether a key is the record of a bridge, or was until the bridge was removed.
+
+        A restored position would make the next bridge of that name skip its first items.
+        """
+        if entries := (await self._memory.read(space, datatype, key)).entries:
+            return is_record(entries)
+        page = await self._memory.history(space, datatype, key)
+        return any(one.metadata.items() >= RECORD.items() for one in page.versions)
 
     async def _is_decided_by_home(self, space: SpaceName, key: str) -> bool:
         """Return whether a register holds a request about tasks, or a task that has moved on.

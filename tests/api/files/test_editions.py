@@ -138,15 +138,16 @@ def test_reader_with_read_only_key_gets_merge_at_replaced_node(regions, name):
     regions.run(read())
 
 
-def test_listing_makes_the_copy_and_ends_the_listed_conflict(regions):
+def test_listing_makes_the_copy_and_its_deletion_ends_the_listed_conflict(regions):
     base, earlier, later, *_ = CASES["dose"]
     diverge(regions, base, earlier, later)
     space = regions.sync("ap").space("notes")
     assert len(space.conflicts()) == 1
     copy = conflict_path("a.md", content_hash(earlier))
     assert {one.path for one in space.files.list()} == {"a.md", copy}
-    assert space.conflicts() == []
+    assert len(space.conflicts()) == 1
     space.files.delete(copy)
+    assert space.conflicts() == []
     regions.converge()
     assert agreed(regions) == (later, [])
 

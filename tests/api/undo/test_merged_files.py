@@ -11,7 +11,7 @@ import pytest
 from crdtmem import Memory
 from crdtmem.errors import HistoryGap
 from crdtmem.testing import Regions
-from tests.api.files.diverging import agreed, diverge, files_in
+from tests.api.files.diverging import agreed, contents, diverge, files_in
 
 BASE = "# Care\nDose is 2 mg.\nWalk at noon.\n\nEnd\n"
 LOSER, WINNER = BASE.replace("2", "3"), BASE.replace("2", "5")
@@ -35,9 +35,9 @@ def files_of_bad(regions: Regions) -> Any:
     return regions.sync("ap").session(author="bad").space("notes").files
 
 
-def undo(regions: Regions) -> None:
+def undo(regions: Regions, since: int = 0) -> None:
     regions.converge()
-    regions.sync("ap").undo(author="bad", since=0)
+    regions.sync("ap").undo(author="bad", since=since)
     regions.converge()
 
 
@@ -154,9 +154,28 @@ def test_undo_of_one_side_of_a_clash_leaves_the_other(regions, wins, reads):
     assert agreed(regions) == (LOSER if wins else WINNER, [])
 
 
-def test_undo_of_both_sides_of_a_clash_restores_the_document(regions):
+@pytest.mark.parametrize("wins", [True, False])
+def test_reader_of_a_clash_does_not_block_the_undo_of_one_side(regions, wins):
+    clash_with_bad(regions, wins=wins)
+    regions.sync("us").session(author="reader").space("notes").files.read("a.md")
+    undo(regions)
+    assert agreed(regions) == (LOSER if wins else WINNER, [])
+
+
+def test_undo_keeps_a_conflict_copy_that_another_author_has_edited(regions):
+    clash_with_bad(regions, wins=False)
+    (copy,) = {*contents(files_in(regions, "us"))} - {"a.md"}
+    files_in(regions, "us").str_replace(copy, "End", "Checked")
+    undo(regions)
+    assert agreed(regions) == (WINNER, [LOSER.replace("End", "Checked")])
+
+
+@pytest.mark.parametrize("reads", [True, False])
+def test_undo_of_both_sides_of_a_clash_restores_the_document(regions, reads):
     clash_with_bad(regions, wins=True)
     (file,) = regions.sync("eu").space("notes").files.as_of(regions.sync("eu").joined()).list()
+    if reads:
+        files_in(regions, "us").read("a.md")
     undo(regions)
     regions.sync("eu").undo(author="good", since=0)
     assert regions.run(regions["eu"].space("notes").files.reader.text(file.id)) == BASE
@@ -167,6 +186,7 @@ def test_undo_of_an_edit_after_a_settled_clash_makes_no_new_line(regions, wins):
     clash_with_bad(regions, wins=wins)
     files_in(regions, "us").read("a.md")
     regions.converge()
+    since = regions.sync("ap").now_us()
     ACTIONS["edit"](files_of_bad(regions))
-    undo(regions)
+    undo(regions, since)
     assert agreed(regions) == (WINNER, [LOSER])

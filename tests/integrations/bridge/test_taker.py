@@ -349,6 +349,19 @@ def test_undo_of_the_bridge_takes_its_items_back_and_leaves_its_position() -> No
     with_memory(fresh_url(), body)
 
 
+def test_undo_does_not_restore_the_position_of_a_removed_bridge() -> None:
+    async def body(memory: Memory) -> None:
+        source, bridge = Log(SourceItem("1", "a")), memory.session(author="bridge")
+        await take(bridge, source)
+        since = memory.now_us()
+        await Taker(bridge, source, Sink(("shop",), "values", "t"), "b t").remove()
+        await memory.undo(author="bridge", since=since)
+        await take(bridge, Log(SourceItem("2", "b")))
+        assert await taken(memory, "values") == ["a", "b"]
+
+    with_memory(fresh_url(), body)
+
+
 def test_taker_with_a_key_for_one_space_has_the_time_in_a_header(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         async with await connect(served.node.readiness()["control"]) as owner:
