@@ -368,6 +368,21 @@ def test_other_resolvers_and_rules_get_whole_values_and_each_loser_once(regions)
     assert [one.keys() for one in team(regions, "eu").get("ada")] == [merged.keys()] * 3
 
 
+@pytest.mark.parametrize("has_stub", [False, True])
+def test_clash_stays_listed_when_its_dict_is_split_into_members(regions, has_stub):
+    edit_apart(regions, Door("map.set"), eu={"dose": "3 mg"}, us={"dose": "5 mg"})
+    users = team(regions, "eu").map("users")
+    if has_stub:
+        users.set(["ada", "city"], "Oslo")
+    users.set(["ada", "code"], "1234", ttl_ms=10_000)
+    regions.converge()
+    (conflict,) = team(regions, "us").conflicts()
+    assert sorted(one["value"] for one in conflict.siblings) == ["3 mg", "5 mg"]
+    assert users.get(["ada", "dose"]) == "5 mg"
+    users.set(["ada", "dose"], "4 mg")
+    assert team(regions, "eu").conflicts() == []
+
+
 def test_past_moment_shows_the_merged_value(regions):
     merged = clash(regions)
     moment = regions.sync("eu").joined()

@@ -124,7 +124,12 @@ class HarnessView:
         return True
 
     def put_like(
-        self, entries: tuple[Entry, ...], value: Any, superseded: Iterable[int], field: Field
+        self,
+        entries: tuple[Entry, ...],
+        value: Any,
+        superseded: Iterable[int],
+        field: Field,
+        part_of: Any = None,
     ) -> int:
         return self.put(value, superseded, field)
 

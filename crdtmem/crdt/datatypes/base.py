@@ -184,9 +184,17 @@ class MapView(ChangeView, Protocol):
         """Return whether a new entry would have the expiry and the subjects of these live ones."""
 
     def put_like(
-        self, entries: tuple[Entry, ...], value: Any, superseded: Iterable[int], field: Field
+        self,
+        entries: tuple[Entry, ...],
+        value: Any,
+        superseded: Iterable[int],
+        field: Field,
+        part_of: Callable[[Any], Any] | None = None,
     ) -> int:
-        """Stage an entry with the expiry and the subjects of these live ones; returns its dot."""
+        """Stage an entry with the expiry and the subjects of these live ones; returns its dot.
+
+        If the value is the ``part_of`` theirs, what has lost a clash in that part stays listed.
+        """
 
 
 class Reader(Protocol):

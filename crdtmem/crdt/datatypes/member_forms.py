@@ -15,7 +15,7 @@ import repeats, can still leave several forms, all of which a reading shows: see
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Final
 
 from crdtmem.crdt.datatypes.base import DataType, MapView
@@ -29,13 +29,13 @@ from crdtmem.crdt.datatypes.member import (
     prefixes_inside,
 )
 from crdtmem.crdt.datatypes.register import RegisterType
+from crdtmem.crdt.edits import ABSENT
 from crdtmem.crdt.entries import Entry, Field, as_slot
 from crdtmem.crdt.text.spelling import held_form
 from crdtmem.errors import Forbidden, InvalidValue
 
 _REGISTER: Final = RegisterType()
 _PLAIN: Final = RegisterType.code
-_ABSENT: Final = object()
 
 _Member = tuple[DataType, MemberView]
 
@@ -103,7 +103,7 @@ class Forms:
                 continue
             self._require_trust(member)
             steps = above[len(held.path) :]
-            if not any(_part(whole, (*steps, name)) is not _ABSENT for name in values):
+            if not any(_part(whole, (*steps, name)) is not ABSENT for name in values):
                 held = _Unobserved(self._view, held.path, _PLAIN)
             if whole and self._view.is_like(held.live()):
                 return _REGISTER.set(held, _with_parts(whole, steps, values))
@@ -119,10 +119,10 @@ class Forms:
         for size in range(1, len(path)):
             held = MemberView(self._view, path[:size], _PLAIN)
             whole, steps = self._dict_of((_REGISTER, held)), path[size:]
-            if whole is None or _part(whole, steps) is _ABSENT:
+            if whole is None or _part(whole, steps) is ABSENT:
                 continue
             self._require_trust((_REGISTER, held))
-            live, rest = held.live(), _with_parts(whole, steps[:-1], {steps[-1]: _ABSENT})
+            live, rest = held.live(), _with_parts(whole, steps[:-1], {steps[-1]: ABSENT})
             if len(held.supersede(live)) < len(live):
                 continue
             if self._view.is_like(live):
@@ -145,7 +145,7 @@ class Forms:
             return result
         for other, held in others:
             steps = path[len(held.path) :]
-            value = self._value_of(held) if other.code == _PLAIN else _ABSENT
+            value = self._value_of(held) if other.code == _PLAIN else ABSENT
             if len(held.path) > len(path) or not _has_room(value, steps):
                 raise InvalidValue(
                     f"{own.key!r:.80} cannot become a {kind.name}, because {held.key!r:.80} holds "
@@ -169,7 +169,7 @@ class Forms:
             entry
             for size in range(1, len(path))
             for entry in self._view.slot(member_field(path[:size], _PLAIN))
-            if entry[0] in observed or _part(entry[1], path[size:]) is not _ABSENT
+            if entry[0] in observed or _part(entry[1], path[size:]) is not ABSENT
         ]
 
     def _above(self, above: Path) -> Iterator[_Member]:
@@ -262,7 +262,8 @@ class Forms:
             return
         for path, part in parts:
             field = member_field(path, _PLAIN)
-            view.put_like(live, part, view.supersede_all(view.slot(field)), field)
+            part_of = partial(_part, steps=path[len(held.path) :])
+            view.put_like(live, part, view.supersede_all(view.slot(field)), field, part_of)
         held.remove(held.supersede(held.slot()))
 
 
@@ -280,9 +281,9 @@ def _name_in(whole: dict[str, Any], name: str) -> str:
 
 
 def _part(value: Any, steps: Path) -> Any:
-    """Return the part of a value at a path, or ``_ABSENT``."""
+    """Return the part of a value at a path, or ``ABSENT``."""
     for name in steps:
-        value = value.get(_name_in(value, name), _ABSENT) if type(value) is dict else _ABSENT
+        value = value.get(_name_in(value, name), ABSENT) if type(value) is dict else ABSENT
     return value
 
 
@@ -296,13 +297,13 @@ def _has_room(value: Any, steps: Path) -> bool:
 
 
 def _with_parts(value: Any, steps: Path, parts: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a frozen dict with other parts below a path; ``_ABSENT`` removes a name."""
+    """Return a frozen dict with other parts below a path; ``ABSENT`` removes a name."""
     whole = dict(value) if type(value) is dict else {}
     if steps:
         name = _name_in(whole, steps[0])
         parts = {name: _with_parts(whole.get(name), steps[1:], parts)}
     whole.update({_name_in(whole, name): part for name, part in parts.items()})
-    return {name: whole[name] for name in sorted(whole) if whole[name] is not _ABSENT}
+    return {name: whole[name] for name in sorted(whole) if whole[name] is not ABSENT}
 
 
 def _others(value: Any, steps: Path, names: Collection[str]) -> Iterator[tuple[Path, Any]]:

@@ -8,16 +8,17 @@ Where two changes clash, one leads, and the next write keeps the other in a *stu
 reading rules, and ``reading``, ``writing`` and ``overwrites`` apply all that to entries.
 """
 
-from crdtmem.crdt.edits.alternatives import with_whole_stubs
+from crdtmem.crdt.edits.alternatives import stubs_of_part, with_whole_stubs
 from crdtmem.crdt.edits.merging import three_way
 from crdtmem.crdt.edits.overwrites import RunMarks, marks_after
 from crdtmem.crdt.edits.reading import are_marked, forget_merges, has_clash, merged_value
 from crdtmem.crdt.edits.stored import LOST, MARKS, UNITES, marks_in
 from crdtmem.crdt.edits.stubs import is_stub
-from crdtmem.crdt.edits.values import has_parts, is_edit, is_same
+from crdtmem.crdt.edits.values import ABSENT, has_parts, is_edit, is_same
 from crdtmem.crdt.edits.writing import NO_BASE, Stub, Written, exported_marks, folded, plan_write
 
 __all__ = [
+    "ABSENT",
     "LOST",
     "MARKS",
     "NO_BASE",
@@ -38,6 +39,7 @@ __all__ = [
     "marks_in",
     "merged_value",
     "plan_write",
+    "stubs_of_part",
     "three_way",
     "with_whole_stubs",
 ]

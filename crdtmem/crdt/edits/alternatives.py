@@ -6,16 +6,17 @@ only the contested parts would then replace the value by a fragment.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.edits.nodes import Key, Node, long
 from crdtmem.crdt.edits.reading import READER, merge_siblings
 from crdtmem.crdt.edits.stored import LOST, MARKS, decoded, latest_first
-from crdtmem.crdt.edits.stubs import Loss, Piece, by_member, gathered, is_stub, loss_of
-from crdtmem.crdt.edits.values import ABSENT, members
+from crdtmem.crdt.edits.stubs import Loss, Piece, by_member, gathered, is_stub, loss_of, stub_of
+from crdtmem.crdt.edits.values import ABSENT, is_same, members
 from crdtmem.crdt.edits.versions import Member
+from crdtmem.crdt.edits.writing import Stub, losses_among
 from crdtmem.crdt.entries import OPERATION_ID, Entry, Stamp
 
 
@@ -36,6 +37,22 @@ def with_whole_stubs(entries: tuple[Entry, ...], shown: Sequence[Entry]) -> tupl
             for entry in entries
         ]
     )
+
+
+def stubs_of_part(entries: Sequence[Entry], part_of: Callable[[Any], Any]) -> list[Stub]:
+    """Return the stubs that keep the losers of a dict listed, for a part that gets its own place.
+
+    ``part_of`` returns that part of a whole value, or ``ABSENT``.
+    """
+    if len(entries) < 2 or all(map(is_stub, entries)):
+        return []
+    present, losses = losses_among(entries)
+    stubs = []
+    for entry, (rank, pieces) in losses:
+        part = part_of(_with(present.value, present.node, pieces))
+        if part is not ABSENT and not is_same(part, part_of(present.value)):
+            stubs.append(Stub(*stub_of(Loss(rank, [Piece((), part)]), rank[0]), entry))
+    return stubs
 
 
 def _stamp(stamp: Stamp, loss: Loss) -> Stamp:

@@ -23,7 +23,7 @@ from crdtmem.crdt.edits.stored import (
     implied_marks,
 )
 from crdtmem.crdt.edits.stubs import is_stub
-from crdtmem.crdt.edits.values import is_edit, is_same, members
+from crdtmem.crdt.edits.values import EXACT, is_edit, is_same, members
 from crdtmem.crdt.entries import Entry, Metadata, Stamp
 
 _MOST_OUTLINED: Final = 24
@@ -107,9 +107,14 @@ def _outline(old: Any, new: Any) -> tuple[Any, ...] | None:
         changes: list[Any] = [] if old.keys() == new.keys() else [tuple(old), tuple(new)]
         for name, part in new.items():
             previous = old.get(name, part)
-            if previous is part or is_same(previous, part):
+            kind = type(part)
+            if kind in EXACT:
+                # The usual case takes no call.
+                if previous == part and kind is type(previous):
+                    continue
+            elif previous is part or is_same(previous, part):
                 continue
-            below = () if type(part) is int else _outline(previous, part)
+            below = () if kind is int else _outline(previous, part)
             if below is None:
                 return None
             changes += name, below

@@ -13,7 +13,8 @@ ID_NAMES: Final = ("id", "_id", "uuid")
 ABSENT: Final[Any] = object()
 """Stands for a part that a value lacks."""
 
-_EXACT: Final = frozenset({str, int, bool, bytes, type(None)})
+EXACT: Final = frozenset({str, int, bool, bytes, type(None)})
+"""The types whose values are the same if they are equal."""
 
 
 def has_parts(value: Any) -> bool:
@@ -37,7 +38,7 @@ def is_same(one: Any, other: Any) -> bool:
     kind = type(one)
     if kind is not type(other):
         return False
-    return one is other or (one == other if kind in _EXACT else pack(one) == pack(other))
+    return one is other or (one == other if kind in EXACT else pack(one) == pack(other))
 
 
 def members(value: Any) -> Sequence[Any]:

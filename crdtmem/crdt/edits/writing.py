@@ -9,7 +9,7 @@ from crdtmem.crdt.codec import pack
 from crdtmem.crdt.edits.marking import marked
 from crdtmem.crdt.edits.merging import merge_edits
 from crdtmem.crdt.edits.nodes import long, short, writes_in
-from crdtmem.crdt.edits.reading import are_marked, latest_stub, merge_siblings, merged_value
+from crdtmem.crdt.edits.reading import READER, are_marked, latest_stub, merge_siblings, merged_value
 from crdtmem.crdt.edits.stored import (
     LAST_ORDER,
     MARKS,
@@ -128,6 +128,14 @@ def folded(entries: Sequence[Entry]) -> list[tuple[Entry, Any, Any]]:
     kept = [(one, one[1], exported_marks(one)) for one in entries if one[0] in written.kept]
     stubs = [(stub.loser, stub.value, stub.marks) for stub in written.stubs]
     return [*kept, *stubs, (first.entry, written.value, written.marks)]
+
+
+def losses_among(entries: Sequence[Entry]) -> tuple[Merged, list[tuple[Entry, Loss]]]:
+    """Return the merge of siblings that are not all stubs, and the pieces that each has lost."""
+    siblings = latest_first([decoded(entry) for entry in entries if not is_stub(entry)])
+    present = merge_siblings(siblings, READER)
+    listed = [*_new_losses(present, siblings), *_held_losses(entries)]
+    return present, [(one.entry, one.loss) for one in listed if one.loss.pieces]
 
 
 def exported_marks(entry: Entry) -> Any:

@@ -1,8 +1,9 @@
 """Staging: turns queued transactions into the deltas of the next commit.
 
-The *general path* takes any transaction. ``apply_operation`` calls the datatype of each operation,
-and checks conditions, trust, expiry and the limit on siblings; the rules of a stream are checked by
-its datatype. ``stage`` collects the deltas, and undoes them if the transaction is refused.
+The *general path* takes any transaction. ``apply_operation`` calls the datatype of each operation
+with one of the ``views``. ``conditions`` checks conditions and the limit on siblings; the rules of
+a stream are checked by its datatype.
+``stage`` collects the deltas, and undoes them if the transaction is refused.
 ``quotas`` counts what a transaction adds, and ``log`` finds the last entry of a log for ``pop``.
 ``trust`` refuses the operations that would hide data of higher trust without superseding it.
 ``edits`` gives a changed dict, list or text its marks, also in bulk.

@@ -138,12 +138,10 @@ def stage_edit(stage: TransactionStage, write: Write, *, settles: bool, base: An
             settles=settles, unites=is_uniting, base=base, outranked=unread,
             by_name=merge_dicts if is_uniting or have_changes(read) else None,
         )  # fmt: skip
-        shared = stage.transaction.metadata.get(SUBJECTS, ())
-        end = _End(metadata.get(EXPIRY), metadata.get(SUBJECTS) or shared)
+        end = _end_of(stage, metadata)
         outlasting = [one for one in read if one[0] in kept and end.is_outlasted_by(one)]
-        for stub in (*stubs, *[Stub(one[1], one[2].metadata[MARKS], one) for one in outlasting]):
-            own = _metadata_of_stub(stage, stub, end)
-            stage.append(table, key, field, stub.value, (), (False, own))
+        renewed = [Stub(one[1], one[2].metadata[MARKS], one) for one in outlasting]
+        stage_stubs(stage, (table, key, field), [*stubs, *renewed], metadata)
         kept = kept.difference(map(_first, outlasting))
         superseded = tuple([dot for dot in superseded if dot not in kept])
         marks = marks if has_parts(value) else None
@@ -152,6 +150,23 @@ def stage_edit(stage: TransactionStage, write: Write, *, settles: bool, base: An
     if marks is not None:
         metadata = stage.interned(ascending({**metadata, MARKS: marks}))
     return stage.append(table, key, field, value, superseded, (False, metadata))
+
+
+def stage_stubs(
+    stage: TransactionStage,
+    place: tuple[Table, str, Field | None],
+    stubs: Sequence[Stub],
+    metadata: Metadata,
+) -> None:
+    """Stage the stubs that lie beside a value with some metadata."""
+    end = _end_of(stage, metadata)
+    for stub in stubs:
+        stage.append(*place, stub.value, (), (False, _metadata_of_stub(stage, stub, end)))
+
+
+def _end_of(stage: TransactionStage, metadata: Metadata) -> _End:
+    shared = stage.transaction.metadata.get(SUBJECTS, ())
+    return _End(metadata.get(EXPIRY), metadata.get(SUBJECTS) or shared)
 
 
 def _keeps_marks(stage: TransactionStage, write: Write) -> bool:

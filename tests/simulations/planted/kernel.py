@@ -28,7 +28,7 @@ from crdtmem.replica.replica import Replica
 from crdtmem.replica.staging import apply_operation
 from crdtmem.replica.staging import bulk as staging_bulk
 from crdtmem.replica.staging import stage as staging
-from crdtmem.replica.staging.apply_operation import StagedView
+from crdtmem.replica.staging.views import StagedView
 from crdtmem.replica.transaction import Operation, PutRun, Transaction
 from crdtmem.runtime.executor import Executor, InStore, Procedure, answer, write_flight
 from crdtmem.store import open_transaction
@@ -339,12 +339,12 @@ def copies_are_not_compensated(patches: Patches) -> None:
 
 def conditions_are_not_checked(patches: Patches) -> None:
     """A conditional write succeeds, whatever its place holds."""
-    patches.replace(apply_operation, "_require_observed", lambda key, held, observed, now_us: None)
+    patches.replace(apply_operation, "require_observed", lambda key, held, observed, now_us: None)
 
 
 def sibling_limit_ignored(patches: Patches) -> None:
     """A blind write succeeds beyond the limit on siblings."""
-    patches.replace(apply_operation, "_is_limited", lambda held, options: False)
+    patches.replace(apply_operation, "is_limited", lambda held, options: False)
     patches.replace(apply_operation, "check_sibling_limit", lambda overlay, run, limits: None)
 
 
