@@ -104,6 +104,25 @@ def test_each_version_reads_all_that_a_program_writes_at_a_node_of_the_other(
                 run_python(reader, tmp_path, "-c", _CHECKING, reader, OLD, url, json.dumps(notes))
 
 
+@either_way
+def test_concurrent_edits_read_alike_and_stay_listed_until_the_upgrade(
+    cluster: Cluster, first: str, second: str
+) -> None:
+    earlier, later = (cluster.clients[name].space("crm") for name in (first, second))
+    card = {"city": "Rome", "diet": "none"}
+    earlier.put("ada", card)
+    cluster.catch_up()
+    observed = later.register("ada").read().observed
+    earlier.put("ada", {**card, "diet": "vegan"})
+    cluster.catch_up()
+    later.register("ada").set({**card, "city": "Oslo"}, observed=observed)
+    cluster.catch_up()
+    for space in (earlier, later):
+        assert space.get("ada") == {**card, "city": "Oslo"}
+        assert [one.metadata for one in space.register("ada").read().siblings] == [{}, {}]
+        assert [one.key for one in space.conflicts()] == ["ada"]
+
+
 _SETTING = """
 import sys
 from crdtmem import Policy, connect_sync

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import pytest
@@ -38,13 +39,14 @@ def check_datatypes(memory: SyncMemory, release: str) -> None:
     assert space.document("plan").get() == {"text": "Take the night train."}
 
 
-def check_policies(memory: SyncMemory, release: str, *, is_mixed: bool) -> None:
-    # A cluster with a node of the previous release keeps that release's defaults.
+def policy_with_defaults(resolver: str = "", *, is_mixed: bool, **named: Any) -> Policy:
+    """A cluster with a node of the previous release keeps that release's defaults."""
     defaults = {"resolver": "latest", "trust_ordered": False} if is_mixed else {}
+    return Policy(**defaults | named | ({"resolver": resolver} if resolver else {}))
 
-    def policy(resolver: str = "", **named: Any) -> Policy:
-        return Policy(**defaults | named | ({"resolver": resolver} if resolver else {}))
 
+def check_policies(memory: SyncMemory, release: str, *, is_mixed: bool) -> None:
+    policy = partial(policy_with_defaults, is_mixed=is_mixed)
     below = since(release, "0.3.0")
     kept = policy("keep_all", quota_keys=50, below=below)
     # The defaults of this release apply once the store is upgraded, just after the start.
@@ -64,7 +66,7 @@ def check_policies(memory: SyncMemory, release: str, *, is_mixed: bool) -> None:
         assert memory.space("work").policy() == policy(task_handover=True, tasks_hours=720)
 
 
-def check_facts(memory: SyncMemory, release: str) -> None:
+def check_facts(memory: SyncMemory, release: str, *, is_mixed: bool) -> None:
     facts = memory.space("facts").facts
     home, tea = sorted(facts.of(user="alice").get_all(), key=lambda fact: bool(fact.text))
     assert (home.subject, home.predicate, home.object) == ("alice", "lives_in", "Turin")
@@ -74,7 +76,7 @@ def check_facts(memory: SyncMemory, release: str) -> None:
         bob = {"Bob drives a van.": True, "Bob has sold his van.": False}
         assert texts(facts.of(user="bob")) == bob
         for space in map(memory.space, ("users", "moved")):
-            assert space.policy().facts_per_user
+            assert space.policy() == policy_with_defaults(facts_per_user=True, is_mixed=is_mixed)
             alice = {"Alice cannot eat nuts.": False, "Alice speaks Welsh.": False}
             assert texts(space.facts.of(user="alice")) == alice
             assert texts(space.facts.of(user="bob")) == {"Bob plays chess.": False}
@@ -126,7 +128,7 @@ def check_present(
     # An export of 0.1.0 has no policies.
     if since(release, "0.2.0") or not is_import:
         check_policies(memory, release, is_mixed=is_mixed)
-    check_facts(memory, release)
+    check_facts(memory, release, is_mixed=is_mixed)
     if since(release, "0.3.0"):
         check_work(memory, release)
     if since(release, "0.5.0"):
