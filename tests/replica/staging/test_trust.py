@@ -87,7 +87,9 @@ class Key:
         await spaces(self.memory)
         self.start = str(await self.memory.joined())
         for call in TABLE[self.datatype][0]:
-            await self.write(call, trust)
+            # Equal updates of two authors count once, so neither's undo would concern the other.
+            is_other_text = self.datatype == "document" and trust != 5
+            await self.write(("update", text_update([], "10")) if is_other_text else call, trust)
 
     async def write(self, call: Call, trust: int) -> None:
         dots = [entry[0] for entry in (await self.memory.read(SPACE, self.code, "k")).entries]
