@@ -36,7 +36,7 @@ from crdtmem.learning.counts import Learned
 from crdtmem.learning.extractor import Extractor
 from crdtmem.learning.failed_turns import FailedTurn, failed_turns
 from crdtmem.learning.relearning import relearn
-from crdtmem.synchronous.reach import AnyMemory, UsersMemory, sync_method
+from crdtmem.synchronous.reach import AdapterMemory, AnyMemory, sync_method
 from crdtmem.teams.answers import UndoneAgent, undo_agent
 from crdtmem.teams.team import Team, team_of
 
@@ -141,7 +141,7 @@ class AgentMemory:
         in_team = (
             None if team is None else TeamState(team_of(team), budget_tokens, timeout_ms, rerank)
         )
-        self._memory = UsersMemory(memory, key=key)
+        self._memory = AdapterMemory(memory, key=key)
         self._spaces = options.groups or [options.space]
         self._work = BackgroundWork(
             self._memory, options.space, options.groups, extractor, calls_per_hour, in_team,

@@ -20,7 +20,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.errors import CrdtmemError, Forbidden, LocalError, Unreachable
 from crdtmem.recall.embedders.static_files import download_hint
 from crdtmem.recall.shared_cache import SharedCache
-from crdtmem.synchronous.reach import UsersMemory, can_block
+from crdtmem.synchronous.reach import AdapterMemory, can_block
 
 T = TypeVar("T")
 
@@ -37,7 +37,7 @@ _READ_ONLY: Final = "this API key has the role read,"
 class MemoryLink:
     """The connection of an ``AgentMemory``. Its background work retires when it is dropped."""
 
-    def __init__(self, memory: UsersMemory, options: AgentOptions, work: BackgroundWork) -> None:
+    def __init__(self, memory: AdapterMemory, options: AgentOptions, work: BackgroundWork) -> None:
         self.layout = Layout(
             options.space, facts_per_user=options.facts_per_user, timeout_ms=options.timeout_ms
         )

@@ -205,7 +205,7 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
         except DurabilityTimeout as error:
             # The write is durable at this node, so the client has seen it.
             if "context" in error.details:
-                self.nodes.saw(Context.parse(error.details["context"]))
+                self._wrote(Context.parse(error.details["context"]))
             raise
         except CrdtmemError as error:
             # The shard that has the tenant now knows whether the lost attempt was committed.
@@ -220,10 +220,13 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
                 refusal=error.code,
             ) from error
         committed = decode_committed(answer)
-        self.nodes.saw(committed.context)
-        if (note := ON_WRITE.get()) is not None:
-            note(committed.context)
+        self._wrote(committed.context)
         return committed
+
+    def _wrote(self, context: Context) -> None:
+        self.nodes.saw(context)
+        if (note := ON_WRITE.get()) is not None:
+            note(context)
 
     async def _answer(self, verb: str, *values: Any) -> Any:
         """Ask the node, and add the context of its answer to ``seen``: see ``VerbReads``."""

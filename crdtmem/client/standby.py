@@ -3,16 +3,16 @@
 A client is *stranded* if every node that answers lacks something that it has seen. It has one
 context for all its calls, so one unreplicated write would stop all users. Their calls then go to a
 *standby*, a new client of the same nodes, where each user waits only for that user's own writes.
-The stranded client keeps its guarantees for the rest of the program, and is used again once it has
-found a node.
+A thread or a session is such a user too. The stranded client keeps its guarantees for the rest of
+the program, and is used again once it has found a node.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable, Sequence
+from functools import reduce
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from cachetools import FIFOCache
@@ -43,6 +43,9 @@ class _Client(Protocol):
 
 
 C = TypeVar("C", bound=_Client)
+T = TypeVar("T")
+
+_User = tuple[SpaceName, str | None]
 
 
 class Standbys(Generic[C]):
@@ -51,7 +54,8 @@ class Standbys(Generic[C]):
     def __init__(self, client: C) -> None:
         # A standby is added only when all others are stranded, and may still have calls under way.
         self._clients = [client]
-        self._written = FIFOCache[tuple[SpaceName, str], tuple[C, Context]](_MOST_USERS)
+        self._written = FIFOCache[_User, tuple[C | None, Context]](_MOST_USERS)
+        """For each user the context of the writes, after a client that has seen them, if any."""
 
     def in_use(self) -> C:
         """Return the first client that is not stranded, or else a new standby."""
@@ -62,37 +66,61 @@ class Standbys(Generic[C]):
         self._clients.append(self._clients[0]._unopened_copy())
         return self._clients[-1]
 
-    async def connected(self, space: SpaceName) -> C:
+    async def serve(
+        self, name: str | None, space: SpaceName, call: Callable[[C], Awaitable[T]]
+    ) -> T:
+        """Call a function with a client that has a user's writes, and note those that it makes.
+
+        Without a ``name`` the client has the writes of all users of the space. Raises
+        ``NotCovered`` while some of them are away, and the errors of a call.
+        """
+        client = await self._connected(space)
+        if len(self._clients) > 1:
+            everybody = (one for one in self._written if one[0] == space)
+            await self._await_writes(
+                client, space, [*everybody] if name is None else [(space, name)]
+            )
+
+        def note(context: Context) -> None:
+            holder, earlier = self._written.get((space, name), (client, context))
+            self._written[space, name] = (
+                client if holder is client else None,
+                earlier.merge(context),
+            )
+
+        token = ON_WRITE.set(note)
+        try:
+            return await call(client)
+        finally:
+            ON_WRITE.reset(token)
+
+    async def _connected(self, space: SpaceName) -> C:
         """Return a client that has a node for a space. Raises the errors of a call."""
         while True:
             client = self.in_use()
             if all(nodes.current for nodes in client._all_nodes) or await _connects(client, space):
                 return client
 
-    @asynccontextmanager
-    async def serving(self, client: C, space: SpaceName, user: str) -> AsyncIterator[None]:
-        """Note a block's writes as a user's. Raises ``NotCovered`` while earlier ones are away."""
-        writer, written = self._written.get((space, user), (client, Context()))
-        if writer is not client:
-            try:
-                await wait_unless_lost(await client._connected_at(space), written, _CATCH_UP_MS)
-            except NotCovered as error:
-                raise NotCovered(
-                    "the node that has this user's last write is lost, and the next node lacks it",
-                    hint="wait until that node is back or evicted, or go on without the write by "
-                    'the client\'s forget_seen(); durability="majority" prevents this',
-                    context=str(written),
-                ) from error
-
-        def note(context: Context) -> None:
-            earlier = self._written.get((space, user), (client, context))[1]
-            self._written[space, user] = client, earlier.merge(context)
-
-        token = ON_WRITE.set(note)
+    async def _await_writes(self, client: C, space: SpaceName, users: Sequence[_User]) -> None:
+        """Wait until a client has seen what some users have written through other clients."""
+        known = {user: self._written[user] for user in users if user in self._written}
+        unseen = {user: last for user, last in known.items() if last[0] is not client}
+        if not unseen:
+            return
+        written = reduce(Context.merge, [context for _, context in unseen.values()])
         try:
-            yield
-        finally:
-            ON_WRITE.reset(token)
+            await wait_unless_lost(await client._connected_at(space), written, _CATCH_UP_MS)
+        except NotCovered as error:
+            raise NotCovered(
+                "the node that has the last write of this user, thread or session is lost, and the "
+                "next node lacks it",
+                hint="wait until that node is back or evicted, or go on without the write by "
+                'the client\'s forget_seen(); durability="majority" prevents this',
+                context=str(written),
+            ) from error
+        for user, last in unseen.items():
+            if self._written.get(user) is last:
+                self._written[user] = client, last[1]
 
     def forget_writes(self) -> None:
         """Let all users go on at nodes that lack their writes."""

@@ -134,8 +134,47 @@ class AdapterMemory:
     async def ask(self, call: Callable[[Any], Awaitable[T]], timeout_s: float | None = None) -> T:
         """Call a function with the memory. If ``can_block``, this blocks the thread.
 
+        After the loss of a node the function may get a standby (``client.standby``), which lacks
+        that node's last writes: a call that depends on earlier writes needs ``ask_for``.
+
         Raises ``TimeoutError`` after ``timeout_s``, which includes the opening of the memory.
         """
+        return await self._with_memory(lambda memory: call(_in_use(memory)), timeout_s)
+
+    async def ask_for(
+        self,
+        name: str | None,
+        space: SpaceName,
+        call: Callable[[Any], Awaitable[T]],
+        timeout_s: float | None = None,
+    ) -> T:
+        """Do the same as ``ask``, with a memory that has the writes of a user, thread or session.
+
+        These are the writes of earlier calls with the same ``name`` and ``space``, which must lie
+        on one shard. With ``None``, as for a listing, they are those of all names in the space.
+
+        Raises ``NotCovered`` while they exist only on a lost node. Raises it also in place of
+        ``TimeoutError`` if a node that is behind is the cause, and ``StoreLocked`` if the store's
+        lock is.
+        """
+        client: Any = None
+
+        def serve(memory: Any) -> Awaitable[T]:
+            nonlocal client
+            client = _in_use(memory)
+            return call_for(memory, name, space, call)
+
+        try:
+            return await self._with_memory(serve, timeout_s)
+        except TimeoutError:
+            if isinstance(self._reach, Shared) and (locked := self._reach._awaited_lock()):
+                raise locked from None
+            for nodes in client._all_nodes if isinstance(client, Client) else ():
+                if refusal := nodes.behind:
+                    raise copy_error(refusal) from None
+            raise
+
+    async def _with_memory(self, call: Callable[[Any], Awaitable[T]], timeout_s: float | None) -> T:
         result: T
         call = partial(_serve, call)
         if timeout_s is None:
@@ -172,43 +211,15 @@ class AdapterMemory:
             await asyncio.to_thread(self.close)
 
 
-class UsersMemory(AdapterMemory):
-    """The handle of an adapter that fails over user by user: see ``client.standby``."""
+def call_for(
+    memory: Any, name: str | None, space: SpaceName, call: Callable[[Any], Awaitable[T]]
+) -> Awaitable[T]:
+    """Do the same as ``AdapterMemory.ask_for``, on the event loop of an open memory."""
+    return memory._standbys.serve(name, space, call) if isinstance(memory, Client) else call(memory)
 
-    async def ask(self, call: Callable[[Any], Awaitable[T]], timeout_s: float | None = None) -> T:
-        """Call a function with the memory, or with its standby if that is in use."""
-        return await super().ask(
-            lambda one: call(one._standbys.in_use() if isinstance(one, Client) else one), timeout_s
-        )
 
-    async def ask_for(
-        self, user: str, space: SpaceName, call: Callable[[Any], Awaitable[T]], timeout_s: float
-    ) -> T:
-        """Call a function with a memory that has a user's writes to a space.
-
-        Raises ``NotCovered`` in place of ``TimeoutError`` if a node that is behind is the cause,
-        and ``StoreLocked`` if the store's lock is.
-        """
-        client: Client | None = None
-
-        async def serve(memory: Any) -> T:
-            nonlocal client
-            if not isinstance(memory, Client):
-                return await call(memory)
-            client = memory._standbys.in_use()  # For the error, if connecting takes too long.
-            client = await memory._standbys.connected(space)
-            async with memory._standbys.serving(client, space, user):
-                return await call(client)
-
-        try:
-            return await super().ask(serve, timeout_s)
-        except TimeoutError:
-            if isinstance(self._reach, Shared) and (locked := self._reach._awaited_lock()):
-                raise locked from None
-            for nodes in () if client is None else client._all_nodes:
-                if refusal := nodes.behind:
-                    raise copy_error(refusal) from None
-            raise
+def _in_use(memory: Any) -> Any:
+    return memory._standbys.in_use() if isinstance(memory, Client) else memory
 
 
 @goes_on

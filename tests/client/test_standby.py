@@ -52,7 +52,7 @@ def test_only_user_of_lost_turn_waits_for_its_node(shard):
             assert "I keep bees." in (await agent.of("bob").abefore("My bees swarm.")).text
             assert await agent.await_learning()
             assert "Learned: My bees swarm." in map(str, await agent.of("bob").afind("swarm"))
-            with pytest.raises(NotCovered, match="this user's last write"):
+            with pytest.raises(NotCovered, match="the last write of this user"):
                 await agent.of("alice").afind("goats")
             node = await fleet.start(shard or 0, "eu")
             there = fleet.nodes[shard or 0, "us"].memory
