@@ -119,6 +119,7 @@ class Engine:
         self.sync = Sync(self, sync)
         self.sync.is_excluded = self.node.excluded
         self.sync.events.other_members = lambda: self.epoch.members - {identity.replica}
+        self.sync.catch_ups.other_members = self.sync.events.other_members
         self.membership.is_covered = lambda: self.sync.state_source.holds_all
         self.membership.is_connected = lambda replica: replica in self.sync.by_replica
         self.membership.without_internal_replies = self._consume_internal_replies
@@ -235,6 +236,7 @@ class Engine:
     def refuse_everyone(self, error: CrdtmemError) -> list[Effect]:
         """Answer all waiting transactions and readers with an error, since the engine closes."""
         refused = [*self.refuse_queued(error), *self.reclaimer.refuse(error)]
+        refused += self.sync.catch_ups.refuse(error)
         return [*refused, *self.departure.refuse(error), *self.replica.refuse_readers(error)]
 
     # ------------------------------------------------------------------ commands
@@ -283,8 +285,13 @@ class Engine:
             self.sync.acknowledger.request_expedited_all(now_us) if len(waits) else []
         )
 
+    def catch_up(self, ticket: Any, now_us: int, deadline_us: int) -> list[Effect]:
+        """Answer ``ticket`` with the members that were not caught up with: ``sync.catch_up``."""
+        return self.sync.catch_ups.begin(ticket, now_us, deadline_us)
+
     def forget(self, ticket: Any) -> None:
-        """Remove a ticket that waits for a context or for durability, and will not be read."""
+        """Remove a ticket that waits for a context, durability or members, and will not be read."""
+        self.sync.catch_ups.forget(ticket)
         self.replica.forget(ticket)
         self.durability.forget(ticket)
 

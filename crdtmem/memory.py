@@ -856,6 +856,17 @@ class Memory(MemoryBase):
     async def _member_ids(self, space: SpaceName) -> frozenset[int]:
         return self.engine.epoch.members
 
+    async def _catch_up(self, space: SpaceName, timeout_ms: int) -> list[str]:
+        runtime, engine = self.runtime, self.engine
+        runtime.check_alive()
+        engine.membership.state_wait.require_caught_up()
+        ticket, now_us = runtime.ticket(), runtime.now_us()
+        runtime.apply(engine.catch_up(ticket, now_us, now_us + timeout_ms * 1_000))
+        try:
+            return sorted([engine.epoch.name_of(one) or f"{one:016x}" for one in await ticket])
+        finally:
+            engine.forget(ticket)
+
     async def _is_upgraded(self, space: SpaceName) -> bool:
         return self.engine.replica.policies.is_upgraded
 

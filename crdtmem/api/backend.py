@@ -473,6 +473,14 @@ class InternalBackend(Backend, Protocol):
         """Return the replica ids of the members that hold a space."""
 
     @abstractmethod
+    async def _catch_up(self, space: SpaceName, timeout_ms: int) -> list[str]:
+        """Wait until the node has joined what the members that hold a space have published so far.
+
+        Returns the names of the members that it could not ask, or not catch up with in time: see
+        ``sync.catch_up``. A node of the previous release asks nobody, and names nobody.
+        """
+
+    @abstractmethod
     async def _is_upgraded(self, space: SpaceName) -> bool:
         """Return whether all members that hold a space run this release: see ``crdt.features``."""
 

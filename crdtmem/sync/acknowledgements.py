@@ -97,31 +97,36 @@ class Acknowledger:
                 self.next_us = due_us
             return []
         session.acknowledge_due_us = None
-        acknowledged = session.acknowledged.get
-        changed = VersionVector(
-            {
-                replica: last
-                for replica, last in session.advanced.items()
-                if last > acknowledged(replica, 0)
-            }
-        )
-        session.advanced.clear()
+        changed = _take_advanced(session)
         to_forward = self.vectors_to_forward(session, now_us)
         effects = self._announce_connections(session)
         merged = [session.send(session.urgent_names.merge(to_forward))] if to_forward else []
         if changed or self._hides_backlog(session, now_us):
-            if session.owes_own:
-                # It may overtake our batches, and counts for stability only once those are joined.
-                own, session.owes_own = self.host.replica_id, False
-                changed[own] = self.host.state.vector.get(own, 0)
-            session.acknowledged.update(changed)
-            effects.append(session.send(Acknowledge(changed)))
+            effects.append(self._send(session, changed))
         effects += merged
         if session.has_vector_news:
             self._schedule_forwarding(session, now_us)
         if effects:
             session.acknowledged_us = now_us
         return effects
+
+    def acknowledge_everything(self, session: PeerSession, now_us: int) -> list[Effect]:
+        """Tell a peer at which a caller waits all that is published, before a ``Pong`` to it.
+
+        This includes own batches that are on their way: see ``catch_up``.
+        """
+        if now_us >= session.awaited_until_us:
+            return []
+        changed = _take_advanced(session)
+        return [self._send(session, changed)] if changed or session.owes_own else []
+
+    def _send(self, session: PeerSession, changed: VersionVector) -> Effect:
+        if session.owes_own:
+            # It may overtake our batches, and counts for stability only once those are joined.
+            own, session.owes_own = self.host.replica_id, False
+            changed[own] = self.host.state.vector.get(own, 0)
+        session.acknowledged.update(changed)
+        return session.send(Acknowledge(changed))
 
     def _hides_backlog(self, session: PeerSession, now_us: int) -> bool:
         """Return whether a peer is due to hear of many own deltas that are still on their way.
@@ -296,6 +301,14 @@ class Acknowledger:
         if session.acknowledge_due_us is None or due_us < session.acknowledge_due_us:
             session.acknowledge_due_us = due_us
             self.next_us = min(self.next_us, due_us)
+
+
+def _take_advanced(session: PeerSession) -> VersionVector:
+    """Remove and return the published sequences that a peer has not been told."""
+    told = session.acknowledged.get
+    changed = {one: last for one, last in session.advanced.items() if last > told(one, 0)}
+    session.advanced.clear()
+    return VersionVector(changed)
 
 
 def _forward_due_us(session: PeerSession, now_us: int) -> int:

@@ -344,6 +344,10 @@ class PeerSession:
     forwarded_member: int = 0
     received_us: int = 0
     pinged_us: int = 0
+    # The last probe of ``catch_up``, the last that was answered, and since when an answer is due.
+    probed_us: int = -(1 << 60)
+    echoed_us: int = 0
+    unanswered_since_us: int | None = None
     compared_us: int = 0
     compared: tuple[bytes, bytes, bytes] | None = None
     round_trip_us: int | None = None

@@ -29,6 +29,7 @@ from crdtmem.replica.effects import Disconnect, Effect, FillHistory, ReadHistory
 from crdtmem.sync.acknowledgements import NEVER_US, Acknowledger, ConnectionProbes
 from crdtmem.sync.anti_entropy import Repair, fingerprint_of, state_hashes
 from crdtmem.sync.broadcast_tree import BroadcastTree
+from crdtmem.sync.catch_up import CatchUps
 from crdtmem.sync.framing import FrameReader
 from crdtmem.sync.handshake import (
     EXCLUDED,
@@ -141,6 +142,7 @@ class Sync:
         self.intake = Intake(self.sessions, self.receiver, self.inbound)
         self.repair = Repair(host, config, self.outbound, numbers)
         self.events = EventGaps(config, self.by_replica)
+        self.catch_ups = CatchUps(host, self.by_replica)
         self._fingerprint: tuple[bytes, bytes, bytes] | None = None
         self._cluster_check = ClusterCheck(host)
         self._handlers: dict[type[Message], Callable[[PeerSession, Any, int], list[Effect]]] = {
@@ -154,8 +156,8 @@ class Sync:
             Gap: self._gap,
             Credit: self._credit,
             Digest: self._digest,
-            Ping: self.probes.ping,
-            Pong: self.probes.pong,
+            Ping: self._ping,
+            Pong: self._pong,
             Evicted: self._evicted,
             Hurry: self.acknowledger.hurry,
             Hears: self._hears,
@@ -254,6 +256,8 @@ class Sync:
         session.queued_since_us = now_us - message.waited_us if message.waited_us else None
         if message.waited_us:
             session.backlog_us = now_us
+        else:
+            self.catch_ups.wake_at(now_us)
         return self._from_lane(session, bytes_of(message), now_us)
 
     def _resume(self, session: PeerSession, message: Resume, now_us: int) -> list[Effect]:
@@ -393,6 +397,7 @@ class Sync:
         self.repair.closed(session)
         self.inbound.closed(session, now_us)
         self.events.closed(session)
+        self.catch_ups.wake_at(now_us)
         return []
 
     def doubt(self, members: Container[int], now_us: int) -> list[Effect]:
@@ -405,6 +410,7 @@ class Sync:
             is_doubted = replica in members and now_us > session.received_us + self.config.push_us
             if is_doubted and not session.is_doubted:
                 doubted.append(session)
+                self.catch_ups.wake_at(now_us)
             session.is_doubted = is_doubted
         if not doubted or all(session.is_doubted for session in self.by_replica.values()):
             return []
@@ -416,6 +422,14 @@ class Sync:
     def _connections_changed(self) -> None:
         self.acknowledger.connections_changed()
         self.broadcast_tree.connections_changed()
+
+    def _ping(self, session: PeerSession, message: Ping, now_us: int) -> list[Effect]:
+        effects = self.acknowledger.acknowledge_everything(session, now_us)
+        return effects + self.probes.ping(session, message, now_us)
+
+    def _pong(self, session: PeerSession, message: Pong, now_us: int) -> list[Effect]:
+        self.catch_ups.answered(session, message.sent_us, now_us)
+        return self.probes.pong(session, message, now_us)
 
     def _hears(self, session: PeerSession, message: Hears, now_us: int) -> list[Effect]:
         self.broadcast_tree.connections_changed()
@@ -442,6 +456,7 @@ class Sync:
         self._changed(at_one_vector=not batches)
         self._note_advanced(batches)
         self.requests.published()
+        self.catch_ups.wake_at(now_us)
         effects = self.receiver.return_credit()
         for session, others in self.broadcast_tree.batches_to_forward(batches).items():
             effects += self.sender.forward(session, others)
@@ -685,6 +700,7 @@ class Sync:
             effects += self.events.plan(now_us)
         effects += self.probes.handle_timeout(now_us)
         effects += self.acknowledger.handle_timeout(now_us)
+        effects += self.catch_ups.handle_timeout(now_us)
         return effects + self._plan(now_us)
 
     def next_deadline_us(self) -> int | None:
@@ -697,7 +713,7 @@ class Sync:
             return None
         next_us = min(self.probes.next_us, self.acknowledger.next_us)
         timed = self.requests, self.inbound, self.outbound, self.repair, self.events
-        for part in (*timed, self._broken_frames):
+        for part in (*timed, self.catch_ups, self._broken_frames):
             if part.next_us is not None and part.next_us < next_us:
                 next_us = part.next_us
         return None if next_us == NEVER_US else next_us

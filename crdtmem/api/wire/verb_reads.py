@@ -310,6 +310,14 @@ class VerbReads(InternalBackend):
     async def _member_ids(self, space: SpaceName) -> frozenset[int]:
         return frozenset(await self._answer("member_ids", space))
 
+    async def _catch_up(self, space: SpaceName, timeout_ms: int) -> list[str]:
+        try:
+            missed, context = await self._answer("catch_up", space, timeout_ms)
+        except UnknownName:
+            return []  # The node runs the previous release, which lacks the verb.
+        self._saw(context)
+        return list(missed)
+
     async def _is_upgraded(self, space: SpaceName) -> bool:
         try:
             return bool(await self._answer("is_upgraded", space))

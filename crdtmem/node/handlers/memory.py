@@ -881,6 +881,11 @@ class _MemoryVerbs:
     def member_ids(self, request: VerbRequest, _: SpaceName) -> None:
         request.set_result(sorted(self._memory.engine.epoch.members))
 
+    async def catch_up(self, request: VerbRequest, space: SpaceName, timeout_ms: int) -> Any:
+        request.release_admission()
+        missed = await self._memory._catch_up(space, timeout_ms)
+        return missed, encode_folded(self._memory.engine.replica.context)
+
     def is_upgraded(self, request: VerbRequest, _: SpaceName) -> None:
         request.set_result(self._memory.engine.replica.policies.is_upgraded)
 

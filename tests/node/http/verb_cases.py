@@ -212,6 +212,11 @@ async def _names_only_member(http: HttpMemory) -> Answer:
     return [], [http.replica_id]
 
 
+async def _misses_no_member(http: HttpMemory) -> Answer:
+    await http.ask("GET", path_of(_TEAM, "stream", "calls", "events"))
+    return [], [[]]
+
+
 async def _tells_upgrade(http: HttpMemory) -> Answer:
     await http.joined()
     return [], True
@@ -503,6 +508,7 @@ def _cases_of_subjects() -> list[Case]:
         Case("written_keys", (_TEAM, "ann", 0, (), 10), _finds_keys_of_ann, _lists),
         Case("streams_with_key", (_TEAM, "run"), _finds_streams_of_run, _result),
         Case("member_ids", (_TEAM,), _names_only_member, _result),
+        Case("catch_up", (_TEAM, 1_000), _misses_no_member, lambda answer: [*answer[1][0]]),
         Case("is_upgraded", (_TEAM,), _tells_upgrade, _result),
         Case("erasures_digest", (), _tells_no_erasure, _result),
         Case("shards", (0,), None),

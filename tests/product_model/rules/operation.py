@@ -81,6 +81,27 @@ def rotate_key_ring(step: Step) -> None:
 
 
 @rule
+def catch_up(step: Step) -> None:
+    """Ask the members for their writes: the node then has those of each that it does not name."""
+    cluster, space = step.cluster, step.labels
+    if cluster.is_sharded:
+        missed, _ = step.product.door(Socket, step.region).perform(
+            MEMORY.call("catch_up", (space, 0))
+        )
+        assert all(isinstance(name, str) for name in missed), missed
+        return
+    memories = [node.memory for node in cluster.nodes.values()]
+    published = {one.replica_id: one.engine.replica.context for one in memories}
+    missed, _ = step.product.door(Socket, step.region).perform(
+        MEMORY.call("catch_up", (space, 2_000))
+    )
+    engine = cluster.nodes[step.region].memory.engine
+    for member, context in published.items():
+        if member in engine.epoch.members and engine.epoch.name_of(member) not in missed:
+            assert context <= engine.replica.context, (member, missed)
+
+
+@rule
 def inspect_node(step: Step) -> None:
     """Ask what operators ask of a sound node."""
     # These verbs concern the asked node, so a door at another shard's node answers otherwise.
