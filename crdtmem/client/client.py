@@ -185,6 +185,7 @@ class Client(ClusterClient):
         urls = [address.url for address in own.addresses]
         copy = Client(urls, timeout_ms=own.bound_ms, retry=self.retry, key=own.key)
         copy.options, copy.nodes.tls, copy.nodes.acts_as = self.options, own.tls, own.acts_as
+        copy._standbys = self._standbys
         return copy
 
     async def _connected_at(self, space: SpaceName) -> ClusterClient:

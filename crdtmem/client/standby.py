@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from functools import reduce
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from cachetools import FIFOCache
@@ -36,6 +35,8 @@ class _Client(Protocol):
     def _all_nodes(self) -> list[Nodes]: ...
 
     def _unopened_copy(self) -> Any: ...
+
+    async def _connected(self) -> object: ...
 
     async def _connected_at(self, space: SpaceName) -> ClusterClient: ...
 
@@ -71,15 +72,14 @@ class Standbys(Generic[C]):
     ) -> T:
         """Call a function with a client that has a user's writes, and note those that it makes.
 
-        Without a ``name`` the client has the writes of all users of the space. Raises
+        Without a ``name`` the client has the writes of all users at or below the space. Raises
         ``NotCovered`` while some of them are away, and the errors of a call.
         """
-        client = await self._connected(space)
+        client = await self.connected(space)
         if len(self._clients) > 1:
-            everybody = (one for one in self._written if one[0] == space)
-            await self._await_writes(
-                client, space, [*everybody] if name is None else [(space, name)]
-            )
+            below = (one for one in self._written if one[0][: len(space)] == space)
+            for user in [*below] if name is None else [(space, name)]:
+                await self._await_writes(client, user)
 
         def note(context: Context) -> None:
             holder, earlier = self._written.get((space, name), (client, context))
@@ -94,22 +94,29 @@ class Standbys(Generic[C]):
         finally:
             ON_WRITE.reset(token)
 
-    async def _connected(self, space: SpaceName) -> C:
-        """Return a client that has a node for a space. Raises the errors of a call."""
+    async def connected(self, space: SpaceName | None) -> C:
+        """Return a client that has a node for a space. Raises the errors of a call.
+
+        Without a space, a client of shards is not connected here: the call may need only some.
+        """
         while True:
             client = self.in_use()
-            if all(nodes.current for nodes in client._all_nodes) or await _connects(client, space):
+            shards = client._all_nodes
+            if all(nodes.current for nodes in shards):
+                return client
+            if space is None and any(nodes.shard is not None for nodes in shards):
+                return client
+            if await _connects(client, space):
                 return client
 
-    async def _await_writes(self, client: C, space: SpaceName, users: Sequence[_User]) -> None:
-        """Wait until a client has seen what some users have written through other clients."""
-        known = {user: self._written[user] for user in users if user in self._written}
-        unseen = {user: last for user, last in known.items() if last[0] is not client}
-        if not unseen:
+    async def _await_writes(self, client: C, user: _User) -> None:
+        """Wait until a client has seen what a user has written through other clients."""
+        last = self._written.get(user)
+        if last is None or last[0] is client:
             return
-        written = reduce(Context.merge, [context for _, context in unseen.values()])
+        written = last[1]
         try:
-            await wait_unless_lost(await client._connected_at(space), written, _CATCH_UP_MS)
+            await wait_unless_lost(await client._connected_at(user[0]), written, _CATCH_UP_MS)
         except NotCovered as error:
             raise NotCovered(
                 "the node that has the last write of this user, thread or session is lost, and the "
@@ -118,9 +125,8 @@ class Standbys(Generic[C]):
                 'the client\'s forget_seen(); durability="majority" prevents this',
                 context=str(written),
             ) from error
-        for user, last in unseen.items():
-            if self._written.get(user) is last:
-                self._written[user] = client, last[1]
+        if self._written.get(user) is last:
+            self._written[user] = client, written
 
     def forget_writes(self) -> None:
         """Let all users go on at nodes that lack their writes."""
@@ -128,8 +134,8 @@ class Standbys(Generic[C]):
 
     async def close(self) -> None:
         """Close the standbys."""
-        for standby in self._clients[1:]:
-            await standby.close()
+        while len(self._clients) > 1:  # A standby shares this object, and closes it too.
+            await self._clients.pop().close()
 
 
 def _is_stranded(shards: Sequence[Nodes]) -> bool:
@@ -137,9 +143,11 @@ def _is_stranded(shards: Sequence[Nodes]) -> bool:
     return any(one.behind and one.has_several_nodes and not one.closed for one in shards)
 
 
-async def _connects(client: _Client, space: SpaceName) -> bool:
+async def _connects(client: _Client, space: SpaceName | None) -> bool:
     """Wait until a client has a node for a space; return ``False`` as soon as it is stranded."""
-    search = asyncio.ensure_future(client._connected_at(space))
+    search = asyncio.ensure_future(
+        client._connected() if space is None else client._connected_at(space)
+    )
     try:
         while not (search.done() or _is_stranded(client._all_nodes)):
             await asyncio.wait({search}, timeout=_LOOK_S)

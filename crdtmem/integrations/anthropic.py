@@ -12,13 +12,19 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, Final, cast
+from copy import copy
+from functools import wraps
+from typing import Any, Final, TypeVar, cast
 
 from anthropic.lib.tools import BetaAbstractMemoryTool, BetaAsyncAbstractMemoryTool, ToolError
 
 from crdtmem.api.files import FileInfo, Files
+from crdtmem.api.session import Session
 from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue, UnknownName
 from crdtmem.synchronous.handles import SyncFiles
+from crdtmem.synchronous.reach import call_for
+
+_Method = TypeVar("_Method", bound=Callable[..., Awaitable[str]])
 
 _ROOT: Final = "/memories"
 _LEVELS: Final = 2
@@ -32,6 +38,25 @@ _NEEDED: Final = {
     "rename": ("old_path", "new_path"),
 }
 """The parameters of each command; the SDK passes on what the model leaves out as ``None``."""
+
+
+def _fails_over(method: _Method) -> _Method:
+    """Run a method of ``AsyncMemoryTool`` at a node that has the tool's writes to its space."""
+
+    @wraps(method)
+    async def call(tool: AsyncMemoryTool, *args: Any, **named: Any) -> str:
+        files = tool._files
+
+        def at(memory: Any) -> Awaitable[str]:
+            served = tool
+            if memory is not files._backend:
+                served = copy(tool)
+                served._files = _files_at(memory, files)
+            return method(served, *args, **named)
+
+        return await call_for(files._backend, _ROOT, files._space, at)
+
+    return cast("_Method", call)
 
 
 class AsyncMemoryTool(BetaAsyncAbstractMemoryTool):
@@ -51,6 +76,7 @@ class AsyncMemoryTool(BetaAsyncAbstractMemoryTool):
         with _as_tool_errors(command):
             return cast("str", await super().execute(command))
 
+    @_fails_over
     async def view(self, command: Any) -> str:
         """Return a file with numbered lines, or the listing of a folder, two levels deep."""
         path = _path(command.path)
@@ -63,11 +89,13 @@ class AsyncMemoryTool(BetaAsyncAbstractMemoryTool):
         shown = _numbered(lines, first, len(lines) if last == -1 else last)
         return f"Here's the content of {command.path} with line numbers:\n{shown}"
 
+    @_fails_over
     async def create(self, command: Any) -> str:
         """Create a file; an existing one is refused."""
         await self._files.create(_file_path(command.path), command.file_text)
         return f"File created successfully at: {command.path}"
 
+    @_fails_over
     async def str_replace(self, command: Any) -> str:
         """Replace a passage that occurs exactly once."""
         text, old, new = await self._text(command.path), command.old_str, command.new_str or ""
@@ -91,6 +119,7 @@ class AsyncMemoryTool(BetaAsyncAbstractMemoryTool):
             f"numbers):\n{shown}"
         )
 
+    @_fails_over
     async def insert(self, command: Any) -> str:
         """Insert lines after a line."""
         text = command.insert_text.rstrip("\n")
@@ -104,11 +133,13 @@ class AsyncMemoryTool(BetaAsyncAbstractMemoryTool):
         await self._files.insert(_path(command.path), command.insert_line, text)
         return f"The file {command.path} has been edited."
 
+    @_fails_over
     async def delete(self, command: Any) -> str:
         """Delete a file or a folder."""
         await self._files.delete(_file_path(command.path))
         return f"Successfully deleted {command.path}"
 
+    @_fails_over
     async def rename(self, command: Any) -> str:
         """Rename a file or a folder."""
         await self._files.rename(_file_path(command.old_path), _file_path(command.new_path))
@@ -117,8 +148,12 @@ class AsyncMemoryTool(BetaAsyncAbstractMemoryTool):
     async def clear_all_memory(self) -> str:
         """Delete all files of the space. Their earlier versions stay in its history."""
         with _as_tool_errors():
-            for file in await self._files.list():
-                await self._files.delete(file.path)
+            return await self._clear()
+
+    @_fails_over
+    async def _clear(self) -> str:
+        for file in await self._files.list():
+            await self._files.delete(file.path)
         return "All memory cleared"
 
     async def _is_file(self, path: str) -> bool:
@@ -180,6 +215,15 @@ class MemoryTool(BetaAbstractMemoryTool):
     def clear_all_memory(self) -> str:
         """Delete all files of the space. Their earlier versions stay in its history."""
         return self._run(self._tool.clear_all_memory)
+
+
+def _files_at(standby: Any, files: Files) -> Files:
+    """Return the same files at another client, with the write options of their session."""
+    session = getattr(files.writer._commit, "__self__", None)
+    if not isinstance(session, Session):
+        return files  # The files of a transaction or of the past are only read, at their client.
+    commit = Session(standby, session.options)._commit_steps
+    return Files(standby, files._space, commit, trust=session.options.trust)
 
 
 def _require_files(files: object, wanted: type, source: str) -> None:

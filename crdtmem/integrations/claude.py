@@ -10,9 +10,9 @@ the session.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from itertools import dropwhile
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from cachetools import FIFOCache
 from claude_agent_sdk import HookMatcher
@@ -25,6 +25,8 @@ from crdtmem.errors import InvalidValue
 from crdtmem.integrations.run_events import RunEvents
 from crdtmem.integrations.transcripts import Transcript, adapter_memory
 from crdtmem.synchronous import Shared
+
+T = TypeVar("T")
 
 _OPEN_SESSIONS: Final = 10_000
 _KINDS: Final = {
@@ -78,7 +80,8 @@ class CrdtSessionStore:
     ```
 
     The SDK calls the methods. Their ``key`` has ``project_key``, ``session_id`` and, for a
-    subagent, ``subpath``.
+    subagent, ``subpath``. After a failover, only a session whose last entries exist on the lost
+    node alone raises ``NotCovered``, and so does the list of its project.
     """
 
     def __init__(
@@ -92,6 +95,13 @@ class CrdtSessionStore:
         self._space = tuple(space)
         self._began = FIFOCache[str, Context](_OPEN_SESSIONS)
         self._persons = FIFOCache[str, frozenset[str]](_OPEN_SESSIONS)
+
+    async def _ask(
+        self, key: Mapping[str, str], call: Callable[[MemoryProtocol], Awaitable[T]]
+    ) -> T:
+        """Call a function with a memory that has a key's session, or else its whole project."""
+        space = (*self._space, key["project_key"])
+        return await self._memory.ask_for(key.get("session_id"), space, call)
 
     def _transcript(self, memory: MemoryProtocol, key: Mapping[str, str]) -> Transcript:
         name = "/".join([key["session_id"], *([key["subpath"]] if "subpath" in key else [])])
@@ -125,7 +135,7 @@ class CrdtSessionStore:
             self._began[session] = now
 
         if entries:
-            await self._memory.ask(append)
+            await self._ask(key, append)
 
     async def load(self, key: Mapping[str, str]) -> list[Any] | None:
         """Return the entries of a transcript, or ``None``; one that was sent twice counts once."""
@@ -138,7 +148,7 @@ class CrdtSessionStore:
                 self._persons[key["session_id"]] = await transcript.inherited_persons()
             return await transcript.last()
 
-        found = await self._memory.ask(read)
+        found = await self._ask(key, read)
         named: dict[Any, Any] = {}
         for number, entry in enumerate(found):
             named.setdefault(entry.get("uuid", number), entry)
@@ -157,14 +167,12 @@ class CrdtSessionStore:
                 if page.siblings
             ]
 
-        return await self._memory.ask(ask)
+        return await self._ask({"project_key": project_key}, ask)
 
     async def list_subkeys(self, key: Mapping[str, str]) -> list[str]:
         """Return the subpaths of a session: those of its subagents' transcripts."""
         space, first = (*self._space, key["project_key"]), f"{key['session_id']}/"
-        found = await self._memory.ask(
-            lambda memory: memory.space(*space).keys("log", prefix=first)
-        )
+        found = await self._ask(key, lambda memory: memory.space(*space).keys("log", prefix=first))
         return [name.removeprefix(first) for name in found]
 
     async def delete(self, key: Mapping[str, str]) -> None:
@@ -172,7 +180,7 @@ class CrdtSessionStore:
         if "subpath" not in key:
             for subpath in await self.list_subkeys(key):
                 await self.delete({**key, "subpath": subpath})
-        await self._memory.ask(lambda memory: self._transcript(memory, key).delete())
+        await self._ask(key, lambda memory: self._transcript(memory, key).delete())
 
 
 def _is_before(at_us: int, entry: Mapping[str, Any]) -> bool:

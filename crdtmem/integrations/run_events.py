@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor, wait
-from typing import Any, Final, Self
+from typing import Any, Final, Self, TypeVar
 
 from cachetools import FIFOCache
 
@@ -24,6 +24,9 @@ from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Unreachable
 from crdtmem.integrations.transcripts import json_to_entry, require_shared
 from crdtmem.synchronous import Shared
+from crdtmem.synchronous.reach import AdapterMemory, sync_method
+
+T = TypeVar("T")
 
 log = logging.getLogger(__name__)
 
@@ -50,7 +53,7 @@ class RunEvents:
     ) -> None:
         require_shared(memory, space)
         super().__init__()
-        self._memory, self._place = memory, (tuple(space), stream)
+        self._memory, self._place = AdapterMemory(memory), (tuple(space), stream)
         self._about = subjects_of(about)
         self.after_fork()
         in_children(self)
@@ -69,8 +72,14 @@ class RunEvents:
 
     def _note_context(self, key: str) -> str:
         self._runs.pop(key, None)
-        self._runs[key] = self._memory.run(lambda memory: joined_at(memory, self._place[0]))
+        self._runs[key] = self._run(lambda memory: joined_at(memory, self._place[0]))
         return ""
+
+    async def _ask(self, call: Callable[[Any], Awaitable[T]]) -> T:
+        # An event needs no earlier one, so after a failover it waits for none, and is not lost.
+        return await self._memory.ask(call, space=self._place[0])
+
+    _run = sync_method(_ask)
 
     def _queue(self, call: Callable[..., str], *arguments: Any) -> Future[str]:
         done = self._writer.submit(call, *arguments)
@@ -123,7 +132,7 @@ class RunEvents:
                 session = session.made_from(began)
             return str((await session.space(*space).stream(stream).publish(value, **given)).dot)
 
-        return self._memory.run(publish)
+        return self._run(publish)
 
     async def _session(self, memory: Any, user: Any) -> Any:
         """Return the session that publishes an event which was queued with ``user``."""

@@ -131,15 +131,27 @@ class AdapterMemory:
             memory if isinstance(memory, Shared) else _LoopBoundMemory(memory, loop)
         )
 
-    async def ask(self, call: Callable[[Any], Awaitable[T]], timeout_s: float | None = None) -> T:
+    async def ask(
+        self,
+        call: Callable[[Any], Awaitable[T]],
+        timeout_s: float | None = None,
+        *,
+        space: SpaceName | None = None,
+    ) -> T:
         """Call a function with the memory. If ``can_block``, this blocks the thread.
 
         After the loss of a node the function may get a standby (``client.standby``), which lacks
-        that node's last writes: a call that depends on earlier writes needs ``ask_for``.
+        that node's last writes: a call that depends on earlier writes needs ``ask_for``. With
+        shards, only a call that names its ``space`` is sure to notice the loss before it begins.
 
         Raises ``TimeoutError`` after ``timeout_s``, which includes the opening of the memory.
         """
-        return await self._with_memory(lambda memory: call(_in_use(memory)), timeout_s)
+
+        async def serve(memory: Any) -> T:
+            is_client = isinstance(memory, Client)
+            return await call(await memory._standbys.connected(space) if is_client else memory)
+
+        return await self._with_memory(serve, timeout_s)
 
     async def ask_for(
         self,
@@ -151,17 +163,18 @@ class AdapterMemory:
         """Do the same as ``ask``, with a memory that has the writes of a user, thread or session.
 
         These are the writes of earlier calls with the same ``name`` and ``space``, which must lie
-        on one shard. With ``None``, as for a listing, they are those of all names in the space.
+        on one shard. With ``None``, as for a listing, they are those of all names at or below it.
 
         Raises ``NotCovered`` while they exist only on a lost node. Raises it also in place of
         ``TimeoutError`` if a node that is behind is the cause, and ``StoreLocked`` if the store's
         lock is.
         """
-        client: Any = None
+        client: Client | None = None
 
         def serve(memory: Any) -> Awaitable[T]:
             nonlocal client
-            client = _in_use(memory)
+            if isinstance(memory, Client):
+                client = memory._standbys.in_use()  # For the error, if connecting takes too long.
             return call_for(memory, name, space, call)
 
         try:
@@ -169,7 +182,7 @@ class AdapterMemory:
         except TimeoutError:
             if isinstance(self._reach, Shared) and (locked := self._reach._awaited_lock()):
                 raise locked from None
-            for nodes in client._all_nodes if isinstance(client, Client) else ():
+            for nodes in () if client is None else client._all_nodes:
                 if refusal := nodes.behind:
                     raise copy_error(refusal) from None
             raise
@@ -216,10 +229,6 @@ def call_for(
 ) -> Awaitable[T]:
     """Do the same as ``AdapterMemory.ask_for``, on the event loop of an open memory."""
     return memory._standbys.serve(name, space, call) if isinstance(memory, Client) else call(memory)
-
-
-def _in_use(memory: Any) -> Any:
-    return memory._standbys.in_use() if isinstance(memory, Client) else memory
 
 
 @goes_on

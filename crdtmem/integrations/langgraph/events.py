@@ -8,6 +8,7 @@ run from the graph's call on the stack.
 from __future__ import annotations
 
 import logging
+from collections.abc import Awaitable
 from typing import Any, NamedTuple
 
 from langchain_core.runnables.config import var_child_runnable_config
@@ -21,6 +22,7 @@ from crdtmem.integrations.langgraph.runs import Run, starting_run
 from crdtmem.integrations.langgraph.saver import CrdtSaver
 from crdtmem.integrations.langgraph.users import users_on_stack
 from crdtmem.integrations.run_events import RunEvents
+from crdtmem.synchronous.reach import call_for
 
 _log = logging.getLogger("crdtmem.langgraph")
 
@@ -69,9 +71,13 @@ class CrdtEvents(RunEvents, GraphCallbackHandler):
         if saver is None:
             return writer.session(about=sorted({*self._about, *users}))
         if not users:
+
+            def read(one: Any) -> Awaitable[frozenset[str]]:
+                return Threads(one, saver._root, one).persons(Namespace(thread, ""), None)
+
             try:
-                threads = Threads(memory, saver._root, memory)
-                users = await threads.persons(Namespace(thread, ""), None)
+                space = saver._space_of({"configurable": {"thread_id": thread}})
+                users = await call_for(memory, thread, space, read)
             except Forbidden as error:
                 _log.warning("an event lacks the persons of the thread %r: %s", thread, error)
             # An erasure leaves the thread without persons, while the run still has their data.

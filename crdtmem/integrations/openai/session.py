@@ -23,6 +23,7 @@ from crdtmem.crdt.version_vector import Context
 from crdtmem.integrations.openai.users import running
 from crdtmem.integrations.transcripts import Transcript, adapter_memory
 from crdtmem.synchronous import Shared
+from crdtmem.synchronous.reach import call_for
 
 T = TypeVar("T")
 
@@ -48,7 +49,8 @@ class CrdtSession:
     result = await Runner.run(agent, "Where is it?", session=session, context={"user_id": "alice"})
     ```
 
-    The items of one ``add_items`` stay together, also beside concurrent runs.
+    The items of one ``add_items`` stay together, also beside concurrent runs. After a failover,
+    only a conversation whose last items exist on the lost node alone raises ``NotCovered``.
     """
 
     def __init__(
@@ -71,8 +73,10 @@ class CrdtSession:
 
     async def _ask(self, call: Callable[[Transcript], Awaitable[T]]) -> T:
         writer, place = self._memory.writer, (self._space, self.session_id)
-        return await self._memory.ask(
-            lambda memory: call(Transcript(memory, writer(memory), *place))
+        return await self._memory.ask_for(
+            self.session_id,
+            self._space,
+            lambda memory: call(Transcript(memory, writer(memory), *place)),
         )
 
     async def get_items(self, limit: int | None = None) -> list[Any]:
@@ -111,8 +115,11 @@ class CrdtSession:
 
     async def _persons(self, memory: MemoryProtocol) -> frozenset[str]:
         """Return the marks that the items of a run without a user get."""
-        transcript = Transcript(memory, memory.session(), self._space, self.session_id)
-        return self._held or await transcript.inherited_persons()
+
+        def read(one: MemoryProtocol) -> Awaitable[frozenset[str]]:
+            return Transcript(one, one.session(), self._space, self.session_id).inherited_persons()
+
+        return self._held or await call_for(memory, self.session_id, self._space, read)
 
     async def pop_item(self) -> Any:
         """Remove and return the last item, ``None`` if there is none."""

@@ -15,11 +15,12 @@ from anthropic import Anthropic, DefaultHttpxClient
 from anthropic.lib.tools import ToolError
 from anthropic.lib.tools._beta_builtin_memory_tool import BetaLocalFilesystemMemoryTool
 
-from crdtmem import InvalidValue, Memory, SyncMemory
+from crdtmem import InvalidValue, Memory, SyncMemory, connect_sync
 from crdtmem.integrations.anthropic import AsyncMemoryTool, MemoryTool
 from crdtmem.testing import Regions
 from tests.support.page_sections import section
 from tests.support.readme import run_page
+from tests.support.unreplicated import two_regions
 
 PATHS = ("/memories/a.md", "/memories/b.md", "/memories/notes/c.md", "/memories/notes/old/d.md")
 LINES = ("I like tea", "tea", "Bob calls", "-", "mañana 😀")
@@ -189,3 +190,23 @@ def test_view_of_the_folder_shows_the_copy_of_a_clash() -> None:
 
 def _view(tool: MemoryTool, path: str) -> str:
     return str(tool.call({"command": "view", "path": path}))
+
+
+def test_unreplicated_edit_stops_only_the_tool_of_its_space() -> None:
+    create = {"command": "create", "path": "/memories/a.md", "file_text": "I like tea"}
+    view = {"command": "view", "path": "/memories/a.md"}
+    with two_regions() as outage, connect_sync(*outage.urls) as client:
+        session = client.session(author="claude")
+        ann, bob, new = (MemoryTool(session.space(one).files) for one in ("ann", "bob", "new"))
+        bob.call(create)
+        with outage.unreplicated():
+            ann.call(create)
+        new.call(create)
+        assert "I like tea" in bob.call(view) == new.call(view)
+        (written,) = outage.regions.sync("us").space("new").files.history("a.md")
+        assert written.author == "claude"
+        for call in (lambda: ann.call(view), ann.clear_all_memory):
+            with pytest.raises(ToolError, match="is lost"):
+                call()
+        outage.end()
+        assert "I like tea" in ann.call(view)

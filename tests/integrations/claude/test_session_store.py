@@ -12,12 +12,13 @@ import pytest
 from claude_agent_sdk import ClaudeAgentOptions, ResultMessage, query
 from claude_agent_sdk.testing import run_session_store_conformance
 
-from crdtmem import Shared
+from crdtmem import NotCovered, Shared
 from crdtmem.integrations.claude import CrdtEvents, CrdtSessionStore
 from tests.integrations.claude.stand_in import stand_in
 from tests.support.linked import linked_nodes
 from tests.support.page_sections import section
 from tests.support.readme import run_page
+from tests.support.unreplicated import two_regions
 
 KEY = {"project_key": "project", "session_id": "a"}
 
@@ -112,3 +113,22 @@ def test_session_is_resumed_in_another_region(
 @pytest.mark.smoke
 def test_page_runs(tmp_path: Path) -> None:
     assert run_page(section("claude.md", "Agent SDK"), tmp_path) > 0
+
+
+def test_unreplicated_turn_stops_only_its_session_and_the_list_of_its_project() -> None:
+    with two_regions() as outage:
+        store, run = CrdtSessionStore(outage.shared), outage.regions.run
+        other, new = KEY | {"session_id": "b"}, KEY | {"session_id": "c"}
+        for key in (KEY, other):
+            run(store.append(key, [entry("1")]))
+        with outage.unreplicated():
+            run(store.append(KEY | {"subpath": "helper"}, [entry("2")]))
+        run(store.append(new, [entry("1")]))
+        assert run(store.load(other)) == run(store.load(new)) == [entry("1")]
+        assert run(store.list_sessions("another project")) == []
+        for call in (store.load(KEY), store.list_subkeys(KEY), store.list_sessions("project")):
+            with pytest.raises(NotCovered):
+                run(call)
+        outage.end()
+        assert run(store.list_subkeys(KEY)) == ["helper"]
+        assert len(run(store.list_sessions("project"))) == 3

@@ -14,11 +14,12 @@ from agents import Agent, RunConfig, Runner, SQLiteSession
 from agents.memory import Session, SessionSettings
 from agents.testing import ScriptedModel, assistant_message
 
-from crdtmem import Closed, InvalidValue, Shared
+from crdtmem import Closed, InvalidValue, NotCovered, Shared
 from crdtmem.integrations.openai import CrdtSession
 from tests.support.linked import linked_nodes
 from tests.support.page_sections import section
 from tests.support.readme import run_page
+from tests.support.unreplicated import two_regions
 
 QUIET = RunConfig(tracing_disabled=True)
 
@@ -202,3 +203,22 @@ def test_arguments_that_would_fail_in_a_run_are_refused() -> None:
 @pytest.mark.smoke
 def test_page_runs(tmp_path: Path) -> None:
     assert run_page(section("frameworks.md", "OpenAI Agents SDK"), tmp_path) > 0
+
+
+def test_unreplicated_turn_stops_only_its_session() -> None:
+    with two_regions() as outage:
+        ann, bob, new = (CrdtSession(name, outage.shared) for name in ("ann", "bob", "new"))
+        run = outage.regions.run
+        for session in (ann, bob):
+            run(session.add_items([said("first")]))
+        with outage.unreplicated():
+            run(ann.add_items([said("second")]))
+        run(new.add_items([said("first")]))
+        assert run(bob.get_items()) == run(new.get_items()) == [said("first")]
+        again = CrdtSession("ann", outage.shared)
+        with pytest.raises(NotCovered):
+            run(again.get_items())
+        with pytest.raises(NotCovered):
+            run(outage.shared.ask(again._persons))
+        outage.end()
+        assert run(again.get_items()) == [said("first"), said("second")]
