@@ -126,13 +126,13 @@ class RunEvents:
             given["answers"] = begun.result()
         space, stream = self._place
 
-        async def publish(memory: Any) -> str:
+        async def publish(memory: Any) -> Any:
             session = await self._session(memory, user)
             if (began := self._runs.get(given["key"])) is not None:
                 session = session.made_from(began)
-            return str((await session.space(*space).stream(stream).publish(value, **given)).dot)
+            return (await session.space(*space).stream(stream).publish(value, **given)).dot
 
-        return self._run(publish)
+        return str(self._run(publish))
 
     async def _session(self, memory: Any, user: Any) -> Any:
         """Return the session that publishes an event which was queued with ``user``."""

@@ -145,7 +145,12 @@ class Sync:
         self.catch_ups = CatchUps(host, self.by_replica)
         self._fingerprint: tuple[bytes, bytes, bytes] | None = None
         self._cluster_check = ClusterCheck(host)
-        self._handlers: dict[type[Message], Callable[[PeerSession, Any, int], list[Effect]]] = {
+        self._handlers = self._handler_table()
+
+    def _handler_table(
+        self,
+    ) -> dict[type[Message], Callable[[PeerSession, Any, int], list[Effect]]]:
+        return {
             Batches: self._batches,
             ShortBatches: self._short_batches,
             Piece: self._piece,

@@ -280,3 +280,15 @@ with crdtmem.SyncMemory.open("sqlite:///old.db") as memory:
     print(memory.space("notes").files.read("f"), end="")
 """
     assert run_python(PREVIOUS_RELEASE, tmp_path, "-c", program) == "one\nthree\n"
+
+
+def test_node_catches_up_with_previous_release_which_itself_asks_nobody(cluster: Cluster) -> None:
+    def catch_up(name: str) -> list[str]:
+        client = cluster.clients[name]
+        return client._loop.run(lambda: client._inner._catch_up(("trip",), PATIENCE_MS))
+
+    for number in range(20):
+        cluster.clients[OLD].space("trip").put("day", number)
+        assert catch_up(NEW) == []
+        assert cluster.clients[NEW].space("trip").get("day") == number
+    assert catch_up(OLD) == []
