@@ -92,8 +92,8 @@ def encode_query(query: select.Query) -> tuple[Any, ...]:
 
 def decode_query(body: Any) -> select.Query:
     """Rebuild a query. Raises ``MalformedFrame``, or the errors of ``Query``."""
-    maybe_vector = bytes, NoneType
-    kinds = tuple, int, dict, MAYBE_TEXT, object, object, maybe_vector, object, str
+    near = bytes, str, NoneType
+    kinds = tuple, int, dict, MAYBE_TEXT, object, object, near, object, str
     prefix, datatype, *rest = items_of(body, "the body of select", *kinds)
     require(datatype in DATATYPES_BY_CODE, "a datatype's code")
     return select.Query(() if prefix == () else decode_space(prefix), datatype, *rest)

@@ -734,10 +734,10 @@ def _query(
     """Return a checked query. Raises ``InvalidValue``, ``UnknownName`` or ``LimitExceeded``."""
     # Imported here, so that programs which only read and write start faster.
     from crdtmem.replica.select.filter import compile_value_filter, plain_filter
-    from crdtmem.replica.select.selection import Query, vector_bytes
+    from crdtmem.replica.select.selection import Query, Question, vector_bytes
 
-    if more.get("near") is not None:
-        more["near"] = vector_bytes(more["near"])
+    if (near := more.get("near")) is not None:
+        more["near"] = near.text if isinstance(near, Question) else vector_bytes(near)
     filtered = {} if where is None else plain_filter(where)
     compile_value_filter(filtered)
     return Query(space_name(prefix), code_of(datatype), filtered, **more)

@@ -6,6 +6,7 @@ their progress in parts. The methods of ``Memory`` are the same calls without ei
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import (
     AsyncIterator,
     Callable,
@@ -38,10 +39,22 @@ if TYPE_CHECKING:
     from crdtmem.api.facts.search_query import RecallPage, RecallQuery
     from crdtmem.api.moved_facts import MovedFacts
     from crdtmem.api.wire.queries import PlainPage
+    from crdtmem.replica.select.meanings import ItemMeanings
     from crdtmem.replica.subjects.mentions import Mention, MentionQuery
     from crdtmem.runtime.move_facts import Report
 
 T = TypeVar("T")
+
+
+def _load_meanings() -> ItemMeanings:
+    """Load the built-in model, whichever recall uses: all replicas must rank alike. Blocks."""
+    from crdtmem.recall.embedders import make_embedder
+    from crdtmem.recall.embedders.static import StaticEmbedder
+    from crdtmem.replica.select.meanings import ItemMeanings
+
+    embedder = make_embedder("static")
+    assert isinstance(embedder, StaticEmbedder)
+    return ItemMeanings(embedder.row_of)
 
 
 class LocalReads:
@@ -50,6 +63,7 @@ class LocalReads:
     def __init__(self, memory: MemoryParts) -> None:
         self._memory, self._runtime, self._turns = memory, memory.runtime, memory.turns
         self._key_orders = SelectOrders()
+        self._loading_model = asyncio.Lock()
 
     async def unfolded(self, given: AnyContext, timeout_ms: int = 10_000) -> Context:
         """Return ``of_this_shard``, after waiting for the folds of a node that is ahead."""
@@ -79,8 +93,12 @@ class LocalReads:
         self, query: Query, among: Callable[[SpaceName], bool] | None = None
     ) -> Page:
         """Return a page of items, only of spaces for which ``among`` is true."""
+        meanings = await self._meanings() if isinstance(query.near, str) else None
         self._runtime.check_alive()
         scan = Scan(self._runtime.engine.replica, query, self._runtime.wall_us(), among)
+        if meanings is not None:
+            self._orders()
+            return await self._turns.run(meanings.select(scan))
         if query.near is not None:
             return await self._turns.run(self._orders().nearest.select(scan))
         if query.newest:
@@ -94,6 +112,18 @@ class LocalReads:
         self._runtime.check_alive()
         scan = Scan(self._runtime.engine.replica, query, self._runtime.wall_us(), among)
         return await self._turns.run(count_items(scan))
+
+    async def _meanings(self) -> ItemMeanings:
+        """Return the vectors of items' words. Raises ``UnknownName`` if the model is missing."""
+        async with self._loading_model:
+            if self._key_orders.meanings is None:
+                thread = self._runtime.new_thread("crdtmem-model")
+                try:
+                    loading = asyncio.get_running_loop().run_in_executor(thread, _load_meanings)
+                    self._key_orders.meanings = await loading
+                finally:
+                    thread.shutdown(wait=False)
+            return self._key_orders.meanings
 
     def _orders(self) -> SelectOrders:
         """Return the orders of keys, which follow the published batches from the first use on."""

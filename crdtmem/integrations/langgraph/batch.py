@@ -33,9 +33,11 @@ from crdtmem.integrations.langgraph.large import (
 )
 from crdtmem.integrations.langgraph.merged_items import are_upgraded, merged_item
 from crdtmem.integrations.langgraph.shown import Shown
-from crdtmem.integrations.langgraph.text_index import TextIndex, Vectors
+from crdtmem.integrations.langgraph.text_index import TextIndex, Vectors, searched_paths
 from crdtmem.replica.read_results import Reading
-from crdtmem.replica.select.selection import ITEMS_AT_MOST
+from crdtmem.replica.select.passages import LONGEST_PASSAGE
+from crdtmem.replica.select.selection import ITEMS_AT_MOST, Question
+from crdtmem.replica.store_values import SEARCHED
 
 _LABELS: Final = 8
 """The most labels of a space."""
@@ -239,10 +241,10 @@ class OperationBatch:
 
     async def _search(self, op: SearchOp) -> list[Found]:
         """Return the items that an operation asks for, of all spaces that it covers."""
-        order: dict[str, Any] = {} if self._index is None else self._index.near(op, self._vectors)
-        asked = {"where": _where(op.filter), **(order or {"newest": True})}
         name, end = op.namespace_prefix, op.offset + op.limit
         prefix = common_prefix(self._root, name)
+        order = await self._order(op, prefix)
+        asked = {"where": _where(op.filter), **(order or {"newest": True})}
         if not is_joined(name):
             return (await self._select(prefix, asked, end))[op.offset :]
         found: list[Found] = []
@@ -251,6 +253,15 @@ class OperationBatch:
                 found += await self._select(space, asked, end)
         found.sort(key=_nearness if order else _latest_write, reverse=True)
         return found[op.offset : end]
+
+    async def _order(self, op: SearchOp, prefix: SpaceName) -> dict[str, Any]:
+        """Return the arguments of ``select`` for a question; none without one."""
+        if self._index is not None:
+            return self._index.near(op, self._vectors)
+        # A node of the previous release takes only vectors.
+        if op.query and op.query.strip() and await are_upgraded(self._memory, [prefix]):
+            return {"near": Question(op.query.strip()[:LONGEST_PASSAGE])}
+        return {}
 
     async def _select(self, prefix: SpaceName, asked: Mapping[str, Any], count: int) -> list[Found]:
         """Return the first items of the spaces below a prefix."""
@@ -477,6 +488,7 @@ class OperationBatch:
         op, metadata = self._puts[place], self._subject_metadata(place) if with_subjects else {}
         if op.ttl is not None:
             metadata[_TTL] = max(1, round(op.ttl * 60_000))
+        metadata |= _searched(op.index)
         texts = [] if self._index is None else self._index.texts_of(op.value, op.index)
         if texts:
             metadata["vectors"] = [self._vectors[text] for text in texts]
@@ -509,10 +521,11 @@ class OperationBatch:
         """Give the merged items the vectors of their texts."""
         self._memory = memory
         small: list[tuple[SpaceKey, dict[str, Any], dict[str, Any]]] = []
-        for place, (reading, (value, texts, _)) in self._stale.items():
+        for place, (reading, (value, texts, index)) in self._stale.items():
             metadata = self._subject_metadata(place) | {
                 "vectors": [vectors[text] for text in texts]
             }
+            metadata |= _searched(index)
             ttl_ms = _ttl_of(reading)
             if ttl_ms:
                 metadata[_TTL] = ttl_ms
@@ -526,6 +539,12 @@ class OperationBatch:
                 register = transaction.space(*space).register(key)
                 self._set(register, thaw(value), self._as_base(value), metadata)
         await self._note_stale({place: one.now for place, one in self._stale.items()})
+
+
+def _searched(index: Any) -> dict[str, Any]:
+    """Return the metadata for the argument ``index`` of ``put``, for stores without an index."""
+    paths = searched_paths(index)
+    return {} if paths is None else {SEARCHED: paths}
 
 
 def _nearness(item: Found) -> float:

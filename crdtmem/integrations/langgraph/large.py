@@ -28,16 +28,13 @@ from crdtmem.crdt.slices import sliced
 from crdtmem.errors import ConditionFailed, LimitExceeded
 from crdtmem.integrations.langgraph.merged_items import merged_item
 from crdtmem.replica.read_results import Reading
+from crdtmem.replica.store_values import LARGE, PARTS, is_reference, part_path
 
 ITEM_BYTES: Final = 256 * 1024 * 1024
 """The largest item, encoded. Every node holds it in memory."""
 
-_TAG: Final = "$large"
-"""The name of a reference in a dict, and of all parts in the map."""
-
-_REFERENCE_FIELDS: Final = frozenset({"id", "parts", "size"})
-_WRITES, _PARTS = "writes", "parts"
-"""Below it: for each id when its writing began, 0 once complete; and the parts by number."""
+_WRITES: Final = "writes"
+"""Beside ``PARTS`` in the map: for each id when its writing began, 0 once complete."""
 
 _PART_BYTES: Final = 512 * 1024
 _TRANSACTION_BYTES: Final = 2 * 1024 * 1024
@@ -65,7 +62,7 @@ class StoredItem(NamedTuple):
 
 def has_references(value: Mapping[str, Any] | None) -> bool:
     """Return whether a dict holds references, or values of its own that look like one."""
-    return value is not None and any(map(_is_reference, value.values()))
+    return value is not None and any(map(is_reference, value.values()))
 
 
 def stored_item_of(
@@ -90,7 +87,7 @@ def stored_item_of(
     def refer(name: str) -> None:
         reference = _reference(value[name], packed[name], _part_bytes(limits))
         form[name] = reference
-        held[reference[_TAG]["id"]] = packed[name]
+        held[reference[LARGE]["id"]] = packed[name]
 
     changed: dict[str, bool] = {}
     for name, member in value.items():
@@ -98,7 +95,7 @@ def stored_item_of(
         changed[name] = name not in before or pack(former) != packed[name]
         is_held = former is not None and _refers_to(former, packed[name])
         # A caller's dict that looks like a reference must not be read as one.
-        if is_held or _is_reference(member):
+        if is_held or is_reference(member):
             refer(name)
     size = len(pack(form))
     if size > limits.value_bytes:
@@ -145,7 +142,7 @@ class Parts:
         """Return an item with the values of its references, without those that are gone."""
         value: dict[str, Any] = {}
         for name, member in form.items():
-            if not _is_reference(member):
+            if not is_reference(member):
                 value[name] = member
                 continue
             packed = await self.read(member)
@@ -160,10 +157,10 @@ class Parts:
 
     async def read(self, reference: Mapping[str, Any]) -> bytes | None:
         """Return the encoded value of a reference, ``None`` if a part is gone."""
-        said = reference[_TAG]
+        said = reference[LARGE]
         parts: list[Any] = []
         for numbers in sliced(range(said["parts"]), _AT_ONCE):
-            paths = [[_TAG, _PARTS, said["id"], str(number)] for number in numbers]
+            paths = [[*part_path(reference, number)] for number in numbers]
             parts += await asyncio.gather(*[self._map.get(path) for path in paths])
             if None in parts:
                 return None
@@ -199,9 +196,9 @@ class Parts:
     ) -> None:
         members = transaction.space(*self._space).map(self._key)
         for name, us in writes.items():
-            members.set([_TAG, _WRITES, name], us, ttl_ms=ttl_ms)
+            members.set([LARGE, _WRITES, name], us, ttl_ms=ttl_ms)
         for name, number, part in parts:
-            members.set([_TAG, _PARTS, name, str(number)], part, ttl_ms=ttl_ms)
+            members.set([LARGE, PARTS, name, str(number)], part, ttl_ms=ttl_ms)
 
     async def settle(self, held: Mapping[str, bytes], ttl_ms: int | None) -> None:
         """Complete a write of ``held``: keep the parts that the item names, remove all others."""
@@ -221,12 +218,12 @@ class Parts:
                 await self._remove(name, mark)
 
     async def _marks(self) -> dict[str, Reading]:
-        names = list(await self._map.get([_TAG, _WRITES], {}))
+        names = list(await self._map.get([LARGE, _WRITES], {}))
         marks: dict[str, Reading] = {}
         for part in sliced(names, 100):
             read = await asyncio.gather(
                 *[
-                    self._memory.read_member(self._space, MAP, self._key, [_TAG, _WRITES, name])
+                    self._memory.read_member(self._space, MAP, self._key, [LARGE, _WRITES, name])
                     for name in part
                 ]
             )
@@ -247,7 +244,7 @@ class Parts:
                 packed = await self.read(reference)
                 if packed is not None:
                     lacking[name] = known[name] = packed
-            elif name not in marks or await self._map.get([_TAG, _PARTS, name, "0"]) is None:
+            elif name not in marks or await self._map.get([LARGE, PARTS, name, "0"]) is None:
                 lacking[name] = known[name]
         return lacking
 
@@ -256,45 +253,40 @@ class Parts:
         try:
             async with self._begin() as transaction:
                 members = transaction.space(*self._space).map(self._key)
-                members.set([_TAG, _WRITES, name], 0, expect=mark.observed)
-                members.remove([_TAG, _WRITES, name])
-                members.remove([_TAG, _PARTS, name])
+                members.set([LARGE, _WRITES, name], 0, expect=mark.observed)
+                members.remove([LARGE, _WRITES, name])
+                members.remove([LARGE, PARTS, name])
         except ConditionFailed:
             return
 
 
 def forget_parts(transaction: OpenTransaction, place: SpaceKey) -> None:
     """Remove all parts of an item, in the transaction that deletes it."""
-    transaction.space(*place[0]).map(place[1]).remove([_TAG])
-
-
-def _is_reference(member: Any) -> bool:
-    said = member.get(_TAG) if type(member) is dict else None
-    return type(said) is dict and said.keys() == _REFERENCE_FIELDS
+    transaction.space(*place[0]).map(place[1]).remove([LARGE])
 
 
 def _refers_to(member: Any, packed: bytes) -> bool:
-    return _is_reference(member) and member[_TAG]["id"] == _id_of(packed)
+    return is_reference(member) and member[LARGE]["id"] == _id_of(packed)
 
 
 def _references(value: Any) -> dict[str, dict[str, Any]]:
     """Return the references of an item by id."""
     members = value.values() if type(value) is dict else ()
-    return {member[_TAG]["id"]: member for member in members if _is_reference(member)}
+    return {member[LARGE]["id"]: member for member in members if is_reference(member)}
 
 
 def _reference(member: Any, packed: bytes, part_bytes: int) -> dict[str, Any]:
     count = -(-len(packed) // part_bytes)
     said = {"id": _id_of(packed), "parts": count, "size": len(packed)}
     outline = _outline(member, [_OUTLINE_BYTES]) if type(member) is dict else {}
-    return dict(sorted({**outline, _TAG: said}.items()))
+    return dict(sorted({**outline, LARGE: said}.items()))
 
 
 def _outline(member: Mapping[str, Any], left: list[int]) -> dict[str, Any]:
     """Return the small members of a dict, for filters; ``left[0]`` bytes in all."""
     outline: dict[str, Any] = {}
     for name, inner in member.items():
-        if name == _TAG:
+        if name == LARGE:
             continue
         size = len(name) + len(pack(inner))
         if size <= min(left[0], _LEAST_BYTES):

@@ -17,9 +17,9 @@ from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze
-from crdtmem.crdt.edits import are_marked, merged_value
-from crdtmem.crdt.name_changes import merge_dicts
+from crdtmem.crdt.edits import are_marked
 from crdtmem.replica.read_results import Reading
+from crdtmem.replica.store_values import item_value
 
 _UPGRADED: Final = WeakSet[InternalBackend]()
 """The open memories and clients of shards whose cluster is upgraded, which it then stays."""
@@ -30,9 +30,9 @@ def merged_item(reading: Reading) -> dict[str, Any] | None:
     if not reading.exists:
         return None
     entries = reading.entries
-    if len(entries) < 2 or not are_marked(entries):
-        return merge_dicts(entries)
-    value = freeze(reading.value) if is_read_by_edits(reading) else merged_value(entries)
+    if len(entries) < 2 or not (are_marked(entries) and is_read_by_edits(reading)):
+        return item_value(entries)
+    value = freeze(reading.value)
     return value if type(value) is dict else None
 
 

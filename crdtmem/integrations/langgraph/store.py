@@ -47,8 +47,8 @@ class CrdtStore(BaseStore, AdapterMemory):
     - ``memory`` is a ``Shared``, the URL or path to open one from, an open asynchronous memory, or
       a session of one. A store that has opened a URL must be closed: call ``close``, or use
       ``with``.
-    - ``index`` turns on search by meaning, as in LangGraph's stores: ``embed``, ``fields``, and
-      ``distance_type`` (``cosine``, ``l2`` or ``inner_product``).
+    - ``index`` names another model for ``search(query=…)`` than the built-in one, as in LangGraph's
+      stores: ``embed``, ``fields``, and ``distance_type`` (``cosine``, ``l2``, ``inner_product``).
     - ``ttl`` is LangGraph's configuration of expiry, such as ``{"default_ttl": 60}`` in minutes.
     - ``root`` is the first label of all spaces: a namespace is the space ``(root, *namespace)``.
     - ``author`` is the author of all writes.

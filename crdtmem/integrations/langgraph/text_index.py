@@ -1,13 +1,15 @@
 """``TextIndex``: which texts of an item are embedded, and by which model.
 
 It is configured as in LangGraph's own stores. The vectors lie in the metadata of the item's write,
-where ``memory.select(near=…)`` finds them.
+where ``memory.select(near=…)`` finds them. A store without an index stores no vectors: the replica
+embeds items when they are searched (``replica.select.meanings``), by their ``searched_paths``.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from langgraph.store.base import PutOp, SearchOp, ensure_embeddings, get_text_at_path, tokenize_path
 
@@ -20,6 +22,8 @@ Vectors = Mapping[str, bytes]
 
 _METRICS: Final = {"cosine": "cosine", "l2": "l2", "inner_product": "dot"}
 """The measures of nearness by the names that LangGraph's stores give them."""
+
+_POSITION: Final = re.compile(r"\[(-?\d+)\]")
 
 
 class TextIndex:
@@ -68,6 +72,28 @@ class TextIndex:
         if not op.query:
             return {}
         return {"near": vectors[_asked(op.query)], "metric": self.metric}
+
+
+def searched_paths(fields: Iterable[str] | Literal[False] | None) -> list[list[Any]] | None:
+    """Return the metadata ``SEARCHED`` for the argument ``index`` of ``put``."""
+    if fields is None:
+        return None
+    return [steps for field in fields or () for steps in _steps(field)]
+
+
+def _steps(field: str) -> list[list[Any]]:
+    """Return the paths that one of LangGraph's stands for: ``{a,b.c}`` names several."""
+    paths: list[list[Any]] = [[]]
+    for token in [] if field == "$" else tokenize_path(field):
+        choices: list[list[Any]] = [[token]]
+        if token in ("*", "[*]"):
+            choices = [[None]]
+        elif position := _POSITION.fullmatch(token):
+            choices = [[int(position[1])]]
+        elif token.startswith("{") and token.endswith("}"):
+            choices = [steps for one in token[1:-1].split(",") for steps in _steps(one.strip())]
+        paths = [path + steps for path in paths for steps in choices]
+    return paths
 
 
 def _asked(question: str) -> str:

@@ -33,6 +33,7 @@ from crdtmem.replica.select.selection import Page, Scan
 
 if TYPE_CHECKING:
     from crdtmem.replica.reader import ReadSide
+    from crdtmem.replica.select.meanings import ItemMeanings
     from crdtmem.replica.select.vectors import NearestItems
 
 ITEMS_KEPT: Final = 1_000_000
@@ -356,6 +357,8 @@ class SelectOrders:
         self.newest = NewestOrders()
         # Made with the first such query, since it needs numpy.
         self._nearest: NearestItems | None = None
+        self.meanings: ItemMeanings | None = None
+        """Set once the model is loaded."""
 
     def push(self, batches: Iterable[Batch]) -> None:
         """Note published batches; none means that a whole state was joined."""
@@ -363,9 +366,9 @@ class SelectOrders:
         if not published:
             self.forget()
             return
-        self.newest.cache.published(published)
-        if self._nearest is not None:
-            self._nearest.cache.published(published)
+        for order in self.newest, self._nearest, self.meanings:
+            if order is not None:
+                order.cache.published(published)
 
     @property
     def nearest(self) -> NearestItems:
@@ -378,9 +381,9 @@ class SelectOrders:
 
     def forget(self) -> None:
         """Drop all orders, after the engine was replaced."""
-        self.newest.cache.forget()
-        if self._nearest is not None:
-            self._nearest.cache.forget()
+        for order in self.newest, self._nearest, self.meanings:
+            if order is not None:
+                order.cache.forget()
 
     def close(self) -> None:
         """Do nothing: there is nothing to release."""

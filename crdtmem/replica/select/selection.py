@@ -22,10 +22,10 @@ import struct
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from itertools import islice, takewhile
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.codec import make_fields_plain
+from crdtmem.crdt.codec import freeze, make_fields_plain
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
 from crdtmem.crdt.datatypes.fact import CLAIM, CLAIM_NAMES
@@ -79,6 +79,12 @@ _LISTING: Final = "keep_all"  # Shows a single value as a list, too.
 _DIMENSIONS_AT_MOST: Final = 16_384
 
 
+class Question(NamedTuple):
+    """The ``near`` of a store's search by meaning, which only an upgraded cluster takes."""
+
+    text: str
+
+
 @dataclass(slots=True, unsafe_hash=True)
 class Query:
     """Which items are wanted: see ``MemoryProtocol.select``."""
@@ -89,8 +95,8 @@ class Query:
     after: str | None = None
     limit: int = 100
     newest: bool = False
-    near: bytes | None = None
-    """A vector of little-endian 32-bit floats."""
+    near: bytes | str | None = None
+    """A vector of little-endian 32-bit floats, or the text of a ``Question``."""
 
     metric: str = "cosine"
     resolver: str = ""
@@ -123,7 +129,7 @@ class Query:
         if self.near is not None:
             self._check_near(self.near)
 
-    def _check_near(self, near: bytes) -> None:
+    def _check_near(self, near: bytes | str) -> None:
         if self.newest:
             raise InvalidValue(
                 "items cannot be ordered both by nearness and by time",
@@ -133,7 +139,9 @@ class Query:
             raise InvalidValue(
                 f"no metric is called {self.metric!r:.40}", hint=f"use {', '.join(METRICS)}"
             )
-        if vector_bytes(near) != near:
+        if type(near) is str:
+            freeze(near)  # Refuses a lone surrogate.
+        elif vector_bytes(near) != near:
             raise InvalidValue("near must be a packed vector", hint="pass a list of floats")
 
 

@@ -13,9 +13,10 @@ rounded sums. Vectors beyond the cache's limit are read again for each query.
 from __future__ import annotations
 
 import math
+from abc import abstractmethod
 from collections.abc import Generator, Iterable, Iterator
 from itertools import filterfalse
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
@@ -46,7 +47,8 @@ _LEAST_BEHIND: Final = 100_000
 _SPARE: Final = 16
 """Items beyond the limit that are compared by their original vectors too."""
 
-_Floats = NDArray[np.float64]
+Floats = NDArray[np.float64]
+V = TypeVar("V", bound="CachedVectors")
 
 
 class _Matrix:
@@ -54,16 +56,16 @@ class _Matrix:
 
     def __init__(self, dimensions: int) -> None:
         self.rows: NDArray[np.int16] = np.zeros((0, dimensions), np.int16)
-        self.units: _Floats = np.ones(0)
+        self.units: Floats = np.ones(0)
         """The length of each row of integers."""
 
-        self.lengths: _Floats = np.zeros(0)
+        self.lengths: Floats = np.zeros(0)
         """The length of each original vector."""
 
         self.owners: list[ItemName | None] = []
         self._free: list[int] = []
 
-    def add(self, owner: ItemName, vector: _Floats) -> int:
+    def add(self, owner: ItemName, vector: Floats) -> int:
         """Add a vector; return its row."""
         row = self._free.pop() if self._free else len(self.owners)
         if row == len(self.owners):
@@ -90,7 +92,7 @@ class _Matrix:
         rows[:held], units[:held], lengths[:held] = self.rows, self.units, self.lengths
         self.rows, self.units, self.lengths = rows, units, lengths
 
-    def scores(self, wanted: _Wanted) -> Generator[None, None, _Floats]:
+    def scores(self, wanted: Wanted) -> Generator[None, None, Floats]:
         """Return the score of each row, a slice at a time; minus infinity for free ones."""
         count, rows, units, lengths = len(self.owners), self.rows, self.units, self.lengths
         products = np.empty(count)
@@ -101,22 +103,22 @@ class _Matrix:
                 yield
         cosines = products / (units[:count] * wanted.unit)
         found = wanted.scores(cosines, lengths[:count])
-        found[[row for row, owner in enumerate(self.owners[:count]) if owner is None]] = -np.inf
+        found[[row for row in self._free if row < count]] = -np.inf
         return found
 
 
-class _Wanted:
+class Wanted:
     """The vector of a query, and its measure of nearness: a higher score is nearer."""
 
     def __init__(self, near: bytes, metric: str) -> None:
-        self.vector: _Floats = np.frombuffer(near, "<f4").astype(np.float64)
+        self.vector: Floats = np.frombuffer(near, "<f4").astype(np.float64)
         self.integers, scale = _integers(self.vector)
         self.unit = math.sqrt(float(self.integers @ self.integers)) or 1.0
         self.length = self.unit * scale
         self._square = _exact(self.vector, self.vector)
         self._metric = metric
 
-    def scores(self, cosines: _Floats, lengths: _Floats) -> _Floats:
+    def scores(self, cosines: Floats, lengths: Floats) -> Floats:
         """Return the scores of many vectors by their cosines and lengths."""
         if self._metric == "cosine":
             return cosines
@@ -126,7 +128,14 @@ class _Wanted:
         squares = lengths * lengths + self.length * self.length - 2 * products
         return -np.sqrt(np.maximum(squares, 0))
 
-    def score(self, vector: _Floats) -> float:
+    def best_cosine(self, rows: Floats) -> float:
+        """Return the highest cosine with some rows of integers."""
+        units = np.sqrt(np.einsum("ij,ij->i", rows, rows))
+        return min(
+            1.0, float((np.einsum("ij,j->i", rows, self.integers) / units).max()) / self.unit
+        )
+
+    def score(self, vector: Floats) -> float:
         """Return the score of one vector, rounded alike on every machine."""
         if self._metric == "l2":
             distance = vector - self.vector
@@ -138,7 +147,7 @@ class _Wanted:
         return product / lengths if lengths else 0.0
 
 
-class _Vectors(CacheEntry):
+class CachedVectors(CacheEntry):
     """The vectors of the items of one datatype below one prefix."""
 
     def __init__(self, replica: ReadSide, prefix: SpaceName, datatype: int) -> None:
@@ -149,6 +158,22 @@ class _Vectors(CacheEntry):
         self._beyond: dict[SpaceName, None] = {}
         self._changed: dict[ItemName, None] = {}
         self._making: Iterator[list[ItemName]] | None = self.names()
+        # Readers share it, so none misses an item that a paused or cancelled one has begun.
+        self._taking: Iterator[None] | None = None
+
+    @abstractmethod
+    def may_have_vectors(self, packed: Packed) -> bool:
+        """Return false for a packed table whose items are known to have no vectors."""
+
+    @abstractmethod
+    def vectors_of(self, name: ItemName) -> Generator[None, None, list[Floats]]:
+        """Return the vectors of an item, a slice at a time."""
+
+    @abstractmethod
+    def score(
+        self, name: ItemName, wanted: Wanted, now_us: int
+    ) -> Generator[None, None, float | None]:
+        """Return the final score of an item as it is now; ``None`` if it has no such vector."""
 
     @property
     def size(self) -> int:
@@ -157,7 +182,7 @@ class _Vectors(CacheEntry):
 
     def is_listed(self, space: SpaceName, packed: Packed) -> bool:
         """Return whether a packed table has vectors, and the cache has room for them."""
-        if _VECTORS not in packed.metadata_names:
+        if not self.may_have_vectors(packed):
             return False
         if self.size > CACHED_BYTES:
             self._beyond[space] = None
@@ -181,16 +206,26 @@ class _Vectors(CacheEntry):
         yield from self._take_changes()
 
     def _take_changes(self) -> Iterator[None]:
-        while self._changed:
-            for name in self.take_slice(self._changed, _NAMES_PER_SLICE):
-                self._take(name)
-            if self._changed:
+        while self._changed or self._taking is not None:
+            # After an error the generator is finished, and the next reader begins another.
+            taking = self._taking = self._taking or self._take_slice()
+            if next(taking, True):
+                self._taking = None
+            if self._changed or self._taking is not None:
                 yield
 
-    def _take(self, name: ItemName) -> None:
+    def _take_slice(self) -> Iterator[None]:
+        for name in self.take_slice(self._changed, _NAMES_PER_SLICE):
+            yield from self.take(name)
+
+    def take(self, name: ItemName) -> Iterator[None]:
+        """Replace the cached vectors of an item, a slice at a time."""
+        self.hold(name, (yield from self.vectors_of(name)))
+
+    def hold(self, name: ItemName, vectors: list[Floats]) -> None:
+        """Replace the cached vectors of an item, if there is room."""
         for dimensions, row in self._rows.pop(name, ()):
             self._matrices[dimensions].remove(row)
-        vectors = _vectors_of(as_siblings(self.slot(name)))
         if vectors and self.size > CACHED_BYTES:
             self._beyond[name[0]] = None
         elif vectors:
@@ -201,8 +236,21 @@ class _Vectors(CacheEntry):
                     matrix = self._matrices[len(vector)] = _Matrix(len(vector))
                 rows.append((len(vector), matrix.add(name, vector)))
 
-    def matrices(self, dimensions: int) -> Iterator[_Matrix]:
-        """Yield the vectors of one length: those in the cache, and then the others in parts."""
+    def rows_of(self, name: ItemName) -> Floats:
+        """Return the integers of a cached item whose vectors have one length."""
+        held = self._rows[name]
+        return self._matrices[held[0][0]].rows[[row for _, row in held]].astype(np.float64)
+
+    @staticmethod
+    def as_rows(vectors: list[Floats]) -> Floats:
+        """Return vectors as the integers that the cache would hold."""
+        return np.array([_integers(vector)[0] for vector in vectors])
+
+    def matrices(self, dimensions: int) -> Iterator[_Matrix | None]:
+        """Yield the vectors of one length, and ``None`` at each pause.
+
+        Those in the cache come first, and then the others in parts.
+        """
         held = self._matrices.get(dimensions)
         if held is not None:
             yield held
@@ -216,53 +264,77 @@ class _Vectors(CacheEntry):
         for names in sliced(uncached, _NAMES_PER_SLICE):
             part = _Matrix(dimensions)
             for name in filterfalse(self._rows.__contains__, names):
-                for vector in _vectors_of(as_siblings(self.slot(name))):
+                for vector in (yield from self.vectors_of(name)):
                     if len(vector) == dimensions:
                         part.add(name, vector)
             yield part
+
+
+class _GivenVectors(CachedVectors):
+    """The vectors that writers have put into the metadata of items."""
+
+    def may_have_vectors(self, packed: Packed) -> bool:
+        """Return whether any write of a packed table has vectors."""
+        return _VECTORS in packed.metadata_names
+
+    def vectors_of(self, name: ItemName) -> Generator[None, None, list[Floats]]:
+        """Return the vectors of all versions of an item."""
+        yield from ()
+        return _vectors_of(as_siblings(self.slot(name)))
+
+    def score(
+        self, name: ItemName, wanted: Wanted, now_us: int
+    ) -> Generator[None, None, float | None]:
+        """Return the best score of the original vectors of an item's live versions."""
+        yield from ()
+        found = _vectors_of(SpaceReader(now_us).live(self.slot(name)))
+        comparable = [one for one in found if len(one) == len(wanted.vector)]
+        return max(map(wanted.score, comparable), default=None)
 
 
 class NearestItems:
     """The vectors of one replica's items."""
 
     def __init__(self) -> None:
-        self.cache = PrefixCache(_Vectors, CACHED_BYTES)
+        self.cache = PrefixCache(_GivenVectors, CACHED_BYTES)
 
     def select(self, scan: Scan) -> Generator[None, None, Page]:
         """Return the nearest items, the nearest first, a slice at a time."""
-        assert scan.query.near is not None
-        wanted = _Wanted(scan.query.near, scan.query.metric)
-        yield from scan.use_few_spaces()
-        vectors = yield from self.cache.ready(scan.replica, scan.query)
-        skipped = 0 if scan.query.after is None else rank_position(scan.query.after)
-        count, best = skipped + scan.query.limit + _SPARE, dict[ItemName, float]()
-        for matrix in vectors.matrices(len(wanted.vector)):
+        assert isinstance(scan.query.near, bytes)
+        return nearest_page(scan, self.cache, Wanted(scan.query.near, scan.query.metric))
+
+
+def nearest_page(scan: Scan, cache: PrefixCache[V], wanted: Wanted) -> Generator[None, None, Page]:
+    """Return the items whose vectors in a cache are nearest, a slice at a time."""
+    yield from scan.use_few_spaces()
+    vectors = yield from cache.ready(scan.replica, scan.query)
+    skipped = 0 if scan.query.after is None else rank_position(scan.query.after)
+    count, best = skipped + scan.query.limit + _SPARE, dict[ItemName, float]()
+    for matrix in vectors.matrices(len(wanted.vector)):
+        if matrix is not None:
             scores = yield from matrix.scores(wanted)
             for name, score in (yield from _nearest(scan, matrix, scores, count)).items():
                 best[name] = max(score, best.get(name, score))
+        yield
+    ranked = sorted(best, key=lambda name: (-best[name], name))[:count]
+    exact: dict[ItemName, float] = {}
+    for number, name in enumerate(ranked, 1):
+        if (final := (yield from vectors.score(name, wanted, scan.now_us))) is not None:
+            exact[name] = final
+        if number % _BLOCKS_PER_SLICE == 0:
             yield
-        ranked = sorted(best, key=lambda name: (-best[name], name))[:count]
-        exact: dict[ItemName, float] = {}
-        reader = SpaceReader(scan.now_us)
-        for number, name in enumerate(ranked, 1):
-            found = _vectors_of(reader.live(vectors.slot(name)))
-            scores_of = [wanted.score(one) for one in found if len(one) == len(wanted.vector)]
-            if scores_of:
-                exact[name] = max(scores_of)
-            if number % _BLOCKS_PER_SLICE == 0:
-                yield
-        is_full = False
-        for name in sorted(exact, key=lambda name: (-exact[name], name))[skipped:]:
-            is_full = not (yield from scan.take(*name, exact[name]))
-            if is_full:
-                break
-        if not is_full:
-            is_full = yield from _add_others(scan, exact, max(0, skipped - len(exact)))
-        return scan.items, rank_text(skipped + len(scan.items)) if is_full else None
+    is_full = False
+    for name in sorted(exact, key=lambda name: (-exact[name], name))[skipped:]:
+        is_full = not (yield from scan.take(*name, exact[name]))
+        if is_full:
+            break
+    if not is_full:
+        is_full = yield from _add_others(scan, exact, max(0, skipped - len(exact)))
+    return scan.items, rank_text(skipped + len(scan.items)) if is_full else None
 
 
 def _nearest(
-    scan: Scan, matrix: _Matrix, scores: _Floats, count: int
+    scan: Scan, matrix: _Matrix, scores: Floats, count: int
 ) -> Generator[None, None, dict[ItemName, float]]:
     """Return at least ``count`` wanted items with the highest scores, if there are as many.
 
@@ -316,7 +388,7 @@ def _add_others(
     return False
 
 
-def _integers(vector: _Floats) -> tuple[_Floats, float]:
+def _integers(vector: Floats) -> tuple[Floats, float]:
     """Return a vector as whole numbers of up to 16 bits, and the scale that restores it."""
     largest = float(np.abs(vector).max(initial=0))
     if not largest:
@@ -324,14 +396,14 @@ def _integers(vector: _Floats) -> tuple[_Floats, float]:
     return np.rint(vector / largest * _LARGEST), largest / _LARGEST
 
 
-def _exact(one: _Floats, other: _Floats) -> float:
+def _exact(one: Floats, other: Floats) -> float:
     """Return the sum of products, rounded once: the same for every order of addition."""
     return math.fsum((one * other).tolist())
 
 
-def _vectors_of(entries: Iterable[Entry]) -> list[_Floats]:
+def _vectors_of(entries: Iterable[Entry]) -> list[Floats]:
     """Return the vectors in the metadata of entries; anything else there is ignored."""
-    found: list[_Floats] = []
+    found: list[Floats] = []
     for _, _, stamp in entries:
         given = stamp.metadata.get(_VECTORS)
         if type(given) is not tuple or (given and type(given[0]) in (float, int)):
@@ -340,7 +412,7 @@ def _vectors_of(entries: Iterable[Entry]) -> list[_Floats]:
     return found
 
 
-def _vector(given: Any) -> _Floats | None:
+def _vector(given: Any) -> Floats | None:
     """Return one vector, ``None`` if the value is none."""
     if type(given) is bytes and given and len(given) % 4 == 0:
         vector = np.frombuffer(given, "<f4").astype(np.float64)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterator
 from copy import copy
-from typing import Any, Final
+from typing import Any
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.chunks import keys_of
@@ -25,6 +25,7 @@ from crdtmem.crdt.subjects import persons_of, with_persons
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.table_walks import TABLES_PER_SLICE, TableViews, walk
 from crdtmem.crdt.user_spaces import main_space_of
+from crdtmem.replica import store_values
 from crdtmem.replica.subjects.old_forms import facts_lacking_user, lacks_user
 from crdtmem.replica.subjects.session_items import LARGE, SESSIONS, turns_by_session, unmarked_items
 from crdtmem.replica.subjects.store_items import (
@@ -39,9 +40,6 @@ from crdtmem.replica.subjects.store_items import (
 )
 
 Key = tuple[SpaceName, int, str]
-
-_LARGE: Final = "$large"
-"""The name by which a large item refers to its parts, which lie in the map of the same key."""
 
 
 class UnmarkedSearch:
@@ -195,7 +193,7 @@ class UnmarkedSearch:
 
 def _is_large(value: Any) -> bool:
     return type(value) is dict and any(
-        type(one) is dict and _LARGE in one for one in value.values()
+        type(one) is dict and store_values.LARGE in one for one in value.values()
     )
 
 
