@@ -167,6 +167,18 @@ class OperationBatch:
     def _place(self, op: GetOp | PutOp) -> SpaceKey:
         return space_of(self._root, op.namespace), str(op.key)
 
+    def spaces(self) -> list[SpaceName]:
+        """Return the spaces that the operations name; a search or listing names its prefix."""
+        named = [space for space, _ in self._puts]
+        for op in self._ops:
+            if isinstance(op, GetOp):
+                named.append(space_of(self._root, op.namespace))
+            elif isinstance(op, SearchOp):
+                named.append(space_of(self._root, op.namespace_prefix))
+            elif isinstance(op, ListNamespacesOp):
+                named.append(self._listed_prefix(op))
+        return [*dict.fromkeys(named)]
+
     def texts(self) -> tuple[list[str], list[str]]:
         """Return the texts of the puts, and the questions of the searches."""
         if self._index is None:
@@ -279,14 +291,17 @@ class OperationBatch:
                 break
         return list(found.values())
 
-    async def _namespaces(self, op: ListNamespacesOp) -> list[tuple[str, ...]]:
-        conditions = op.match_conditions or ()
+    def _listed_prefix(self, op: ListNamespacesOp) -> SpaceName:
         prefix: SpaceName = (self._root,)
-        for condition in conditions:
+        for condition in op.match_conditions or ():
             if condition.match_type == "prefix" and "*" not in condition.path:
                 prefix = common_prefix(self._root, tuple(condition.path))
+        return prefix
+
+    async def _namespaces(self, op: ListNamespacesOp) -> list[tuple[str, ...]]:
+        conditions = op.match_conditions or ()
         names: dict[tuple[str, ...], None] = {}
-        for space in await self._memory.spaces(prefix=prefix):
+        for space in await self._memory.spaces(prefix=self._listed_prefix(op)):
             name = namespace_of(space)
             if name and all(_matches(name, one.match_type, one.path) for one in conditions):
                 names[name[: op.max_depth]] = None

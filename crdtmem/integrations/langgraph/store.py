@@ -23,6 +23,7 @@ from crdtmem.integrations.langgraph.batch import OperationBatch
 from crdtmem.integrations.langgraph.item_marks import ItemMarks, validate_subject_pattern
 from crdtmem.integrations.langgraph.runs import Run, run_of
 from crdtmem.integrations.langgraph.shown import shown_here
+from crdtmem.integrations.langgraph.store_callers import NOBODY, call_for_all, run_callers
 from crdtmem.integrations.langgraph.text_index import TextIndex
 from crdtmem.integrations.langgraph.users import users_of
 from crdtmem.synchronous.reach import AdapterMemory, AnyMemory, sync_method
@@ -43,6 +44,9 @@ class CrdtStore(BaseStore, AdapterMemory):
 
     An item whose namespace or key names the user of the writing run is marked as that user's data,
     so that an erasure removes it. Other items may be shared, and stay.
+
+    If a node is lost with a write that no other node has, only the user of the writing run has to
+    wait for it, or else its thread; outside a run, its namespace.
 
     - ``memory`` is a ``Shared``, the URL or path to open one from, an open asynchronous memory, or
       a session of one. A store that has opened a URL must be closed: call ``close``, or use
@@ -109,10 +113,13 @@ class CrdtStore(BaseStore, AdapterMemory):
         marks = ItemMarks(self._about, users, frozenset(self._options.get("about", ())))
         batch = OperationBatch(self._root, marks, writer, ops, index, shown_here(self._number))
         vectors = {} if index is None else await index.embed(*batch.texts())
-        results = await self.ask(partial(batch.carry_out, vectors=vectors))
+        serve = partial(call_for_all, run_callers(users), batch.spaces())
+        call: Any = partial(batch.carry_out, vectors=vectors)
+        results: list[Any] = await self._with_memory(partial(serve, call), None)
         while index is not None and (texts := batch.merged_texts()):
             vectors = await index.embed(texts, [])
-            await self.ask(partial(batch.embed_merged, vectors=vectors))
+            call = partial(batch.embed_merged, vectors=vectors)
+            await self._with_memory(partial(serve, call), None)
         return results
 
     batch = sync_method(abatch)
@@ -125,7 +132,7 @@ class CrdtStore(BaseStore, AdapterMemory):
             return None
         if self._number not in run.stores:
             read = partial(run.context, space=(self._root,))
-            run.stores[self._number] = await self.ask(read, timeout_s)
+            run.stores[self._number] = await self.ask_for(NOBODY, (self._root,), read, timeout_s)
         return run.stores[self._number]
 
     async def _note_start(self, run: Run, users: frozenset[str]) -> None:

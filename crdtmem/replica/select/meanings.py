@@ -19,12 +19,12 @@ from numpy.typing import NDArray
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack, unpack
+from crdtmem.crdt.datatypes.base import most_trusted
 from crdtmem.crdt.datatypes.codes import MAP, REGISTER
 from crdtmem.crdt.datatypes.member import member_field
 from crdtmem.crdt.edits import are_marked
 from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.packed import Packed
-from crdtmem.crdt.resolvers import most_trusted
 from crdtmem.errors import MalformedFrame
 from crdtmem.replica.read_results import SpaceReader
 from crdtmem.replica.select.cache import ItemName, PrefixCache
@@ -93,11 +93,10 @@ class _WordVectors(CachedVectors):
         source = self._source(name)
         if self._embedded.get(name) == (digest := hash(pack(source))):
             return
-        self.hold(name, (yield from self._embed(name, source)))
+        self._embedded.pop(name, None)
+        yield from self.hold(name, (yield from self._embed(name, source)))
         if name in self._rows:
             self._embedded[name] = digest
-        else:
-            self._embedded.pop(name, None)
 
     def score(
         self, name: ItemName, wanted: Wanted, now_us: int

@@ -7,7 +7,8 @@ items alike. A long text is cut into passages, because the average of many sente
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, count, islice
 from typing import Any, Final
 
 TEXT_CHARACTERS: Final = 4 * 1024 * 1024
@@ -17,6 +18,9 @@ LONGEST_PASSAGE: Final = 1_000
 _SHORTEST_PASSAGE: Final = 160
 _PASSAGES: Final = 256
 """Passages grow with a text that would have more, until they are ``LONGEST_PASSAGE`` long."""
+
+_PATHS, _FIELDS = 100, 4_096
+"""Most paths of an item that are searched, and most values at them."""
 
 _VALUES_PER_SLICE: Final = 500
 _LABELS: Final = ("kind", "encoding")
@@ -38,21 +42,22 @@ def passages_of(value: dict[str, Any], paths: Any = None) -> Iterator[str | None
     if "content" in value and value.get("encoding") == "base64":
         value = {**value, "content": None}
     if type(paths) is tuple:
-        fields = [one for path in paths if type(path) is tuple for one in _at(value, path)]
+        found = (_at(value, path) for path in paths[:_PATHS] if type(path) is tuple)
+        fields: Iterable[Any] = chain.from_iterable(found)
     elif "content" in value:
         fields = [tuple([one for name, one in value.items() if name not in _LABELS])]
     else:
         fields = [value]
-    left = TEXT_CHARACTERS
-    for field in fields:
+    left, visited = TEXT_CHARACTERS, count(1)
+    for field in islice(fields, _FIELDS):
         texts: list[str] = []
-        for number, one in enumerate(_members(field), 1):
+        for one in _members(field):
             if type(one) is str and _has_words(one):
                 texts.append(one[:left])
                 left -= len(texts[-1])
             if not left:
                 break
-            if number % _VALUES_PER_SLICE == 0:
+            if next(visited) % _VALUES_PER_SLICE == 0:
                 yield None
         yield from _cut("\n".join(texts))
 

@@ -220,10 +220,10 @@ class CachedVectors(CacheEntry):
 
     def take(self, name: ItemName) -> Iterator[None]:
         """Replace the cached vectors of an item, a slice at a time."""
-        self.hold(name, (yield from self.vectors_of(name)))
+        yield from self.hold(name, (yield from self.vectors_of(name)))
 
-    def hold(self, name: ItemName, vectors: list[Floats]) -> None:
-        """Replace the cached vectors of an item, if there is room."""
+    def hold(self, name: ItemName, vectors: list[Floats]) -> Iterator[None]:
+        """Replace the cached vectors of an item if there is room, a slice at a time."""
         for dimensions, row in self._rows.pop(name, ()):
             self._matrices[dimensions].remove(row)
         if vectors and self.size > CACHED_BYTES:
@@ -235,6 +235,8 @@ class CachedVectors(CacheEntry):
                 if matrix is None:
                     matrix = self._matrices[len(vector)] = _Matrix(len(vector))
                 rows.append((len(vector), matrix.add(name, vector)))
+                if len(rows) % _ROW_BLOCK == 0:
+                    yield
 
     def rows_of(self, name: ItemName) -> Floats:
         """Return the integers of a cached item whose vectors have one length."""
