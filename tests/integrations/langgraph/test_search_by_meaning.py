@@ -12,15 +12,17 @@ from typing import Any
 import pytest
 from langgraph.store.base import PutOp
 
-from crdtmem import InvalidValue, Memory, Shared
+from crdtmem import InvalidValue, Memory, Shared, connect
 from crdtmem.integrations.langgraph import CrdtStore, batch
 from crdtmem.integrations.langgraph.conformance import letters
 from crdtmem.replica.select import meanings, vectors
 from crdtmem.testing import Regions
 from crdtmem.version import PREVIOUS_RELEASE
 from tests.compatibility.released_node import unpacked
+from tests.support import inside
 from tests.support.capabilities import needs
 from tests.support.processes import NodeProcess
+from tests.support.shard_fleet import fleet_of
 
 _ANN = ("users", "ann")
 _TEXTS = {
@@ -233,6 +235,20 @@ with CrdtStore({url!r}) as store:
     subprocess.run([sys.executable, "-c", program], env=environment, cwd=tmp_path, check=True)
     with CrdtStore(url) as store:
         assert (best(store, "dog"), best(store, "tax income")) == ("pet", "file")
+
+
+@pytest.mark.slow
+def test_search_ranks_the_items_of_several_shards() -> None:
+    async def scenario() -> None:
+        rules = {"": 0, "store/pet": 1, "store/work": 1}
+        async with fleet_of(rules, ("eu",)) as fleet, connect(fleet.url(0, "eu")) as client:
+            store = CrdtStore(client)
+            for key, text in _TEXTS.items():
+                await store.aput((key,), key, {"content": text})
+            for key, asked in _QUESTIONS.items():
+                assert (await store.asearch((), query=asked))[0].key == key
+
+    inside.run(scenario)
 
 
 def test_question_is_not_sent_beside_a_node_of_the_previous_release(
