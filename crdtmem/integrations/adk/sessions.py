@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections.abc import Awaitable, Callable, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field
@@ -188,7 +189,7 @@ class CrdtSessionService(BaseSessionService):
         if event.timestamp < earliest:
             event.timestamp = earliest = earliest + _TICK_S
         begins = not _continues(known, event)
-        run = adk_uuid.new_uuid() if begins else known.run
+        run = secrets.token_hex(8) if begins else known.run
         entry = entry_of(event, session.events, run, begins=begins)
         lasting = _lasting(event.actions.state_delta or {})
         actions = event.actions.model_copy(update={"state_delta": lasting})
@@ -233,7 +234,7 @@ def _continues(known: _Known, event: Event) -> bool:
         return False
     if event.actions.compaction:
         return True
-    is_message = event.author == USER and event.content is not None
+    is_message = event.author == USER and event.content is not None and not event.node_info.path
     return event.invocation_id == known.invocation and not is_message
 
 
