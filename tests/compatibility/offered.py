@@ -80,6 +80,7 @@ Policy: chosen
 Space SyncSpace: update
 Memories: keeps_thinking
 Turn: aabandon apause areject pause
+crdtmem.integrations.adk: CrdtSessionService
 crdtmem.integrations.adk.CrdtMemory: before_run_callback on_model_error_callback
 crdtmem.integrations.adk.CrdtMemory: on_run_error_callback on_tool_error_callback
 crdtmem.integrations.pydantic_ai.CrdtMemory: on_model_request_error on_run_error wrap_model_request

@@ -1,7 +1,7 @@
 """Stores ADK's state as one register for each name, so that its values merge like any others.
 
 What a register cannot hold as it is, such as an integer of over 64 bits, is stored as the JSON of
-``[name, value]``: in bytes, or in a blob if it is large. Such a value does not merge across regions.
+``[name, value]``: in bytes, or in a blob if it is large. Regions do not merge such values.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from crdtmem.crdt.codec import freeze, pack, thaw
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.edits import NO_BASE, UNITES, has_parts, three_way
 from crdtmem.crdt.own_records import BLOB
-from crdtmem.errors import InvalidValue
+from crdtmem.errors import InvalidValue, LimitExceeded
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.transaction import Operation, Options
 
@@ -89,7 +89,7 @@ def _frozen(value: Any) -> Any:
         return NO_BASE
     try:
         return freeze(value)
-    except InvalidValue:
+    except (InvalidValue, LimitExceeded):
         return NO_BASE
 
 

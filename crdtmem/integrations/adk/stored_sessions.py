@@ -32,7 +32,7 @@ from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.codes import LOG, REGISTER
 from crdtmem.crdt.edits import UNITES
 from crdtmem.crdt.subjects import is_refused_as_erased
-from crdtmem.crdt.version_vector import Context
+from crdtmem.crdt.version_vector import Context, Observed
 from crdtmem.errors import ConditionFailed, Forbidden
 from crdtmem.integrations.adk.session_order import (
     Entry,
@@ -141,11 +141,14 @@ async def _found_in(
     heads = {item.key: item.reading for item in items if item.space == space}
     counted = heads.pop(_GENERATION, None)
     generation = 0 if counted is None else _generation_in(counted)
-    for earlier in [int(key) for key in heads if int(key) < generation]:
-        try:
+    try:
+        for earlier in [int(key) for key in heads if int(key) < generation]:
             await _remove(writer, space, earlier)
-        except Forbidden:
-            _log.info("late events of a deleted session stay until a writer reads the session")
+        # Regions that deleted unequally often would otherwise stay listed as a conflict.
+        if counted and (lower := [dot for dot, value, _ in counted.entries if value < generation]):
+            await writer.space(*space).register(_GENERATION).delete(observed=Observed(lower))
+    except Forbidden:
+        _log.info("late events of a deleted session stay until a writer reads the session")
     if (head := heads.get(str(generation))) is None:
         return None
     latest = max([one.value for one in head.siblings], key=lambda one: one["updated_at"])
@@ -174,7 +177,7 @@ def _unchanged(space: SpaceName, key: str, reading: Reading) -> Operation:
 
 
 class StoredSession:
-    """One session, during one call. ``writer`` has no mark of the user, since ``app:`` gets none."""
+    """One session, during one call. ``writer`` lacks the user's mark, as ``app:`` state does."""
 
     def __init__(
         self, memory: MemoryProtocol, writer: Session, app: SpaceName, user_id: str, session_id: str
@@ -353,7 +356,8 @@ class StoredSession:
             with _unless_changed():
                 register = marked.space(*self._space).register(_GENERATION)
                 await register.set(generation + 1, expect=counted.observed)
-                return await _remove(self._writer, self._space, generation)
+                await _remove(self._writer, self._space, generation)
+                return
 
 
 @contextmanager

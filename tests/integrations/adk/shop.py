@@ -39,7 +39,10 @@ async def add(item: str, tool_context: ToolContext) -> str:
 
 
 class Shop:
-    """Calls ``add`` for "add ITEM" and ``pay`` for "pay AMOUNT", and otherwise answers "ok"."""
+    """Calls ``add`` for "add ITEM" and ``pay`` for "pay AMOUNT", and otherwise answers "ok".
+
+    Payments share one call id, as some models' calls do, except for the amount 7.
+    """
 
     def __init__(self, sessions, plugins=(), **options):
         self.sessions, self.prompts, self.paid = sessions, [], []
@@ -55,7 +58,7 @@ class Shop:
                 prompts.append([*map(text_of, llm_request.contents)])
                 name, _, item = (llm_request.contents[-1].parts[0].text or "").partition(" ")
                 call = Part.from_function_call(name=name, args={"item": item})
-                if name == "pay":
+                if name == "pay" and item != "7":
                     call.function_call.id = "call-0"
                 yield LlmResponse(content=ModelContent(call if name in ("add", "pay") else "ok"))
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import random
+import subprocess
+import sys
 from datetime import UTC, datetime
 
 import pytest
@@ -14,12 +16,14 @@ from google.adk.events.event_actions import EventCompaction
 from google.adk.sessions import InMemorySessionService, Session
 from google.adk.sessions.base_session_service import GetSessionConfig
 from google.adk.sessions.sqlite_session_service import SqliteSessionService
-from google.genai.types import ModelContent, Part, UserContent
+from google.genai.types import Content, ModelContent, Part
 
-from crdtmem import InvalidValue, attach
+from crdtmem import InvalidValue, Memory
 from crdtmem.integrations.adk import CrdtMemory, CrdtSessionService, session_state
 from tests.integrations.adk.shop import MAY, USER, Shop, said, texts
 from tests.support.shard_fleet import fleet_of
+
+pytestmark = pytest.mark.anyio
 
 NAMES = ["step", "a/b", "", "user:cart", "user:", "app:offer", "temp:draft"]
 VALUES = [None, 1, True, 1.0, "a", "a\nb", [], [1, 1], ["b", "a"], {}, {"a": {"b": [2]}}, 2**70]
@@ -27,12 +31,12 @@ VALUES = [None, 1, True, 1.0, "a", "a\nb", [], [1, 1], ["b", "a"], {}, {"a": {"b
 
 @pytest.fixture
 async def memory():
-    async with await attach("memory:") as memory:
+    async with await Memory.open("memory:") as memory:
         yield memory
 
 
 @pytest.fixture
-def sessions(memory):
+async def sessions(memory):
     return CrdtSessionService(memory)
 
 
@@ -124,7 +128,7 @@ async def test_large_events_and_values_return_and_leave_with_their_session(memor
     state = {"page": "x" * (5 << 20), **{f"part {n}": str(n) * 400_000 for n in range(10)}}
     session = await sessions.create_session(**MAY, state={"user:scan": "y" * (2 << 20)})
     event = said("look", state=state)
-    event.content = UserContent([image])
+    event.content = Content(role="user", parts=[image])
     await sessions.append_event(session, event)
     found = await sessions.get_session(**MAY)
     assert (found.events == [event], found.state == session.state) == (True, True)
@@ -258,7 +262,28 @@ async def test_service_and_plugin_share_one_url(tmp_path):
         assert texts(await sessions.get_session(**MAY)) == ["I live in Oslo.", "ok"]
 
 
-@pytest.mark.slow
+async def test_sessions_survive_export_and_import(tmp_path):
+    old, new = (f"sqlite:///{tmp_path}/{name}.db" for name in ("old", "new"))
+    async with CrdtSessionService(old) as sessions:
+        await sessions.create_session(**MAY, state={"deleted": 1})
+        await sessions.delete_session(**MAY)
+        for text in "add tea", "add milk":
+            await Shop(sessions).say(text)
+        large = said("large", state={"page": "x" * 2_000_000, "big": 2**70, "none": None})
+        await sessions.append_event(await sessions.get_session(**MAY), large)
+        exported = await sessions.get_session(**MAY)
+    await (await Memory.open(new)).close()
+    for verb, url in ("export", old), ("import", new):
+        command = [sys.executable, "-m", "crdtmem", verb, tmp_path / "all.jsonl", f"--node={url}"]
+        await asyncio.to_thread(subprocess.run, command, check=True)
+    async with await Memory.open(new) as memory:
+        sessions = CrdtSessionService(memory)
+        is_same = await sessions.get_session(**MAY) == exported
+        assert is_same
+        await memory.erase("ada", reason="asked")
+        assert "milk" not in await stored_text(memory)
+
+
 async def test_users_of_one_app_lie_on_several_shards():
     async with fleet_of({"": [0], "adk/shop": [0, 1]}) as fleet:
         client = await fleet.client()

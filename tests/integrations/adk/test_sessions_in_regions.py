@@ -197,17 +197,20 @@ def confirmation_of(events):
 async def test_confirmation_applies_only_to_the_call_that_was_shown(regions, eu, us):
     await part(regions, eu, us)
     here, there = Shop(eu), Shop(us)
+    first = confirmation_of(await here.say("pay 7"))
     small = confirmation_of(await here.say("pay 100"))
     large = confirmation_of(await there.say("pay 500"))
-    with pytest.raises(ValueError, match="(?i)function call"):
+    with pytest.raises(ValueError, match=r"(?i)function call"):
         await there.say(small)
     await heal(regions)
     # The model has given both calls one id, and ADK then accepts only the later one.
     with pytest.raises(ValueError, match="arguments mismatch"):
         await there.say(small)
     assert here.paid + there.paid == []
+    await there.say(first)
+    assert here.paid + there.paid == ["7"]
     await here.say(large)
-    assert here.paid + there.paid == ["500"]
+    assert (here.paid, there.paid) == (["500"], ["7"])
 
 
 @in_regions
@@ -245,6 +248,17 @@ async def test_repeated_deletion_spares_a_session_created_since(regions, eu, us)
 
 
 @in_regions
+async def test_deletions_in_both_regions_leave_no_conflict(regions, eu, us):
+    await part(regions, eu, us)
+    for service in eu, eu, us:
+        await service.delete_session(**MAY)
+        await service.create_session(**MAY, state={"by": "eu" if service is eu else "us"})
+    await heal(regions)
+    assert (await us.get_session(**MAY)).state == {"by": "eu"}
+    assert await conflicts(regions["us"]) == []
+
+
+@in_regions
 async def test_erasure_takes_a_cut_off_turn(regions, eu, us):
     _, there = await part(regions, eu, us)
     await regions["eu"].erase("ada", reason="asked")
@@ -252,6 +266,18 @@ async def test_erasure_takes_a_cut_off_turn(regions, eu, us):
     await heal(regions)
     assert "secret" not in str([one async for one in regions["us"].export()])
     assert (await us.create_session(**MAY)).state == {"app:b": 1}
+
+
+@in_regions
+async def test_values_near_the_limits_of_depth_and_size_pass_a_client(regions, eu, us):
+    session = await eu.create_session(**MAY)
+    for leaf in "ab":
+        state, deep = {f"text {n}": [leaf * 500_000] for n in range(6)}, leaf
+        for depth in range(36):
+            state[f"deep {depth}"] = deep = {"a": deep}
+        await eu.append_event(session, said(leaf, state=state))
+        is_same = (await eu.get_session(**MAY)).state == state
+        assert is_same
 
 
 @in_regions
@@ -291,7 +317,6 @@ def test_unreplicated_turn_stops_only_its_session():
         regions.run(main())
 
 
-@pytest.mark.slow
 @settings(deadline=None, derandomize=True, max_examples=25, phases=[Phase.generate])
 @given(schedules("eu", "us", actions=sampled_from(["may", "may", "may", "june", "delete"])))
 def test_every_acknowledged_message_is_in_its_session_once(schedule):
@@ -330,7 +355,9 @@ def test_every_acknowledged_message_is_in_its_session_once(schedule):
             for request in requests:
                 if request.action != name or not request.result:
                     continue
-                own = [run for run in runs if run[0].content.parts[0].text == f"add {request.number}"]
+                own = [
+                    run for run in runs if run[0].content.parts[0].text == f"add {request.number}"
+                ]
                 if own or not (was_deleted and name == "june"):
                     (run,) = own
                     assert [one.id for one in run[1:]] == [one.id for one in request.result]
