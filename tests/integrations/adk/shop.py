@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
 from google.adk import Agent, Runner
 from google.adk.apps import App
 from google.adk.events import Event, EventActions
@@ -33,7 +31,6 @@ def texts(session):
 
 async def add(item: str, tool_context: ToolContext) -> str:
     """Put an item into the cart."""
-    await asyncio.sleep(0.01)
     tool_context.state["user:cart"] = [*tool_context.state.get("user:cart", []), item]
     return "added"
 
@@ -56,7 +53,7 @@ class Shop:
         class Model(BaseLlm):
             async def generate_content_async(self, llm_request, stream=False):
                 prompts.append([*map(text_of, llm_request.contents)])
-                name, _, item = (llm_request.contents[-1].parts[0].text or "").partition(" ")
+                name, _, item = (llm_request.contents[-1].parts[-1].text or "").partition(" ")
                 call = Part.from_function_call(name=name, args={"item": item})
                 if name == "pay" and item != "7":
                     call.function_call.id = "call-0"

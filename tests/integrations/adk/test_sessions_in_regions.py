@@ -339,6 +339,9 @@ def test_every_acknowledged_message_is_in_its_session_once(schedule):
             except SessionNotFoundError:
                 assert request.action == "june"
                 return None
+            except RuntimeError as error:
+                # ADK wraps the errors of a plugin, and the kit has to see an outage as one.
+                raise error.__cause__ or error from None
 
         async def read(region, name):
             sessions = CrdtSessionService(regions[region])
@@ -360,5 +363,8 @@ def test_every_acknowledged_message_is_in_its_session_once(schedule):
                 ]
                 if own or not (was_deleted and name == "june"):
                     (run,) = own
+                    assert (
+                        run[1].get_function_calls()[0].id == run[2].get_function_responses()[0].id
+                    )
                     assert [one.id for one in run[1:]] == [one.id for one in request.result]
                     assert here.state["user:cart"].count(str(request.number)) == 1
