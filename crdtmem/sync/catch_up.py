@@ -35,6 +35,7 @@ class _Wait:
     """One call, and how far it has come with each member."""
 
     ticket: Any
+    began_us: int
     deadline_us: int
     # The session on which each member was probed, and the time that the ``Ping`` carries.
     probes: dict[int, tuple[PeerSession, int]] = field(default_factory=dict)
@@ -63,7 +64,7 @@ class CatchUps:
         """Answer ``ticket`` with the ids of the missed members, at the deadline or earlier."""
         if len(self._waits) >= self._host.limits.waiters:
             return [Reply(ticket, error=overloaded())]
-        wait = self._waits[id(ticket)] = _Wait(ticket, deadline_us)
+        wait = self._waits[id(ticket)] = _Wait(ticket, now_us, deadline_us)
         return self._advance([wait], now_us)
 
     def forget(self, ticket: Any) -> None:
@@ -120,7 +121,7 @@ class CatchUps:
             wait.outcomes[member] = False
             return []
         is_answered = member in wait.answered_us
-        until_us = _patient_until_us(session, now_us, is_answered=is_answered)
+        until_us = _patient_until_us(session, wait.began_us, now_us, is_answered=is_answered)
         if now_us >= until_us:
             wait.outcomes[member] = False
             return []
@@ -150,11 +151,16 @@ class CatchUps:
         return joined.dominates({one: min(at, bound(one)) for one, at in wait.held[member].items()})
 
 
-def _patient_until_us(session: PeerSession, now_us: int, *, is_answered: bool) -> int:
+def _patient_until_us(
+    session: PeerSession, began_us: int, now_us: int, *, is_answered: bool
+) -> int:
     """Return when a peer counts as silent. A ``Pong`` may be behind a backlog that is arriving."""
     since_us = session.received_us if is_answered else session.unanswered_since_us
     since_us = now_us if since_us is None else max(since_us, session.backlog_us)
-    return since_us + _PATIENCE_US + 2 * max(session.round_trip_us or 0, session.offset_trip_us)
+    trip_us = max(session.round_trip_us or 0, session.offset_trip_us)
+    # A peer that is heard again may have a healed link, on which the old answer is under way.
+    retry_us = began_us + trip_us * 3 // 2 if session.received_us > since_us else 0
+    return max(since_us + _PATIENCE_US + 2 * trip_us, retry_us)
 
 
 def _probe(session: PeerSession, now_us: int) -> list[Effect]:
