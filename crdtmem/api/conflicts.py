@@ -6,7 +6,7 @@ file is in conflict only where one content replaced another: a binary file, a la
 became a binary file meanwhile, or editions that clash and have no conflict copy yet. Records of
 tasks and of workers' requests are chosen by the rules of ``replica.tasks``, and a person's choice
 among them could hand a task out twice. The findings of a team need no decision if they differ only
-in spelling, or as older news.
+in spelling, or as older news. Nor do branches of a thread that differ only in their messages.
 """
 
 from __future__ import annotations
@@ -15,9 +15,11 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from crdtmem.api.checkpoints.leaves import Leaves
 from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.file_keys import is_file_key
 from crdtmem.crdt.findings import FINDING
+from crdtmem.crdt.own_records import LEAVES
 from crdtmem.crdt.table_index import REQUEST_PREFIX, TASK_PREFIX
 from crdtmem.replica.read_results import Conflict
 from crdtmem.replica.tasks import SPACE_LABEL, current_record
@@ -27,6 +29,8 @@ def open_conflicts(conflicts: Iterable[Conflict]) -> Iterator[Conflict]:
     """Yield conflicts without those of tasks, of files that merged, and of a team's news."""
     for conflict in conflicts:
         if conflict.field == CLAIM and conflict.datatype == "fact" and _is_undisputed(conflict):
+            continue
+        if (leaves := leaves_in(conflict)) is not None and not leaves.is_conflict:
             continue
         if conflict.datatype == "multi_value" and "//" in conflict.key and _are_editions(conflict):
             continue
@@ -51,16 +55,29 @@ def _is_of_queue(conflict: Conflict) -> bool:
     return is_named and all(current_record(key, [one["value"]]) for one in conflict.siblings)
 
 
+def leaves_in(conflict: Conflict) -> Leaves | None:
+    """Return the leaves of a LangGraph thread, if these are the siblings of a conflict."""
+    match conflict.space, conflict.datatype:
+        case (_, "channels", _, namespace), "register" if conflict.key == LEAVES:
+            # No later run continues the subgraph of a single task, whose name has the task's id.
+            siblings = [] if ":" in namespace else conflict.siblings
+            return Leaves.of(enumerate([one["value"] for one in siblings]))
+    return None
+
+
 def forked_thread(conflict: Conflict) -> tuple[str, str] | None:
     """Return the root and the name of a LangGraph thread, if a conflict is part of its fork.
 
-    Two regions that run the same task disagree on each of its pending writes (see
-    ``api.checkpoints.threads``). Lists and counts for people show all of these as one fork.
+    Two regions that continue a thread disagree on its leaves, and if they run the same task, on
+    each of its pending writes (see ``api.checkpoints``). Lists and counts for people show all of
+    these as one fork.
     """
     values = [sibling["value"] for sibling in conflict.siblings]
     match conflict.space, conflict.datatype:
         case (root, "threads", thread, _), "map":
             is_write = len(conflict.path) == 2 and all(map(_is_pending_write, values))
+        case (root, "channels", thread, _), "register" if conflict.key == LEAVES:
+            return root, thread
         case (root, "channels", thread, _), "register":
             is_write = re.fullmatch(r"/[\da-f-]{36}/[^/]+/-?\d+", conflict.key) is not None
         case _:

@@ -136,7 +136,7 @@ def _way_out(shown: list[Conflict], topics: Container[tuple[Any, str]]) -> str:
     first = shown[0]
     space = space_text(first.space)
     if forked_thread(first):
-        return "to compare and accept the branches: open /conflicts of a node in a browser"
+        return "a thread's next run joins its branches; to compare them, open /conflicts of a node"
     if (first.space, first.key) in topics:
         return f"to settle one: crdtmem team settle {first.space[-1]} TEXT --topic {first.key}"
     if first.datatype == _FACT:

@@ -45,6 +45,9 @@ JUDGE_LEASE: Final = "judge:lease"
 THREADS, CHANNELS = "threads", "channels"
 """The second of the four labels of the spaces of a LangGraph thread."""
 
+LEAVES: Final = "/leaves"
+"""The key, among a thread's channels, of the register that names its newest checkpoints."""
+
 _OF_BRIDGES: Final = frozenset({(BRIDGES, "parts"), (BRIDGES, "scopes")})
 _PREFIXES_BY_LABEL: Final = {
     TASKS_LABEL: (TASK_PREFIX, REQUEST_PREFIX, RETRY_RECORD_PREFIX),
@@ -82,7 +85,7 @@ class OwnRecords:
             return True
         if type(value) is dict and BLOB in value:
             return True
-        return self._is_of_thread and _is_of_checkpoint(value)
+        return self._is_of_thread and (key == LEAVES or _is_of_checkpoint(value))
 
 
 own_records: Final = lru_cache(maxsize=4_096)(OwnRecords)

@@ -45,6 +45,7 @@ from crdtmem.node.access.gate import Gate
 from crdtmem.node.access.reads import DailyReads
 from crdtmem.node.access.tokens import find_key
 from crdtmem.node.checks import check_start
+from crdtmem.node.deleted_threads import sweep_deleted_threads
 from crdtmem.node.gap_record import OwnHistory
 from crdtmem.node.handlers.access import access_verbs
 from crdtmem.node.handlers.departure import retire_and_stop
@@ -271,6 +272,7 @@ class Node:
             runtime.spawn(node.memory.recall_indexer.reopen())
             runtime.spawn(node.audit.retention.run())
             runtime.spawn(node.history.run())
+            runtime.spawn(sweep_deleted_threads(node.memory))
             node.judges.start()
             node.learners.start()
             node.health.start()

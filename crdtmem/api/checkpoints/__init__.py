@@ -3,6 +3,8 @@
 - ``threads`` has the layout and the reads. ``chains`` and ``differences`` store what values share
   only once, and ``transcript_parts`` finds the parts of a transcript. ``keys`` names values and
   the registers that keep shared ones from being pruned. ``old_forms`` reads earlier layouts.
+- ``leaves`` names the newest checkpoints and a thread's deletions, and ``lineage`` finds the bases
+  of its branches. ``pruning`` deletes checkpoints, and ``copying`` copies a thread.
 - ``plain_data`` decodes a value without running code, and ``view`` reads a checkpoint for people.
 """
 

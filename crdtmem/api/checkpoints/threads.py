@@ -3,13 +3,13 @@
 A namespace of a thread has two spaces. In ``(root, "threads", thread, namespace)`` each checkpoint
 is a register with its *record*, and its pending writes are a map of the same key. ``(root,
 "channels", thread, namespace)`` holds the values of channels (see ``chains``) and the parts of
-transcripts, which checkpoints share. Everything is written under a name of its own: regions never
-disagree. Values beyond ``_INLINE_BYTES`` are blobs, written before the transaction that names them.
+transcripts, which checkpoints share. All that is written under a name of its own, so regions
+disagree only on the ``leaves``. Values beyond ``_INLINE_BYTES`` are blobs, written before the
+transaction that names them.
 
-This module has the layout and the reads; the saver's ``writing`` stores checkpoints, and its
+This module has the layout and the reads; the saver's ``writing`` stores checkpoints, and
 ``pruning`` deletes them. A checkpoint that lacks any of its content counts as deleted, and is never
-shown in part. That happens if one region deletes a thread while another continues it, or if an
-erasure takes single values.
+shown in part. That happens if an erasure takes single values.
 
 A checkpoint is about the user whom its run served, and about all persons of the checkpoint before,
 whose state it repeats.
@@ -28,14 +28,15 @@ from typing import Any, Final, NamedTuple
 import msgpack
 
 from crdtmem.api.backend import InternalBackend
-from crdtmem.api.blob import blob_descriptor, write_expiring
+from crdtmem.api.blob import write_expiring
 from crdtmem.api.checkpoints import old_forms
 from crdtmem.api.checkpoints.chains import Tip, tips_of, value_of
+from crdtmem.api.checkpoints.leaves import Leaves, is_dead
 from crdtmem.api.checkpoints.transcript_parts import PARTS, TranscriptPart, Transcripts, entries_of
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import backend_of, joined_at
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.own_records import CHANNELS, THREADS
+from crdtmem.crdt.own_records import CHANNELS, LEAVES, THREADS
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.version_vector import Observed
@@ -67,8 +68,6 @@ PAGE: Final = 1_000
 _INLINE_BYTES: Final = 128 * 1024
 _TRANSACTION_BYTES: Final = 2 * 1024 * 1024
 _AT_ONCE: Final = 16
-_TRIGGERS: Final = (BRANCH, TASKS)
-"""How the names of channels begin that have a value while a task is due."""
 
 NO_HISTORY: Final = b"history\n"
 """An empty history. Pairs of a task and its write follow it; the task of a seed is ``None``."""
@@ -140,6 +139,7 @@ class Threads:
         self._spaces: dict[tuple[str, Namespace], Any] = {}
         self.restored: Mapping[Tip, bytes] = {}
         """Values that need not be joined again, as long as all their pieces are stored."""
+        self.generations: dict[str, int] = {}
         self.until_ms: int | None = None
         if ttl_ms is not None:
             period = max(1, ttl_ms // _PERIODS)
@@ -247,14 +247,21 @@ class Threads:
 
     # ------------------------------------------------------------------ reads
 
-    async def has_ended(self, namespace: Namespace, checkpoint_id: str) -> bool:
-        """Return whether a checkpoint is here, and the last of its run: no task waits."""
-        stored = await self.load(namespace, checkpoint_id)
-        return not (
-            stored is None
-            or any(write.channel == INTERRUPT for write in stored.writes)
-            or any(name.startswith(_TRIGGERS) for name in stored.values)
-        )
+    async def leaves(self, namespace: Namespace) -> Leaves:
+        """Read the leaves of a namespace."""
+        reading = await self.space(CHANNELS, namespace).register(LEAVES).read()
+        entries = [entry[:2] for entry in reading.entries]
+        if namespace.name:
+            return Leaves.of(entries, await self.generation(namespace.thread))
+        found = Leaves.of(entries)
+        self.generations[namespace.thread] = found.generation
+        return found
+
+    async def generation(self, thread: str) -> int:
+        """Return the generation of a thread, as it was read last."""
+        if thread not in self.generations:
+            await self.leaves(Namespace(thread, ""))
+        return self.generations[thread]
 
     async def lacks_content(self, namespace: Namespace, checkpoint_id: str) -> bool:
         """Return whether a checkpoint has a record, but not all the values that this names."""
@@ -262,16 +269,15 @@ class Threads:
         stored = await self.load(namespace, checkpoint_id)
         return stored is None and bool(await self.space(THREADS, namespace).get(checkpoint_id))
 
-    async def persons(self, namespace: Namespace, checkpoint_id: str | None) -> frozenset[str]:
-        """Return the persons of a checkpoint, or else of the newest."""
-        space = self.space(THREADS, namespace)
-        key = checkpoint_id or "".join(await space.keys(reverse=True, limit=1))
-        return persons_of((await space.register(key).read()).entries if key else ())
+    async def persons(self, namespace: Namespace, checkpoint_id: str) -> frozenset[str]:
+        """Return the persons of a checkpoint."""
+        reading = await self.space(THREADS, namespace).register(checkpoint_id).read()
+        return persons_of(reading.entries)
 
     async def load(
         self, namespace: Namespace, checkpoint_id: str | None, record: Record | None = None
     ) -> StoredCheckpoint | None:
-        """Return a checkpoint or else the newest, if any.
+        """Return a checkpoint, or else the one with the greatest id: see ``Lineage.ends``.
 
         ``record`` spares reading it; the result then names no persons.
         """
@@ -290,6 +296,7 @@ class Threads:
         """Return the whole checkpoints among some, without persons; a chain is read only once."""
         read: dict[Namespace, dict[Tip, bytes | None]] = {}
         for namespace, _, record in records:
+            await self.generation(namespace.thread)
             chained = [tip for tip in tips_of(record).values() if tip.length]
             read.setdefault(namespace, {}).update(dict.fromkeys(chained))
         for namespace, held in read.items():
@@ -310,7 +317,7 @@ class Threads:
         if record is None:
             reading = await space.register(checkpoint_id).read()
             record, about = reading.value, persons_of(reading.entries)
-        if record is None:
+        if record is None or is_dead(record, await self.generation(namespace.thread)):
             return None
         tips = tips_of(record)
         own = [Tip(f"/{checkpoint_id}")]
@@ -347,7 +354,7 @@ class Threads:
         return StoredCheckpoint(namespace, checkpoint_id, record, data, values, writes, about)
 
     async def histories(
-        self, namespace: Namespace, checkpoint_id: str | None, channels: Iterable[str]
+        self, namespace: Namespace, checkpoint_id: str, channels: Iterable[str]
     ) -> dict[str, bytes]:
         """Return for each channel its last value before a checkpoint, and the writes since.
 
@@ -355,12 +362,11 @@ class Threads:
         pending writes of its ancestors are read, without their other values.
         """
         space = self.space(THREADS, namespace)
-        if not checkpoint_id:
-            newest = await self.load(namespace, None)
-            checkpoint_id = newest.id if newest else None
         found, wanted = dict.fromkeys(channels, b""), {*channels}
         key, seen = checkpoint_id, set[str]()
         while wanted and key and key not in seen and (record := await space.get(key)) is not None:
+            if is_dead(record, await self.generation(namespace.thread)):
+                break
             seen.add(key)
             is_ancestor, stored = key != checkpoint_id, record.get(HISTORIES, ())
             writes = await self.pending(namespace, key) if is_ancestor else []
@@ -499,57 +505,6 @@ class Threads:
         prefix = (self.root, THREADS)
         page = await self.memory.select(prefix, where=where, newest=True, after=after)
         return [(namespace_of(item.space), item.key, item.value) for item in page], page.after
-
-    # ------------------------------------------------------------------ copies
-
-    async def copy(self, thread: str, target: str) -> None:
-        """Copy a thread, with all its checkpoints and pending writes, for the same persons."""
-        writer = await self.rewriter(Namespace(thread, ""))
-        named = {*writer.options.about}
-        after: str | None = ""
-        while after is not None:
-            prefix = (self.root, THREADS, thread)
-            page = await self.memory.select(prefix, after=after or None, limit=PAGE)
-            named.update(*[persons_of(item.reading.entries) for item in page])
-            after = page.after
-        writer = writer.session(about=sorted(named))
-        for kind in (CHANNELS, THREADS):
-            for space in await self.memory.spaces(prefix=(self.root, kind, thread)):
-                copied = (*space[:2], target, *space[3:])
-                last = ""
-                while keys := await self.writer.space(*space).all_keys(after=last, limit=_AT_ONCE):
-                    last = max(keys)
-                    await self._copy_keys(writer, space, copied, keys)
-
-    async def _copy_keys(
-        self, writer: Any, space: SpaceName, target: SpaceName, keys: Mapping[str, Iterable[str]]
-    ) -> None:
-        source, copied = writer.space(*space), writer.space(*target)
-        registers = [
-            key
-            for key in keys
-            if "register" in keys[key] and not key.startswith(old_forms.ALL_HEADS)
-        ]
-        read = zip(registers, await source.get_many(registers), strict=True)
-        # A pruning may have deleted a key since it was listed.
-        values = {key: value for key, value in read if value is not None}
-        maps = [key for key, datatypes in keys.items() if "map" in datatypes]
-        if space[1] == CHANNELS:
-            for key in [key for key, value in values.items() if blob_descriptor(value)]:
-                del values[key]
-                if (data := await source.blob(key).read()) is not None:
-                    await write_expiring(copied.blob(key), data, self.ttl_ms)
-            maps = []
-        pending = await asyncio.gather(*[source.map(key).get() for key in maps])
-        if not values and not any(pending):
-            return
-        async with writer.transaction() as transaction:
-            writing = transaction.space(*target)
-            self.set_all(transaction, target, values)
-            for key, tasks in zip(maps, pending, strict=True):
-                for task, members in (tasks or {}).items():
-                    for index, member in members.items():
-                        writing.map(key).set([task, index], member, ttl_ms=self.ttl_ms)
 
 
 def namespace_of(space: SpaceName) -> Namespace:

@@ -8,7 +8,6 @@ run from the graph's call on the stack.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable
 from typing import Any, NamedTuple
 
 from langchain_core.runnables.config import var_child_runnable_config
@@ -16,6 +15,7 @@ from langgraph.callbacks import GraphCallbackHandler
 from langgraph.errors import GraphInterrupt
 
 from crdtmem.api.checkpoints.threads import Namespace, Threads
+from crdtmem.crdt.own_records import THREADS
 from crdtmem.errors import Forbidden
 from crdtmem.integrations.langgraph.own_types import graph_calls
 from crdtmem.integrations.langgraph.runs import Run, starting_run
@@ -72,8 +72,12 @@ class CrdtEvents(RunEvents, GraphCallbackHandler):
             return writer.session(about=sorted({*self._about, *users}))
         if not users:
 
-            def read(one: Any) -> Awaitable[frozenset[str]]:
-                return Threads(one, saver._root, one).persons(Namespace(thread, ""), None)
+            async def read(one: Any) -> frozenset[str]:
+                threads, graph = Threads(one, saver._root, one), Namespace(thread, "")
+                leaves = (await threads.leaves(graph)).living.values()
+                ids = [leaf.id for leaf in leaves]
+                ids = ids or await threads.space(THREADS, graph).keys(reverse=True, limit=1)
+                return frozenset[str]().union(*[await threads.persons(graph, key) for key in ids])
 
             try:
                 space = saver._space_of({"configurable": {"thread_id": thread}})

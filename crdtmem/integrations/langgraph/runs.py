@@ -14,11 +14,13 @@ from typing import Any, Final, NamedTuple
 
 from langchain_core.runnables.config import var_child_runnable_config
 
+from crdtmem.api.checkpoints.threads import Namespace
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning, placement_of, with_answering_shards
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
+from crdtmem.integrations.langgraph.line import Line
 from crdtmem.integrations.langgraph.own_types import graph_calls
 from crdtmem.synchronous.hosted import identity_of
 
@@ -77,12 +79,15 @@ class RunUsers(NamedTuple):
 class LoadedThread:
     """A thread's persons and the ``erasures_digest`` when a run loaded it.
 
-    ``latest`` is the id of the checkpoint that the run has loaded or stored last.
+    ``latest`` has the ids of the checkpoints that the run has loaded, or the one that it has stored
+    last. ``command`` is the input with which it has resumed the thread.
     """
 
     about: frozenset[str]
     erasures_digest: int
-    latest: str | None
+    latest: list[str]
+    generation: int
+    command: Any = None
 
 
 @dataclass
@@ -92,6 +97,8 @@ class Run:
     threads: dict[str, LoadedThread] = field(default_factory=dict)
     users: dict[str, RunUsers] = field(default_factory=dict)
     """By thread: the users of its graph when that began."""
+    lines: dict[Namespace, Line] = field(default_factory=dict)
+    """The lines that begin a namespace, for which no read has returned a config."""
     stores: dict[int, Context] = field(default_factory=dict)
     """By a store's number: its ``context``, which a node then gets without a call of the memory."""
     _contexts: dict[tuple[object, SpaceName], Context] = field(default_factory=dict)

@@ -3,17 +3,16 @@
 The saver serializes what ``api.checkpoints`` stores. Its methods without ``await`` work on any
 thread that runs no event loop, the others on any loop.
 
-Nothing in a region tells a new thread from one whose checkpoints are still on their way, and a
-graph that begins anew hides the interrupt that arrives later. So ``handover`` adds to a config the
-context that other regions have to wait for, and a thread is not resumed where it has no checkpoint.
+Nothing in a region tells a new thread from one whose checkpoints are still on their way. A message
+may begin a branch, which is joined later (see ``branches``), but an answer has to meet its
+question. So before a resumption the saver waits for the context of a ``handover``, or else for the
+members that its node can reach.
 """
 
 from __future__ import annotations
 
 import json
-import logging
 import random
-import sys
 import threading
 from collections.abc import (
     AsyncIterator,
@@ -21,9 +20,9 @@ from collections.abc import (
     Callable,
     Iterable,
     Iterator,
-    Mapping,
     Sequence,
 )
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -35,10 +34,13 @@ from langgraph.checkpoint.base import (
     get_checkpoint_id,
     get_serializable_checkpoint_metadata,
 )
-from langgraph.checkpoint.serde.types import RESUME
 
+from crdtmem.api.checkpoints import pruning
+from crdtmem.api.checkpoints.copying import copy
+from crdtmem.api.checkpoints.lineage import JOINED, QUOTED, Ends, Lineage, rank_of
 from crdtmem.api.checkpoints.threads import (
-    PAGE,
+    ERROR,
+    INTERRUPT,
     Namespace,
     PendingWrite,
     StoredCheckpoint,
@@ -48,29 +50,30 @@ from crdtmem.api.checkpoints.threads import (
 from crdtmem.api.lost_writes import lost_of
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning, with_answering_shards
-from crdtmem.crdt.own_records import CHANNELS
-from crdtmem.errors import ConditionFailed, InvalidValue, NotCovered
-from crdtmem.integrations.langgraph import pruning
+from crdtmem.crdt.own_records import CHANNELS, THREADS
+from crdtmem.errors import ConditionFailed, Forbidden, InvalidValue, NotCovered
+from crdtmem.integrations.langgraph.branches import Branches
+from crdtmem.integrations.langgraph.callers import Caller, caller_of, is_answer
+from crdtmem.integrations.langgraph.line import LINE, Line, state_checksum
+from crdtmem.integrations.langgraph.listing import Listing
+from crdtmem.integrations.langgraph.merged_values import Codec
 from crdtmem.integrations.langgraph.runs import RUNTIME, LoadedThread, Run, run_of
 from crdtmem.integrations.langgraph.serializer import AllowedType, load_value, strict_serializer
+from crdtmem.integrations.langgraph.states import holds_state
 from crdtmem.integrations.langgraph.store import CrdtStore
 from crdtmem.integrations.langgraph.transcripts import restored_transcript, split_transcripts
 from crdtmem.integrations.langgraph.users import note_start, users_of
-from crdtmem.integrations.langgraph.writing import NewCheckpoint, Recent, Writing
+from crdtmem.integrations.langgraph.writing import NewCheckpoint, Recent, Writing, refuse_if_deleted
 from crdtmem.synchronous.reach import AdapterMemory, AnyMemory, sync_method
 
 T = TypeVar("T")
-_log = logging.getLogger("crdtmem.langgraph")
-_AT_ONCE: Final = 16
-"""Checkpoints that a listing loads at the same time."""
-
-_NO_TASK: Final = "00000000-0000-0000-0000-000000000000"
-"""The task under which LangGraph writes the answer of a resumption."""
-
 _HANDOVERS_AT_MOST: Final = 1_000
 _READS_AT_MOST: Final = 2_000
 _PERSONS_AT_MOST: Final = 20_000
 """The most checkpoints and threads whose persons a saver remembers."""
+
+_PARENTS: Final = "checkpoint_map"
+"""The name, in a subgraph's config, of the checkpoints of the graphs around it."""
 
 _AT_LEAST: Final = "crdtmem_at_least"
 """The name of a context in a config: reads wait until it has been joined."""
@@ -78,6 +81,9 @@ _AT_LEAST: Final = "crdtmem_at_least"
 
 class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
     """LangGraph's checkpointer over a memory, so that any process or region can continue a thread.
+
+    Runs that continue one thread concurrently are joined when it is read: see
+    ``docs/langgraph.md#concurrent-runs``.
 
     The methods without ``await`` work on any thread that runs no event loop, the others on any
     loop. A checkpoint is marked as the data of its run's user, so that an erasure removes it. A
@@ -91,9 +97,9 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
       raises ``InvalidValue``, because a writer of the space could otherwise run code here.
     - ``serde`` is a serializer in place of LangGraph's, such as an ``EncryptedSerializer``.
     - ``root`` is the first label of all spaces, and ``author`` the author of all writes.
-    - ``timeout_ms`` is how long a read waits for a thread from another region: see ``ahandover``.
-    - ``store_once`` stores only what a channel's value adds to its predecessor, so that a chat
-      takes the room of its messages. Any saver continues such a thread in that form.
+    - ``timeout_ms`` is how long a resumption waits for checkpoints from other regions.
+    - ``store_once=False`` stores each value whole. By default a checkpoint stores only what a value
+      adds to its predecessor, and any saver continues such a thread in that form.
     - ``ttl_ms`` lets a thread expire as a whole, between 1 and 1.25 times so many milliseconds
       after its last checkpoint.
     - ``key`` is the API key for the URL of a node; the default is ``CRDTMEM_KEY``.
@@ -118,7 +124,7 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         root: str = "checkpoints",
         author: str = "",
         timeout_ms: int = 10_000,
-        store_once: bool = False,
+        store_once: bool = True,
         ttl_ms: int | None = None,
         key: str | None = None,
         durability: str | None = None,
@@ -151,9 +157,10 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
 
         The copy has one more string in ``configurable``: the context of all that this region has
         now. A graph that runs with it waits until its region has joined that context, and raises
-        ``NotCovered`` after ``timeout_ms``. Without it, that region might not have the latest
-        checkpoint yet. Of several shards only the thread's is needed: another one that is away is
-        left out, with a warning. ``handover`` does the same without ``await``.
+        ``NotCovered`` after ``timeout_ms``. Without it, a run during a partition continues the
+        latest checkpoint that its region has. Of several shards only the thread's is needed:
+        another one that is away is left out, with a warning. ``handover`` does the same without
+        ``await``.
         """
 
         async def joined(memory: MemoryProtocol) -> str:
@@ -161,15 +168,39 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
             with concerning(await with_answering_shards(memory, self._space_of(config))):
                 return str(await memory.joined())
 
-        context = await self.ask(joined)
+        context = await self._serve(_thread_of(config), joined)
         return {**config, "configurable": {**config["configurable"], _AT_LEAST: context}}
 
     async def aget_tuple(self, config: Any) -> CheckpointTuple | None:
-        """Return the checkpoint that a config names, else the thread's newest; ``None`` if none."""
-        place = _namespace(config), get_checkpoint_id(config)
-        run = run_of(config)
+        """Return the checkpoint that a config names, else the thread's newest; ``None`` if none.
+
+        Concurrent branches are joined into the newest. For a graph that answers a question, raises
+        ``NotCovered`` if that is not here and a member could not be asked, and ``ConditionFailed``
+        if concurrent runs have asked several.
+        """
+        namespace, run = _namespace(config), run_of(config)
         read = run or Run()
-        stored = await self._ask(partial(self._load_for, read, config), config)
+        outer = read.threads.get(namespace.thread)
+        caller = caller_of(config, outer and outer.command)
+        must_ask = caller.answers and not namespace.name and _AT_LEAST not in config["configurable"]
+        unasked = await self._ask(partial(self._catch_up, namespace), config) if must_ask else []
+        named, ends, loaded = await self._ask(partial(self._load_for, read, config, caller), config)
+        branches = Branches(partial(self._ask, config=config), self._codec, caller, namespace, ends)
+        stored, line = await branches.read(named, config["configurable"].get(_PARENTS) or {})
+        if unasked and not branches.awaits(stored):
+            raise NotCovered(
+                f"the thread {namespace.thread!r:.80} waits for no such answer here, and "
+                f"{', '.join(unasked):.200} could not be asked for its question",
+                hint="send the answer again later, or in the region that has asked",
+                members=unasked,
+            )
+        if loaded is not None:
+            taken_in = [*line.links.get(JOINED, ()), *line.links.get(QUOTED, ())]
+            loaded.about = stored.about if stored else frozenset()
+            loaded.latest = [stored.id, *taken_in] if stored else []
+            read.threads[namespace.thread] = loaded
+        if caller.writes and not namespace.name:
+            read.threads[namespace.thread].command = caller.command
         about = frozenset[str]() if stored is None else stored.about
         if run is not None:
             note_start(run, config, about.difference(self._options.get("about", ())))
@@ -178,15 +209,31 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
             await store._note_start(run, users_of(config).marks)
         elif run is None and stored is not None:
             with self._lock:
-                self._reads[place[0], stored.id] = read
-        self._remember_persons(place[0], stored.id if stored else None, about)
-        self._recent.note(place[0], stored)
-        return None if stored is None else self._tuple(stored)
+                self._reads[namespace, stored.id] = read
+        self._remember_persons(namespace, stored.id if stored else None, about)
+        # A joined state is not what is stored, so no checkpoint may share its content.
+        self._recent.note(namespace, None if line.joined else stored)
+        if stored is None:
+            if caller.writes:
+                read.lines[namespace] = line
+            return None
+        found = self._tuple(stored)
+        if caller.writes:
+            found.config["configurable"][LINE] = line
+        return found
 
     async def aget_delta_channel_history(self, *, config: Any, channels: Sequence[str]) -> Any:
         """Return each ``DeltaChannel``'s last snapshot before a checkpoint, and later writes."""
-        wanted = _namespace(config), get_checkpoint_id(config), channels
-        histories = await self._ask(lambda threads: threads.histories(*wanted), config)
+        namespace = _namespace(config)
+
+        async def read(threads: Threads) -> dict[str, bytes]:
+            named = get_checkpoint_id(config)
+            ends = [] if named else (await Lineage(threads, namespace).ends()).checkpoints
+            return await threads.histories(
+                namespace, ends[-1].id if ends else named or "", channels
+            )
+
+        histories = await self._ask(read, config)
         found: dict[str, dict[str, Any]] = {name: {"writes": []} for name in histories}
         for name, history in histories.items():
             for task, data in history_entries(history):
@@ -204,7 +251,7 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
 
     async def alist(self, config: Any, **wanted: Any) -> AsyncIterator[CheckpointTuple]:
         """Yield checkpoints, the newest first; ``wanted`` are ``filter``, ``before``, ``limit``."""
-        listing = _Listing(config, **wanted)
+        listing = Listing(config, **wanted)
         while not listing.ended:
             for stored in await self._ask(listing.next, config):
                 yield self._tuple(stored)
@@ -213,8 +260,8 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         """Store a checkpoint, and return the config that names it.
 
         Raises ``NotCovered`` if the run resumes a thread that has no checkpoint in this region,
-        and ``ConditionFailed`` if a ``DeltaChannel`` or transcript continues what was deleted, or
-        if the state was erased since the run read it.
+        and ``ConditionFailed`` if the thread was deleted or its state erased since the run read it,
+        or a ``DeltaChannel`` or transcript continues a checkpoint that was pruned.
         """
         namespace = _namespace(config)
         values = checkpoint["channel_values"]
@@ -222,7 +269,7 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         apart = ("channel_values", "channel_versions")
         rest = {name: part for name, part in checkpoint.items() if name not in apart}
         parent = get_checkpoint_id(config)
-        if parent is None and _is_resumption(values.get("__start__")):
+        if parent is None and is_answer(values.get("__start__")):
             raise NotCovered(
                 f"the thread {namespace.thread!r:.80} is resumed, but has no checkpoint here",
                 hint="if it ran in another region, resume it with the config that "
@@ -230,6 +277,7 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
             )
         said = dict(get_serializable_checkpoint_metadata(config, metadata))
         said.pop(_AT_LEAST, None)
+        stateful = [name for name in versions if holds_state(name, values.get(name))]
         values, pointers, parts = split_transcripts(values, self._dump)
         record = {
             "parent": parent,
@@ -242,9 +290,15 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
             name: self._dump(values[name]) if name in values else None for name in new_versions
         }
         unchanged = {name: partial(self._dump, values[name]) for name in values.keys() - changed}
+        line = self._line_of(config)
+        if line is None or line.latest != parent:
+            line = await self._ask(
+                partial(self._line_without_read, config, checkpoint["id"]), config
+            )
         new = NewCheckpoint(
-            namespace, checkpoint["id"], record, self._dump(rest), changed, unchanged, parts
-        )
+            namespace, checkpoint["id"], record, self._dump(rest), changed, unchanged, parts, line,
+            state_checksum(versions, stateful),
+        )  # fmt: skip
         about = await self._persons_of(config)
         self._remember_persons(namespace, checkpoint["id"], about)
         run = self._run_behind(config)
@@ -257,36 +311,39 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
             about,
         )
         if run is not None and not namespace.name and namespace.thread in run.threads:
-            run.threads[namespace.thread].latest = new.id
+            run.threads[namespace.thread].latest = [new.id]
         return _config(namespace, checkpoint["id"])
 
     async def aput_writes(
         self, config: Any, writes: Sequence[tuple[str, Any]], task_id: str, task_path: str = ""
     ) -> None:
         """Store what a task wrote after a checkpoint."""
-        place = namespace, _ = _namespace(config), config["configurable"]["checkpoint_id"]
+        place = _namespace(config), config["configurable"]["checkpoint_id"]
         pending = [
             PendingWrite(task_path, task_id, WRITES_IDX_MAP.get(name, index), name, self._dump(one))
             for index, (name, one) in enumerate(writes)
         ]
-        about = await self._persons_of(config)
-        await self._write(lambda threads: threads.put_writes(*place, pending), config, about)
-        is_answer = task_id == _NO_TASK and any(name == RESUME for name, _ in writes)
-        if is_answer and await self._ask(lambda threads: threads.has_ended(*place)):
-            # LangGraph returns the last state then, also if a run is resumed twice.
-            _log.warning(
-                "the thread %r waits for no answer here, so this one is dropped; if another "
-                "region asks, resume with the config that saver.handover(config) returns there",
-                namespace.thread,
-            )
+        about, line = await self._persons_of(config), self._line_of(config)
+        if line is not None and line.tasks is not None:
+            line.tasks.setdefault(place[1], set()).add(task_id)
+
+        async def write(threads: Threads) -> None:
+            await threads.put_writes(*place, pending)
+            # No checkpoint follows these, which would notice a deletion.
+            if line is not None and any(name in (INTERRUPT, ERROR) for name, _ in writes):
+                await refuse_if_deleted(threads, line, place[1])
+
+        await self._write(write, config, about)
 
     async def adelete_thread(self, thread_id: str) -> None:
-        """Delete a thread with all its namespaces.
+        """Delete a thread with all its namespaces; later runs begin it anew.
 
-        Concurrent checkpoints that build on the deleted values disappear too. The next ``prune`` or
-        ``delete_thread`` removes their remaining bytes.
+        A run that has read the thread before stores nothing more, and raises ``ConditionFailed``
+        with ``details["is_deleted"]``. What it has stored in another region meanwhile is deleted
+        as it arrives.
         """
-        await self._ask(lambda threads: pruning.delete(threads, str(thread_id)))
+        thread = str(thread_id)
+        await self._ask(lambda threads: pruning.delete(threads, thread), _config_of(thread))
 
     async def adelete_for_runs(self, run_ids: Sequence[str]) -> None:
         """Delete the checkpoints of runs, in all threads."""
@@ -295,12 +352,15 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
 
     async def acopy_thread(self, source_thread_id: str, target_thread_id: str) -> None:
         """Copy a thread with all its checkpoints."""
-        await self._ask(lambda threads: threads.copy(str(source_thread_id), str(target_thread_id)))
+        source, target = str(source_thread_id), str(target_thread_id)
+        # Fails while the source's last turn is only on a lost node.
+        await self._ask(lambda threads: threads.generation(source), _config_of(source))
+        await self._ask(lambda threads: copy(threads, source, target), _config_of(target))
 
     async def aprune(self, thread_ids: Sequence[str], *, strategy: str = "keep_latest") -> None:
         """Delete threads, or all but the newest checkpoint of each of their namespaces.
 
-        Older checkpoints stay where a ``DeltaChannel`` of the newest one builds upon them.
+        Branches that no run has joined yet stay, back to their common checkpoint.
 
         To protect concurrent checkpoints, this method and ``delete_for_runs`` keep the values of
         each other node's last checkpoint. A later call removes them if it runs at that node, or
@@ -309,7 +369,13 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         A run raises ``ConditionFailed`` if its ``DeltaChannel`` or ``TranscriptChannel`` builds on
         a checkpoint that is removed meanwhile. Repeat the run.
         """
-        await self._ask(partial(_prune, thread_ids, strategy))
+        if strategy not in ("keep_latest", "delete"):
+            raise InvalidValue(
+                f"no strategy is called {strategy!r:.40}", hint='use "keep_latest" or "delete"'
+            )
+        remove = pruning.delete if strategy == "delete" else pruning.prune
+        for thread in map(str, thread_ids):
+            await self._ask(partial(remove, thread=thread), _config_of(thread))
 
     # ------------------------------------------------------------------ without await
 
@@ -326,7 +392,7 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
 
     def list(self, config: Any, **wanted: Any) -> Iterator[CheckpointTuple]:
         """Do what ``alist`` does."""
-        listing = _Listing(config, **wanted)
+        listing = Listing(config, **wanted)
         while not listing.ended:
             yield from map(self._tuple, self._run(listing.next, config))
 
@@ -338,7 +404,12 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
     # ------------------------------------------------------------------ the memory
 
     async def _ask(self, call: Callable[[Threads], Awaitable[T]], config: Any = None) -> T:
-        return await self.ask(partial(self._call, call, config))
+        return await self._serve(_thread_of(config), partial(self._call, call, config))
+
+    async def _serve(self, thread: str | None, call: Callable[[Any], Awaitable[T]]) -> T:
+        """Call a function with a memory that has this saver's writes to a thread, or to all."""
+        space = (self._root, CHANNELS) if thread is None else (self._root, CHANNELS, thread)
+        return await self.ask_for(thread, space, call)
 
     _run = sync_method(_ask)
 
@@ -363,18 +434,63 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         writer = self.writer(memory, author=self._author)
         return await call(Threads(memory, self._root, writer, self._ttl_ms))
 
-    async def _load_for(self, run: Run, config: Any, threads: Threads) -> StoredCheckpoint | None:
-        """Load a config's checkpoint, and note in a run what the memory held before that."""
-        namespace = _namespace(config)
+    async def _catch_up(self, namespace: Namespace, threads: Threads) -> Sequence[str]:
+        """Wait for the writes of the members that can be reached; return the others' names."""
+        space = threads.space(CHANNELS, namespace).name
+        return await (await threads.node(namespace))._catch_up(space, self._timeout_ms)
+
+    async def _load_for(
+        self, run: Run, config: Any, caller: Caller, threads: Threads
+    ) -> tuple[StoredCheckpoint | None, Ends, LoadedThread | None]:
+        """Load a config's checkpoint and the ends of its branches.
+
+        For a run's first read of a thread, the last result says what the memory held before.
+        """
+        namespace, wanted = _namespace(config), get_checkpoint_id(config)
         threads.restored = self._recent.chain_values(namespace)
         await run.context(threads.memory, (self._root, CHANNELS))
-        if namespace.name or namespace.thread in run.threads:
-            return await threads.load(namespace, get_checkpoint_id(config))
-        digest = await (await threads.node(namespace)).erasures_digest()
-        stored = await threads.load(namespace, get_checkpoint_id(config))
-        about, latest = (stored.about, stored.id) if stored else (frozenset[str](), None)
-        run.threads[namespace.thread] = LoadedThread(about, digest, latest)
-        return stored
+        known, digest = run.threads.get(namespace.thread), None
+        if known is None and not namespace.name:
+            digest = await (await threads.node(namespace)).erasures_digest()
+        named = None
+        if wanted:
+            ends = Ends([], await threads.leaves(namespace))
+            named = await threads.load(namespace, wanted)
+        if not wanted or (named and (caller.writes or len(ends.leaves.living) > 1)):
+            ends = await Lineage(threads, namespace).ends()
+        if ends.leaves.dead:
+            # A key that may only read leaves this to its node.
+            with suppress(Forbidden):
+                await pruning.sweep(threads, namespace.thread)
+        if known is not None and namespace.name:
+            # A subgraph that begins after a deletion still belongs to the run from before.
+            ends = ends._replace(leaves=ends.leaves._replace(generation=known.generation))
+        generation = ends.leaves.generation
+        return (
+            named,
+            ends,
+            None if digest is None else LoadedThread(frozenset(), digest, [], generation),
+        )
+
+    def _line_of(self, config: Any) -> Line | None:
+        """Return the line of the run that writes with a config."""
+        namespace = _namespace(config)
+        line: Line | None = config["configurable"].get(LINE)
+        if line is None or line.namespace != namespace:
+            line = run.lines.get(namespace) if (run := run_of(config)) else None
+        return line
+
+    async def _line_without_read(self, config: Any, new: str, threads: Threads) -> Line:
+        namespace, parent = _namespace(config), get_checkpoint_id(config)
+        line = Line.without_read(namespace, await threads.leaves(namespace), parent, new)
+        if parent:
+            line.rank = max(
+                line.rank, rank_of(parent, await threads.space(THREADS, namespace).get(parent))
+            )
+        run = self._run_behind(config)
+        if run is not None and namespace.thread in run.threads:
+            line.generation = run.threads[namespace.thread].generation
+        return line
 
     def _run_behind(self, config: Any) -> Run | None:
         """Return the run, or else the single read, whose state a write continues."""
@@ -398,7 +514,7 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
                 await _refuse_erased_words(threads, thread, run.threads[thread])
             await call(threads)
 
-        await self.ask(write)
+        await self._serve(thread, write)
 
     def _space_of(self, config: Any) -> tuple[str, ...]:
         """Return a space on the shard of a config's thread."""
@@ -417,7 +533,7 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         """Return a run's data subjects: its users, and the subjects of the state it continues."""
         namespace, before = _namespace(config), get_checkpoint_id(config)
         if (namespace, None) not in self._persons and before is not None:
-            about = await self._ask(lambda threads: threads.persons(namespace, before))
+            about = await self._ask(lambda threads: threads.persons(namespace, before), config)
             self._remember_persons(namespace, before, about)
         # A fork has also read the newest checkpoint, whose persons are not its own.
         with self._lock:
@@ -437,6 +553,10 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
             self._persons[namespace, None] = about
 
     # ------------------------------------------------------------------ serialization
+
+    @property
+    def _codec(self) -> Codec:
+        return Codec(self._dump, self._load)
 
     def _dump(self, value: Any) -> bytes:
         kind, data = self.serde.dumps_typed(value)
@@ -463,82 +583,23 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         )
 
 
-class _Listing:
-    """The checkpoints that a call of ``list`` asks for, a part at a time."""
-
-    def __init__(
-        self,
-        config: Any,
-        filter: Any = None,  # noqa: A002 - LangGraph names it
-        before: Any = None,
-        limit: int | None = None,
-    ) -> None:
-        named: Mapping[str, Any] = config["configurable"] if config else {}
-        self._thread = named.get("thread_id")
-        self._name = named.get("checkpoint_ns")
-        self._id = named.get("checkpoint_id")
-        self._wanted = dict(filter or {})
-        self._before = (get_checkpoint_id(before) if before else None) or ""
-        self._left = sys.maxsize if limit is None else limit
-        self._names: list[tuple[str, Namespace]] = []
-        self._page = min(self._left, PAGE)
-        self._page_before: str | None = self._before
-        self._after: str | None = None
-        self.ended = limit is not None and limit <= 0
-
-    async def next(self, threads: Threads) -> list[StoredCheckpoint]:
-        """Return the next checkpoints, and set ``ended`` after the last."""
-        if self._thread is None:
-            where = {f"metadata.{name}": {"$eq": one} for name, one in self._wanted.items()}
-            records, self._after = await threads.page(where, self._after)
-            self.ended = self._after is None
-        else:
-            records = await threads.records(await self._next_names(threads))
-        fitting = [one for one in records if self._fits(one[1], one[2])]
-        found: list[StoredCheckpoint] = []
-        # A checkpoint that lacks content is left out, and does not count towards the limit.
-        while fitting and (count := min(_AT_ONCE, self._left - len(found))):
-            part, fitting = fitting[:count], fitting[count:]
-            found += await threads.load_all(part)
-        self._left -= len(found)
-        self.ended = self.ended or not self._left
-        return found
-
-    async def _next_names(self, threads: Threads) -> list[tuple[str, Namespace]]:
-        """Return the next ids of the thread. Pages grow, since a filter may reject many."""
-        if not self._names and self._page_before is not None:
-            thread = str(self._thread)
-            self._names = await threads.ids(thread, self._name, self._page_before, self._page)
-            self._page_before = self._names[-1][0] if len(self._names) >= self._page else None
-            self._page *= 4
-        names, self._names = self._names[:_AT_ONCE], self._names[_AT_ONCE:]
-        self.ended = not self._names and self._page_before is None
-        return [name for name in names if self._id in (None, name[0])]
-
-    def _fits(self, checkpoint_id: str, record: Mapping[str, Any]) -> bool:
-        metadata = record["metadata"]
-        return (
-            self._id in (None, checkpoint_id)
-            and (not self._before or checkpoint_id < self._before)
-            and all(metadata.get(name) == one for name, one in self._wanted.items())
-        )
-
-
 def _namespace(config: Any) -> Namespace:
     named = config["configurable"]
     return Namespace(str(named["thread_id"]), named.get("checkpoint_ns", ""))
 
 
+def _thread_of(config: Any) -> str | None:
+    thread = config["configurable"].get("thread_id") if config else None
+    return None if thread is None else str(thread)
+
+
+def _config_of(thread: str) -> Any:
+    return {"configurable": {"thread_id": thread}}
+
+
 def _config(namespace: Namespace, checkpoint_id: str) -> Any:
     named = {"thread_id": namespace.thread, "checkpoint_ns": namespace.name}
     return {"configurable": {**named, "checkpoint_id": checkpoint_id}}
-
-
-def _is_resumption(begun: object) -> bool:
-    """Return whether a graph's input is a ``Command(resume=…)``, which answers an interrupt."""
-    # The saver needs only a part of LangGraph. A graph has imported the rest.
-    types = sys.modules.get("langgraph.types")
-    return types is not None and isinstance(begun, types.Command) and begun.resume is not None
 
 
 async def _refuse_erased_words(threads: Threads, thread: str, loaded: LoadedThread) -> None:
@@ -548,21 +609,12 @@ async def _refuse_erased_words(threads: Threads, thread: str, loaded: LoadedThre
     """
     namespace = Namespace(thread, "")
     if (
-        loaded.latest is not None
+        loaded.latest
         and await (await threads.node(namespace)).erasures_digest() != loaded.erasures_digest
-        and await threads.lacks_content(namespace, loaded.latest)
+        and any([await threads.lacks_content(namespace, one) for one in loaded.latest])
     ):
         raise ConditionFailed(
             f"a part of the thread {thread!r:.80} has been erased since this run read it",
             hint="run the graph again, from the newest checkpoint",
             is_erased=True,
         )
-
-
-async def _prune(thread_ids: Sequence[str], strategy: str, threads: Threads) -> None:
-    if strategy not in ("keep_latest", "delete"):
-        raise InvalidValue(
-            f"no strategy is called {strategy!r:.40}", hint='use "keep_latest" or "delete"'
-        )
-    for thread in map(str, thread_ids):
-        await (pruning.delete if strategy == "delete" else pruning.prune)(threads, thread)

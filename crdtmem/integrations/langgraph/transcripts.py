@@ -51,6 +51,11 @@ def split_transcripts(values: Mapping[str, Any], dump: Callable[[Any], bytes]) -
     return found
 
 
+def is_pointer(value: Any) -> bool:
+    """Return whether a channel's stored value stands for a transcript."""
+    return isinstance(value, _POINTER)
+
+
 def restored_transcript(
     pointer: Any, entries: Sequence[tuple[str, bytes]], load: Callable[[bytes], Any]
 ) -> Any:

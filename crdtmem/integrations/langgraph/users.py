@@ -10,13 +10,13 @@ callers are looked up while they are on the stack, and are noted in the ``Run``.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from langchain_core.runnables.config import var_child_runnable_config
 
 from crdtmem.agent import calling_user, field_of, user_text, users_in
+from crdtmem.integrations.langgraph.callers import is_command
 from crdtmem.integrations.langgraph.own_types import graph_calls
 from crdtmem.integrations.langgraph.runs import ANY_USER, RUNTIME, Run, RunUsers, run_of
 
@@ -103,10 +103,8 @@ def _thread_of(config: Mapping[str, Any]) -> str:
 
 def _resumes(call: Mapping[str, Any]) -> bool:
     """Return whether a graph's call continues the thread's last run, and brings no new input."""
-    # The saver needs only a part of LangGraph. A graph has imported the rest.
-    types = sys.modules.get("langgraph.types")
     given = call.get("input")
-    return given is None or (types is not None and isinstance(given, types.Command))
+    return given is None or is_command(given)
 
 
 def _default_users(graph: Any) -> Iterator[str]:

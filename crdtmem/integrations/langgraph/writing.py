@@ -27,6 +27,8 @@ from cachetools import FIFOCache
 from crdtmem.api.checkpoints import old_forms
 from crdtmem.api.checkpoints.chains import SHARED_BYTES, Tip, extended, tips_of
 from crdtmem.api.checkpoints.keys import head_key, plain_key
+from crdtmem.api.checkpoints.leaves import GENERATION, Leaf
+from crdtmem.api.checkpoints.pruning import sweep
 from crdtmem.api.checkpoints.threads import (
     DELTA_COUNTERS,
     HISTORIES,
@@ -44,10 +46,11 @@ from crdtmem.api.checkpoints.threads import (
 )
 from crdtmem.api.checkpoints.transcript_parts import PARTS, Transcripts
 from crdtmem.crdt.codec import freeze, pack
-from crdtmem.crdt.own_records import CHANNELS, THREADS
+from crdtmem.crdt.own_records import CHANNELS, LEAVES, THREADS
 from crdtmem.crdt.subjects import is_refused_as_erased, persons_of
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import ConditionFailed
+from crdtmem.integrations.langgraph.line import Line
 
 _SHORT_BYTES: Final = 1_024
 _RECENT_BYTES: Final = 64 * 1024 * 1024
@@ -61,9 +64,10 @@ _SHARING_ATTEMPTS: Final = 3
 class NewCheckpoint(NamedTuple):
     """A checkpoint to store, whose ``record`` has its parent, versions and metadata.
 
-    ``changed`` has the channels with a new version, ``None`` for one without a value. ``unchanged``
-    serializes the value of any other channel, for the case that the parent is gone. ``parts`` are
-    those that it adds to transcripts.
+    ``line`` is that of its run, and ``state`` the checksum for its leaf. ``changed`` has the
+    channels with a new version, ``None`` for one without a value. ``unchanged`` serializes the
+    value of any other channel, for the case that the parent is gone. ``parts`` are those that it
+    adds to transcripts.
     """
 
     namespace: Namespace
@@ -73,6 +77,8 @@ class NewCheckpoint(NamedTuple):
     changed: Mapping[str, bytes | None]
     unchanged: Mapping[str, Callable[[], bytes]]
     parts: Mapping[str, bytes]
+    line: Line
+    state: int
 
 
 class Head(NamedTuple):
@@ -95,6 +101,8 @@ class Recent:
         self._held = FIFOCache[Namespace, StoredCheckpoint](_RECENT_BYTES, _size_of)
         self._heads = FIFOCache[Namespace, Head](_RECENT_BYTES // _RECORD_BYTES)
         self._lock = threading.Lock()
+        self.upgraded: set[int] = set()
+        """The replicas that have said that their cluster is upgraded, so that it takes leaves."""
 
     def note(
         self, namespace: Namespace, stored: StoredCheckpoint | None, head: Head | None = None
@@ -141,13 +149,40 @@ class Writing:
         self._versions: Mapping[str, Any] = new.record["versions"]
         self._values: dict[str, bytes] = {}
         self._histories: list[str] = []
+        self._ancestry: Record = {}
+        self._written: tuple[dict[int, Leaf], set[int]] = {}, set()
 
     async def put(self, *, once: bool) -> None:
-        """Store the checkpoint; with ``once``, only what its values add to those before."""
+        """Store the checkpoint; with ``once``, only what its values add to those before.
+
+        Raises ``ConditionFailed`` if the thread was deleted since the run read it.
+        """
+        new = self._new
+        if await self._is_upgraded():
+            self._ancestry = new.line.fields(new.id)
+        try:
+            relied = await self._put(once=once)
+        except ConditionFailed:
+            await refuse_if_deleted(self._threads, new.line, new.record["parent"])
+            raise
+        # A deletion takes the head too, so a checkpoint that has relied on it came before.
+        if not relied:
+            await refuse_if_deleted(self._threads, new.line, new.record["parent"])
+
+    async def _is_upgraded(self) -> bool:
+        node = await self._threads.node(self._namespace)
+        if node.replica_id not in self._recent.upgraded and await node._is_upgraded(
+            self._held.name
+        ):
+            self._recent.upgraded.add(node.replica_id)
+        return node.replica_id in self._recent.upgraded
+
+    async def _put(self, *, once: bool) -> bool:
+        """Store the checkpoint, and return whether it relies on the head."""
         threads, parent_id = self._threads, self._new.record["parent"]
         parent = await self._checkpoint(parent_id) if parent_id else None
-        await self._find_values(parent)
-        await self._find_histories(parent)
+        await self._find_values(self._new.line.joined or parent)
+        await self._find_histories(self._new.line.joined or parent)
         once = once or (parent is not None and ONCE in parent.record)
         attempts, is_prolonged = 0, threads.until_ms is None
         known = self._recent.head(self._namespace, parent_id)
@@ -156,6 +191,8 @@ class Writing:
             head = known if known is not None and known.key == key else await self._read_head(key)
             known = None
             base = await self._base(head, parent) if attempts < _SHARING_ATTEMPTS else None
+            if base is None and parent_id:
+                await refuse_if_deleted(threads, self._new.line, parent_id)
             earlier = [one.record.get("until") for one in (parent, base) if one is not None]
             if not is_prolonged and any(one and one < threads.until_ms for one in earlier):
                 await threads.prolong(self._namespace.thread)
@@ -177,6 +214,8 @@ class Writing:
             self._namespace, self._new.id, record, b"", self._values, [], self._about
         )
         self._recent.note(self._namespace, stored, moved)
+        self._new.line.advance(self._new.id, record, *self._written)
+        return base is not None
 
     async def _checkpoint(self, checkpoint_id: str) -> StoredCheckpoint | None:
         known = self._recent.find(self._namespace, checkpoint_id)
@@ -221,6 +260,9 @@ class Writing:
         written = [name for name in lacking if name in parent.record["versions"]]
         before |= await self._threads.histories(self._namespace, parent.id, written)
         writes = await self._threads.pending(self._namespace, parent.id)
+        if (tasks := self._new.line.tasks) is not None:
+            # A concurrent run may have stored its own writes with the same parent.
+            writes = [one for one in writes if one.task in tasks.get(parent.id, ())]
         changed = [name for name in names if name in self._new.changed]
         if changed and await self._is_deleted(parent.id):
             # Its pending writes went with it.
@@ -273,6 +315,8 @@ class Writing:
         base = parent if is_parent else await self._threads.load(self._namespace, named)
         if base is None or base.record.get("token") != head.value["token"]:
             return None
+        if base.record.get(GENERATION, 0) != self._ancestry.get(GENERATION, 0):
+            return None
         return base if ("until" in base.record) == (self._threads.until_ms is not None) else None
 
     def _plan(
@@ -302,7 +346,7 @@ class Writing:
             tips[name] = [] if tip == plain else [*tip] if tip.length else [tip.first]
         more = {HISTORIES: self._histories, ONCE: once, "until": self._threads.until_ms}
         more |= {old_forms.KEEPS_TEXT: any(len(tip) > 1 for tip in tips.values())}
-        record = {**self._new.record, "token": token, "tips": tips}
+        record = {**self._new.record, **self._ancestry, "token": token, "tips": tips}
         return record | {name: one for name, one in more.items() if one}, pieces
 
     async def _commit(
@@ -334,6 +378,7 @@ class Writing:
             moved = {"id": checkpoint_id, "token": record["token"]}
             written = transaction.space(*self._held.name).register(head.key)
             written.set(moved, expect=expected, ttl_ms=threads.ttl_ms)
+            leaves, replaced = self._set_leaves(transaction)
             if not head.value["id"]:
                 # A head of the other form would keep its content from pruning.
                 other = old_forms.wrapped_head_key(head.key)
@@ -341,7 +386,32 @@ class Writing:
             threads.set_all(transaction, self._held.name, pieces)
             records = threads.space(THREADS, self._namespace).name
             threads.set_all(transaction, records, {checkpoint_id: record})
-        return Head(head.key, moved, Observed([transaction.committed.first]), self._about)
+        first = transaction.committed.first
+        self._written = dict(enumerate(leaves, first + 1)), replaced
+        return Head(head.key, moved, Observed([first]), self._about)
+
+    def _set_leaves(self, transaction: Any) -> tuple[list[Leaf], set[int]]:
+        """Add the checkpoint's leaf and clashes to a transaction: see ``Line.entries``."""
+        new = self._new
+        if not (self._ancestry and new.line.has_leaf):
+            return [], set()
+        leaves, replaced = new.line.entries(new.id, new.state, new.changed)
+        register = transaction.space(*self._held.name).register(LEAVES)
+        for leaf in leaves:
+            register.set(leaf.value(), observed=Observed(replaced), ttl_ms=self._threads.ttl_ms)
+        return leaves, replaced
+
+
+async def refuse_if_deleted(threads: Threads, line: Line, continued: str | None) -> None:
+    """Raise ``ConditionFailed`` if a run's thread was deleted, and sweep the run's rest."""
+    thread = line.namespace.thread
+    if (await threads.leaves(Namespace(thread, ""))).generation > line.generation:
+        await sweep(threads, thread, filter(None, [continued]))
+        raise ConditionFailed(
+            f"the thread {thread!r:.80} has been deleted since this run read it",
+            hint="the next run begins with an empty thread",
+            is_deleted=True,
+        )
 
 
 def _size_of(stored: StoredCheckpoint) -> int:

@@ -66,6 +66,10 @@ def config_of(thread: str) -> Any:
     return {"configurable": {"thread_id": thread}}
 
 
+DELETED = "/leaves"
+"""The only key of a deleted thread, which holds the number of its deletions."""
+
+
 def keys_below(memory: Shared, *prefix: str) -> list[str]:
     """Return the keys of all datatypes below a prefix."""
 

@@ -163,12 +163,13 @@ def test_delta_channel_refuses_to_continue_a_deleted_checkpoint(memory: Shared) 
     saver = CrdtSaver(memory)
 
     def delete(_: Chat) -> Chat:
-        saver.delete_thread("a")
+        saver.delete_for_runs(["run"])
         return {"notes": ["second"]}
 
+    config = {**config_of("a"), "metadata": {"run_id": "run"}}
     graph = StateGraph(Chat).add_node(delete).add_edge(START, "delete").compile(saver)
     with pytest.raises(ConditionFailed, match="'notes' of the thread 'a' continues a checkpoint"):
-        graph.invoke({"notes": ["first"]}, config_of("a"), durability="sync")
+        graph.invoke({"notes": ["first"]}, config, durability="sync")
 
 
 @pytest.mark.parametrize("once", [True, False])

@@ -13,7 +13,7 @@ from crdtmem.crdt.entries import shard_of_replica
 from crdtmem.crdt.version_vector import Context
 from crdtmem.integrations.langgraph import CrdtSaver
 from tests.integrations.langgraph.chats import chat_graph, ids, say, stored_bytes
-from tests.integrations.langgraph.scenes import config_of, joined, keys_below, with_regions
+from tests.integrations.langgraph.scenes import DELETED, config_of, joined, keys_below, with_regions
 from tests.support.cluster import clients_of, converge, make_cluster
 from tests.support.inside import run
 from tests.support.keyed import make_key
@@ -40,7 +40,7 @@ def test_chat_is_stored_once_on_another_shard_with_a_key_for_its_space() -> None
             saver.delete_thread("b")
             assert (ids(other), ids(other, "b")) == ([*range(13)], [])
             owner.run(lambda held: held.erase("mira", reason="asked for it"))
-            assert keys_below(owner, "checkpoints") == []
+            assert keys_below(owner, "checkpoints") == [DELETED]
 
     async def scene() -> None:
         async with fleet_of({"": [0], "checkpoints": 1}) as fleet:
@@ -105,8 +105,8 @@ def test_failover_to_a_node_that_lacks_the_last_turn_leaves_every_checkpoint_who
             await joined(here, there)
             history = chat_graph(CrdtSaver(node)).aget_state_history(config_of("a"))
             states = ["".join(m.id for m in one.values["messages"]) async for one in history]
-            assert (len(states), states[0]) == (18, "01256")
-            assert {*states} == {"", "0", "01", "012", "0123", "0125", "01256"}
+            assert (len(states), states[0]) == (18, "012356")
+            assert {*states} == {"", "0", "01", "012", "0123", "0125", "01235", "012356"}
 
     with_regions(tmp_path, scene)
 

@@ -171,9 +171,15 @@ def test_thread_that_two_regions_continued_is_one_fork(tmp_path: Path) -> None:
             assert shown.count("us answer to the interrupt no") == 1
             async with await connect(eu) as client:
                 assert len(await client.conflicts()) > 3
-                assert (await client.call("status", ()))["conflicts"] == 1
-                _accept(eu, "resumed")
+                assert (await client.call("status", ()))["conflicts"] == 2
+                assert "Only the graph can join" in _shown(eu, "chat")
+                for thread in ("resumed", "chat"):
+                    _accept(eu, thread)
                 assert await client.conflicts() == []
+            with CrdtSaver(eu) as saver:
+                read = await saver.aget_tuple(config_of("chat"))
+            said = [one.content for one in read.checkpoint["channel_values"]["messages"][::2]]
+            assert said == ["Hello", "yes", "no"]
             assert "Branch of us newest assistant It is no" in _shown(eu, "resumed")
 
     asyncio.run(scene())

@@ -102,7 +102,8 @@ def test_prune_spares_the_checkpoint_of_the_other_release_in_a_region_that_is_ap
         pair.join()
         await joined(here, there)
         for memory in (here, there):
-            state = (await chat_graph(CrdtSaver(memory)).aget_state(config_of("a"))).values
+            history = chat_graph(CrdtSaver(memory)).aget_state_history(config_of("a"), limit=1)
+            (state,) = [one.values async for one in history]
             assert (state["files"], state["notes"], len(state["messages"])) == (files, ["first"], 1)
 
     with_regions(tmp_path, scene)

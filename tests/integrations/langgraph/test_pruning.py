@@ -13,6 +13,7 @@ from copy import copy, deepcopy
 from operator import methodcaller
 from pathlib import Path
 from typing import Annotated, Any, TypedDict
+from unittest.mock import AsyncMock
 
 import pytest
 from langchain_core.messages import AnyMessage, HumanMessage, RemoveMessage
@@ -25,6 +26,7 @@ from crdtmem import Memory, Shared
 from crdtmem.api.export import to_json
 from crdtmem.api.importing.formats import read_events
 from crdtmem.api.importing.writing import import_events
+from crdtmem.api.wire.verb_reads import VerbReads
 from crdtmem.integrations.langgraph import CrdtSaver
 from tests.api.importing.event_files import write_lines
 from tests.integrations.langgraph.chats import appended
@@ -190,8 +192,12 @@ class Play:
 @pytest.mark.timeout(1_800)
 @pytest.mark.parametrize("once", [True, False])
 def test_regions_that_fork_prune_and_delete_agree_with_langgraphs_saver(
-    tmp_path: Path, once: bool
+    tmp_path: Path, once: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # LangGraph's saver joins no branches, like this one before an upgrade. ``test_random_turns``
+    # prunes and deletes those that are joined.
+    monkeypatch.setattr(VerbReads, "_is_upgraded", AsyncMock(return_value=False))
+
     async def scene(pair: Any, here: Shared, there: Shared) -> None:
         plays = [Play(seed, [here, there], once=once) for seed in range(deep(10, usually=4))]
         for number in range(4):
@@ -265,11 +271,13 @@ def test_lagging_region_keeps_its_state_and_a_later_prune_takes_the_rest(
         state = await say(us, "from us")
         pair.join()
         await joined(here, there)
-        assert (await eu.aget_state(config_of("a"))).values == state
         assert state["files"] == {"plan": "old-plan " * 300}
-        await say(us, "again", files={"plan": "newer"})
-        await say(eu, "and again", files={"plan": "newest"})
-        await joined(here, there)
+        both = (await eu.aget_state(config_of("a"))).values
+        assert [one.id for one in both["messages"]] == ["hello hel", "from eu", "from us"]
+        assert both["files"] == {"plan": "new"}
+        for graph, plan in (us, "newer"), (eu, "newest"):
+            await say(graph, plan, files={"plan": plan})
+            await joined(here, there)
         await eu.checkpointer.aprune(["a"])
         assert await here.ask(lambda held: held.mentions("old-plan")) == []
 

@@ -171,21 +171,18 @@ def test_thread_that_was_handed_over_waits_for_its_checkpoint(tmp_path: Path) ->
     with_regions(tmp_path, scene)
 
 
-def test_answer_to_a_question_that_has_not_arrived_is_dropped_with_a_warning(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_answer_to_a_question_that_has_not_arrived_is_refused(tmp_path: Path) -> None:
     async def scene(pair: LinkedNodes, here: Shared, there: Shared) -> None:
         config = {"configurable": {"thread_id": "trip"}}
         graphs = [trip_graph(CrdtSaver(memory)) for memory in (here, there)]
         await graphs[0].ainvoke({}, config)
         first = await graphs[0].ainvoke(Command(resume="Grand"), config)
         await joined(here, there)
-        assert caplog.messages == []
+        assert await graphs[1].ainvoke(Command(resume="Grand"), config) == first
         pair.part()
         await graphs[0].ainvoke({}, config)
-        assert await graphs[1].ainvoke(Command(resume="Ritz"), config) == first
-        (warning,) = caplog.messages
-        assert "'trip' waits for no answer here" in warning
+        with pytest.raises(NotCovered, match="'trip' waits for no such answer here"):
+            await graphs[1].ainvoke(Command(resume="Ritz"), config)
         pair.join()
         await joined(here, there)
         ended = await graphs[1].ainvoke(Command(resume="Ritz"), config)
@@ -200,7 +197,7 @@ def test_thread_is_not_begun_anew_when_it_is_resumed_before_it_has_arrived(tmp_p
         pair.part()
         await trip_graph(CrdtSaver(here)).ainvoke({}, config)
         graph = trip_graph(CrdtSaver(there))
-        with pytest.raises(NotCovered, match="'trip' is resumed, but has no checkpoint here"):
+        with pytest.raises(NotCovered, match="'trip' waits for no such answer here"):
             await graph.ainvoke(Command(resume="Grand"), config)
         assert (await graph.aget_state(config)).next == ()
         pair.join()

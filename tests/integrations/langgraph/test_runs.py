@@ -17,6 +17,7 @@ from langgraph.prebuilt import ToolNode, tools_condition
 from langgraph.runtime import Runtime
 
 from crdtmem import ConditionFailed, Shared
+from crdtmem.api.checkpoints import copying
 from crdtmem.api.checkpoints.threads import Threads
 from crdtmem.integrations.langgraph import CrdtSaver, CrdtStore
 from crdtmem.integrations.langgraph.events import CrdtEvents
@@ -171,13 +172,13 @@ def test_checkpoint_that_was_read_outside_a_run_is_not_put_back(memory: Shared) 
 
 
 def test_copy_ends_when_its_user_is_erased(memory: Shared, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def copy_late(threads: Threads, writer: Any, _: Any, target: Any, keys: Any) -> None:
+    async def copy_late(threads: Threads, writer: Any, spaces: Any, keys: Any, _: int) -> None:
         await threads.memory.erase("alice", reason="asked for it")
-        await writer.space(*target).put_many(dict.fromkeys(keys, SECRET))
+        await writer.space(*spaces[1]).put_many(dict.fromkeys(keys, SECRET))
 
     saver = CrdtSaver(memory)
     chat_graph(saver).invoke({"messages": SECRET}, ALICE)
-    monkeypatch.setattr(Threads, "_copy_keys", copy_late)
+    monkeypatch.setattr(copying, "_copy_keys", copy_late)
     with pytest.raises(ConditionFailed, match="erased"):
         saver.copy_thread("a", "b")
 

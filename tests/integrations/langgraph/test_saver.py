@@ -18,7 +18,7 @@ from langgraph.types import Command, interrupt
 from crdtmem import InvalidValue, Shared
 from crdtmem.integrations.langgraph import CrdtSaver
 from tests.integrations.langgraph.chats import appended
-from tests.integrations.langgraph.scenes import config_of, keys_below
+from tests.integrations.langgraph.scenes import DELETED, config_of, keys_below
 from tests.support.processes import NodeProcess
 
 
@@ -83,7 +83,7 @@ def test_large_channels_are_kept_and_deleted_without_a_rest() -> None:
         saver.delete_thread("a")
         assert saver.get_tuple(config_of("a")) is None
         assert keys_below(memory, "checkpoints", "threads", "a") == []
-        assert keys_below(memory, "checkpoints", "channels", "a") == []
+        assert keys_below(memory, "checkpoints", "channels", "a") == [DELETED]
         assert notes_graph(saver).get_state(config_of("b")).values["last"] == "a note"
         copied = notes_graph(saver).get_state(config_of("c"))
         assert (copied.values["last"], len(copied.values["notes"])) == (large, 4)
@@ -103,7 +103,7 @@ def test_checkpoint_with_long_metadata_and_many_channels_is_kept() -> None:
         assert found.metadata == saver.get_tuple(config_of("a")).metadata == said
         assert found.checkpoint["channel_values"] == values
         saver.prune(["a"], strategy="delete")
-        assert keys_below(memory, "checkpoints") == []
+        assert keys_below(memory, "checkpoints") == [DELETED]
 
 
 def test_prune_collects_values_that_no_checkpoint_names() -> None:
@@ -120,7 +120,7 @@ def test_prune_collects_values_that_no_checkpoint_names() -> None:
         assert len(keys_below(memory, "checkpoints", "channels", "a")) <= len(versions) + 1 < before
         graph.invoke({}, config_of("a"))
         saver.prune(["a"], strategy="delete")
-        assert keys_below(memory, "checkpoints") == []
+        assert keys_below(memory, "checkpoints") == [DELETED]
         with pytest.raises(InvalidValue, match="strategy"):
             saver.prune(["a"], strategy="keep_none")
 

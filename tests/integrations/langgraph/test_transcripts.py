@@ -14,7 +14,7 @@ from langgraph.graph.message import REMOVE_ALL_MESSAGES, add_messages
 
 from crdtmem import Shared
 from crdtmem.integrations.langgraph import CrdtSaver
-from tests.integrations.langgraph.scenes import config_of, joined, keys_below, with_regions
+from tests.integrations.langgraph.scenes import DELETED, config_of, joined, keys_below, with_regions
 
 
 class Chat(TypedDict, total=False):
@@ -76,7 +76,7 @@ def test_transcript_holds_the_messages_of_a_plain_list() -> None:
         saver.copy_thread("a", "copy")
         saver.delete_thread("a")
         assert texts(graph.get_state(config_of("copy"))) == histories[0][0]
-        assert keys_below(memory, "checkpoints", "channels", "a") == []
+        assert keys_below(memory, "checkpoints", "channels", "a") == [DELETED]
 
 
 def test_checkpoint_adds_only_new_messages_to_a_transcript() -> None:

@@ -13,7 +13,9 @@ from typing import Any, Final, NamedTuple
 
 from aiohttp import web
 
+from crdtmem.api.checkpoints.leaves import Leaf
 from crdtmem.api.checkpoints.plain_data import Allowance, Unreadable
+from crdtmem.api.checkpoints.threads import namespace_of
 from crdtmem.api.checkpoints.view import (
     READ_BYTES,
     CheckpointView,
@@ -22,11 +24,11 @@ from crdtmem.api.checkpoints.view import (
     changes_since,
     shown_write,
 )
-from crdtmem.api.conflicts import forked_thread
+from crdtmem.api.conflicts import forked_thread, leaves_in
 from crdtmem.api.session import Session
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.entries import parse_dot
-from crdtmem.crdt.own_records import CHANNELS, THREADS
+from crdtmem.crdt.own_records import CHANNELS, LEAVES, THREADS
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.node.http.pages.conflicts import STILL_OPEN, SettlingForm
@@ -42,8 +44,9 @@ _CONFLICTS: Final = 200
 
 
 class CheckpointRow(NamedTuple):
-    """A checkpoint in a list."""
+    """A checkpoint in a list; a child compares greater than its parent."""
 
+    rank: int
     id: str
     time_us: int
     region: str
@@ -96,13 +99,23 @@ async def latest_fork(
 
 
 async def conflicts_of_fork(visit: Visit) -> list[Conflict]:
-    """Return the conflicts between pending writes of the visited thread and of its subgraphs."""
+    """Return the conflicts of the visited thread and of its subgraphs."""
     root, found = visit.space[0], []
     for kind in (THREADS, CHANNELS):
         begun = (root, kind, visit.key), DATATYPES["map"].code, "", None
         listed, _ = await visit.items("conflicts", None, begun, _CONFLICTS)
         found += [one for one in listed if one.space[1:2] == (kind,)]
     return [one for one in found if forked_thread(one) == (root, visit.key)]
+
+
+def clashes_in(conflicts: Sequence[Conflict]) -> list[tuple[str, Leaf]]:
+    """Return the values that a join has left out, each with the namespace of its checkpoint."""
+    held = [(one.space, leaves) for one in conflicts if (leaves := leaves_in(one)) is not None]
+    return [
+        (namespace_of(space).name, clash)
+        for space, leaves in held
+        for clash in leaves.clashes.values()
+    ]
 
 
 def observed_of(conflicts: Sequence[Conflict]) -> Observed:
@@ -127,11 +140,32 @@ async def accept_fork(visit: Visit) -> web.StreamResponse:
         # A listing hides the spaces of other keys, and would let the form seem to succeed.
         visit.exchange.require("keys", ((visit.space[0], THREADS, visit.key),))
         for conflict in await conflicts_of_fork(visit):
-            if observed_of([conflict]).dots <= dots:
+            if not observed_of([conflict]).dots <= dots:
+                continue
+            if conflict.key == LEAVES:
+                await _keep_leaves(visit, sent, conflict)
+            else:
                 await _keep_value(visit, sent, conflict)
         if observed_of(await conflicts_of_fork(visit)).dots & dots:
             outcome.result = STILL_OPEN
     return redirect(path_to("threads", visit.space, visit.key))
+
+
+async def _keep_leaves(visit: Visit, sent: SettlingForm, conflict: Conflict) -> None:
+    """End the clashes of a thread, and keep its leaves for the next run without listing them."""
+    memory, shown = visit.memory, observed_of([conflict]).dots
+    writer = Session(memory, replace(sent.options(visit), operation_id=None))
+    for entry in (await memory.read(conflict.space, conflict.datatype, LEAVES)).entries:
+        dot, value, stamp = entry
+        leaf, session = Leaf.of(value), writer.session(about=sorted(persons_of([entry])))
+        register = session.space(*conflict.space).register(LEAVES)
+        if dot in shown and leaf.clash:
+            await register.delete(observed=Observed([dot]))
+        elif dot in shown and leaf.state:
+            end_us = stamp.expires_at_us
+            ttl_ms = end_us and max(1, (end_us - memory.now_us()) // 1000)
+            kept = leaf._replace(state=0).value()
+            await register.set(kept, observed=Observed([dot]), ttl_ms=ttl_ms)
 
 
 async def _keep_value(visit: Visit, sent: SettlingForm, conflict: Conflict) -> None:

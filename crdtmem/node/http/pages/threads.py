@@ -10,12 +10,14 @@ from typing import Any, Final
 from aiohttp import web
 from pydantic import Field
 
+from crdtmem.api.checkpoints.leaves import is_dead
+from crdtmem.api.checkpoints.lineage import rank_of
 from crdtmem.api.checkpoints.plain_data import Unreadable
-from crdtmem.api.checkpoints.threads import Namespace, namespace_of
+from crdtmem.api.checkpoints.threads import Namespace, Threads, namespace_of
 from crdtmem.api.checkpoints.view import CheckpointView, shown_message, view_of
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.own_records import CHANNELS, THREADS
+from crdtmem.crdt.own_records import CHANNELS, LEAVES, THREADS
 from crdtmem.crdt.space_names import LAST_CHARACTER
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.errors import UnknownName
@@ -24,6 +26,7 @@ from crdtmem.node.http.pages.conflicts import SettlingForm
 from crdtmem.node.http.pages.forks import (
     CheckpointRow,
     accept_fork,
+    clashes_in,
     conflicts_of_fork,
     latest_fork,
     observed_of,
@@ -66,21 +69,25 @@ async def _checkpoints(
     visit: Visit, space: SpaceName, before: str, limit: int
 ) -> list[CheckpointRow]:
     """Return the checkpoints in a space, the newest first."""
-    memory, rows = visit.memory, []
+    memory: Any = visit.memory
+    rows = []
     ids = await memory.keys(space, "register", after=before, limit=limit, reverse=True)
+    threads = Threads(memory, space[0], Session(memory, WriteOptions()))
+    leaves = await threads.leaves(namespace_of(space))
+    # The ids follow the clocks of the writers, so the newest checkpoints may have lower ones.
+    ids = [*{*ids, *[one.id for one in leaves.living.values() if not before]}]
     readings = await asyncio.gather(*[memory.read(space, "register", one) for one in ids])
     for name, reading in zip(ids, readings, strict=True):
-        if reading.exists:
-            record: Any = reading.value if type(reading.value) is dict else {}
+        record: Any = reading.value if type(reading.value) is dict else {}
+        if reading.exists and not is_dead(record, leaves.generation):
             said, parent = record.get("metadata"), str(record.get("parent") or "")
             step, source = [
                 str(said.get(part, "")) if type(said) is dict else "" for part in ("step", "source")
             ]
             entry, about = reading.siblings[0], sorted(persons_of(reading.entries))
-            rows.append(
-                CheckpointRow(name, entry.physical_us, entry.region, about, step, source, parent)
-            )
-    return rows
+            written = entry.physical_us, entry.region, about
+            rows.append(CheckpointRow(rank_of(name, record), name, *written, step, source, parent))
+    return sorted(rows, reverse=True)[:limit]
 
 
 async def listed_threads(
@@ -128,6 +135,7 @@ async def _thread(visit: Visit) -> web.StreamResponse:
         "thread", tab="conversations", thread=namespace.thread, query=query, view=shown,
         unreadable=view if isinstance(view, Unreadable) else None, chats=chats,
         fork=await latest_fork(searched, read), observed=conflicts and observed_of(conflicts),
+        clashes=clashes_in(conflicts), is_repeated=any(one.key != LEAVES for one in conflicts),
         writes=await asyncio.to_thread(repeated_writes, conflicts),
         rows=rows[:_CHECKPOINTS], page_size=ROWS, path_with=visit.path_with,
         namespaces=[one.name for one in map(thread_of, spaces) if one is not None],

@@ -1,9 +1,9 @@
 """Deletes threads and checkpoints, and the content that no other checkpoint can need.
 
-Content stays while a remaining checkpoint or a head names it: see ``writing``. If the checkpoint of
-another node's head is deleted, its record is kept as a *remainder*, without its metadata. A later
-pruning deletes the remainder with its content, once that head has moved on or its node is no longer
-a member.
+Content stays while a remaining checkpoint or a head names it (see the saver's ``writing``). If the
+checkpoint of another node's head is deleted, its record is kept as a *remainder*, without its
+metadata. A later pruning deletes the remainder with its content, once that head has moved on or its
+node is no longer a member.
 
 Checkpoints may be written meanwhile, so the order of reads matters. First come the records to
 delete, then the heads, then the records again. A checkpoint that this last read misses relies only
@@ -19,6 +19,8 @@ from typing import Any, NamedTuple
 from crdtmem.api.checkpoints import old_forms
 from crdtmem.api.checkpoints.chains import Tip, difference_in, tips_of, value_of
 from crdtmem.api.checkpoints.keys import REMAINDERS, plain_keys, replica_of
+from crdtmem.api.checkpoints.leaves import MARKER_MS, Leaf, is_dead
+from crdtmem.api.checkpoints.lineage import JOINED, LEFT, Lineage
 from crdtmem.api.checkpoints.old_forms import ALL_HEADS, ALL_REMAINDERS, unwrapped
 from crdtmem.api.checkpoints.threads import (
     DELTA_COUNTERS,
@@ -32,9 +34,10 @@ from crdtmem.api.checkpoints.threads import (
     places_of,
 )
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.own_records import CHANNELS, THREADS
+from crdtmem.crdt.own_records import CHANNELS, LEAVES, THREADS
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.subjects import persons_of
+from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import ConditionFailed, LimitExceeded
 from crdtmem.replica.read_results import Reading
 
@@ -51,13 +54,43 @@ class _Stored(NamedTuple):
 
 
 async def delete(threads: Threads, thread: str) -> None:
-    """Delete a thread."""
+    """Delete a thread, and begin its next generation."""
+    graph = Namespace(thread, "")
+    marked = threads.space(CHANNELS, graph)
+    is_marked = await (await threads.node(graph))._is_upgraded(marked.name)
+    if is_marked:
+        leaves = await threads.leaves(graph)
+        marker, observed = Leaf(generation=leaves.generation + 1), Observed(leaves.entries)
+        await marked.register(LEAVES).set(marker.value(), observed=observed, ttl_ms=MARKER_MS)
     for kind in (THREADS, CHANNELS):
         for space in await threads.memory.spaces(prefix=(threads.root, kind, thread)):
             held, after = threads.writer.space(*space), ""
             while keys := await held.all_keys(after=after, limit=KEYS_AT_ONCE):
-                await _delete_keys(threads, space, keys)
                 after = max(keys)
+                if is_marked and space == marked.name:
+                    keys = {key: datatypes for key, datatypes in keys.items() if key != LEAVES}
+                await _delete_keys(threads, space, keys)
+
+
+async def sweep(threads: Threads, thread: str, continued: Iterable[str] = ()) -> None:
+    """Remove what runs have stored without knowing that their thread was deleted.
+
+    ``continued`` are deleted checkpoints that may have got pending writes since.
+    """
+    graph = Namespace(thread, "")
+    # The graph's own leaves go last, so that a sweep that is interrupted is found and repeated.
+    last, continued = await threads.leaves(graph), {*continued}
+    for namespace in [*{*await threads.namespaces(thread)} - {graph}, graph]:
+        leaves = last if namespace == graph else await threads.leaves(namespace)
+        pruning = _Pruning(threads, namespace, await threads.rewriter(namespace))
+        records = await pruning.records()
+        dead = {key for key, one in records.items() if is_dead(one.value, last.generation)}
+        parents = {*continued, *filter(None, [records[key].value["parent"] for key in dead])}
+        await pruning.delete_writes(parents - records.keys())
+        await pruning.delete(records, dead, spares_heads=False)
+        if leaves.dead:
+            register = threads.space(CHANNELS, namespace).register(LEAVES)
+            await register.delete(observed=Observed(leaves.dead))
 
 
 async def delete_runs(threads: Threads, run_ids: Sequence[str]) -> None:
@@ -73,11 +106,14 @@ async def delete_runs(threads: Threads, run_ids: Sequence[str]) -> None:
     for namespace, keys in found.items():
         pruning = _Pruning(threads, namespace, await threads.rewriter(namespace))
         records = await pruning.records()
+        await pruning.move_leaves(records, keys)
         await pruning.delete(records, keys & records.keys())
 
 
 async def prune(threads: Threads, thread: str) -> None:
-    """Keep the newest checkpoint of each namespace, and those that its channels build upon."""
+    """Keep the leaves of each namespace, and the checkpoints that they are read or joined from."""
+    if (await threads.leaves(Namespace(thread, ""))).dead:
+        await sweep(threads, thread)
     for namespace in await threads.namespaces(thread):
         pruning = _Pruning(threads, namespace, await threads.rewriter(namespace))
         records = await pruning.records()
@@ -104,18 +140,46 @@ class _Pruning:
                 return found
 
     async def needed(self, records: Mapping[str, _Stored]) -> set[str]:
-        """Return the newest checkpoint, and the ancestors that hold a part of its content."""
-        for key in sorted(records, reverse=True):
-            if await self._threads.load(self._namespace, key, records[key].value) is not None:
-                break
-        else:
-            return set()
-        newest = records[key].value
-        counted = newest["metadata"].get(DELTA_COUNTERS) or ()
-        if not (channels := old_forms.left_with_ancestors(newest, counted)):
-            return {key}
+        """Return the leaves, the way to their bases, and the losers of listed clashes."""
+        lineage = Lineage(self._threads, self._namespace)
+        ends, leaves = await lineage.ends()
+        ids = [one.id for one in ends]
+        kept = {*ids, *[clash.id for clash in leaves.clashes.values()]}
+        for of_messages in (False, True) if len(ids) > 1 else ():
+            await lineage.plan(ids, of_messages=of_messages)
+            kept |= lineage.walked | lineage.planned
         values = {name: one.value for name, one in records.items()}
-        return old_forms.with_ancestors(key, channels, values, {*await self._held.keys()})
+        for end in ends:
+            counted = end.record["metadata"].get(DELTA_COUNTERS) or ()
+            if channels := old_forms.left_with_ancestors(end.record, counted):
+                stored = {*await self._held.keys()}
+                kept |= old_forms.with_ancestors(end.id, channels, values, stored)
+        return kept
+
+    async def move_leaves(self, records: Mapping[str, _Stored], ids: set[str]) -> None:
+        """Let the checkpoints that some deleted ones have continued become leaves again."""
+        for dot, leaf in (await self._threads.leaves(self._namespace)).living.items():
+            waiting, seen = [leaf.id] if leaf.id in ids else [], set[str]()
+            for key in waiting:
+                if key in seen or key not in records:
+                    continue
+                seen.add(key)
+                record = records[key]
+                if key in ids:
+                    others = [*record.value.get(JOINED, ()), *record.value.get(LEFT, ())]
+                    waiting += [record.value["parent"]] * (LEFT not in record.value) + others
+                    continue
+                until_ms = record.value.get("until")
+                ttl_ms = until_ms and max(1, until_ms - self._threads.memory.now_us() // 1000)
+                moved = self._writer_for(record).space(*self._held.name).register(LEAVES)
+                value = leaf._replace(id=key, is_passed=False).value()
+                await moved.set(value, observed=Observed([dot]), ttl_ms=ttl_ms)
+
+    async def delete_writes(self, ids: set[str]) -> None:
+        """Delete the pending writes of checkpoints that have no record."""
+        if ids:
+            await _delete_keys(self._threads, self._records.name, dict.fromkeys(ids, ("map",)))
+            await self._delete_content(set(), ids)
 
     async def _listed(self, prefixes: Iterable[str]) -> dict[str, Reading]:
         """Return the registers whose keys have one of some prefixes."""
@@ -128,13 +192,18 @@ class _Pruning:
         found = await self._listed(ALL_REMAINDERS)
         return {key.split("/", 2)[2]: _Stored.of(reading) for key, reading in found.items()}
 
-    async def delete(self, records: Mapping[str, _Stored], ids: set[str]) -> None:
-        """Delete some of the checkpoints that were just read, and what only they need."""
+    async def delete(
+        self, records: Mapping[str, _Stored], ids: set[str], *, spares_heads: bool = True
+    ) -> None:
+        """Delete some of the checkpoints that were just read, and what only they need.
+
+        Without ``spares_heads``, no member may build on them any more.
+        """
         remainders = await self._remainders()
         gone = remainders | {key: records[key] for key in ids}
         if not gone:
             return
-        await self._drop_heads(gone.keys() - (records.keys() - ids))
+        await self._drop_heads(gone.keys() - (records.keys() - ids), set() if spares_heads else ids)
         # A part may be written again while this runs, and then has to stay.
         index = await self._threads.transcripts(self._namespace)
         parts = {
@@ -161,8 +230,8 @@ class _Pruning:
                 await self._held.blob(key).delete()
         await self._delete_content(unused, ids)
 
-    async def _drop_heads(self, gone: set[str]) -> None:
-        """Delete the heads of deleted checkpoints, except those of the other members.
+    async def _drop_heads(self, gone: set[str], dead: set[str]) -> None:
+        """Delete the heads of deleted checkpoints; those of other members only for ``dead`` ones.
 
         This node's writers notice that as they commit, and a former member writes no more.
         """
@@ -173,7 +242,7 @@ class _Pruning:
         if others and (members := await node._member_ids(self._held.name)) is not None:
             others &= members
         for key, head in heads.items():
-            if replica_of(key) not in others and unwrapped(head.value)["id"] in gone:
+            if unwrapped(head.value)["id"] in (dead if replica_of(key) in others else gone):
                 # A head that has moved meanwhile names a new checkpoint.
                 with suppress(ConditionFailed):
                     await self._held.register(key).delete(expect=head.observed)
@@ -283,6 +352,8 @@ async def _delete_keys(
     threads: Threads, space: SpaceName, keys: Mapping[str, Iterable[str]]
 ) -> None:
     """Delete values of all datatypes, at once if that fits a transaction."""
+    if not keys:
+        return
     try:
         async with threads.writer.transaction() as transaction:
             for place in places_of(keys):

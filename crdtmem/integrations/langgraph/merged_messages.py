@@ -1,0 +1,125 @@
+"""Joins the lists of messages of two branches.
+
+The unit is an *exchange*: a message together with the results of its tool calls. So no join puts
+anything between a call and its results. An exchange is known by its message's id, or else by its
+place among those of the base.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from difflib import SequenceMatcher
+from itertools import takewhile
+from typing import Any
+
+from langchain_core.messages import BaseMessage
+
+_Exchange = list[Any]
+_Dump = Callable[[Any], bytes]
+
+
+def are_messages(value: Any) -> bool:
+    """Return whether a value is a list of messages, as objects or as dicts with a role."""
+    return type(value) is list and all(
+        isinstance(one, BaseMessage) or (type(one) is dict and "role" in one) for one in value
+    )
+
+
+def have_ids(value: Any) -> bool:
+    """Return whether a value is a list of messages with ids, which counts each of them once."""
+    return are_messages(value) and all(_field(one, "id") for one in value)
+
+
+def merged_messages(
+    base: list[Any] | None, older: list[Any], newer: list[Any], dump: _Dump, *, only_adds: bool
+) -> list[Any]:
+    """Return ``newer`` with the changes of ``older``, whose messages come first.
+
+    Without a ``base``, nothing counts as removed. A call of ``older`` is left out until all its
+    results are there. With ``only_adds``, the messages of ``newer`` stay as they are, and nothing
+    comes after its last question.
+    """
+    sides = _exchanges(older), _exchanges(newer)
+    common = _shared(*sides) if base is None else _exchanges(base)
+    before, theirs, ours = [_keyed(one, common, dump) for one in (common, *sides)]
+    kept = {
+        key: one if only_adds else _merged(before.get(key), theirs.get(key), one)
+        for key, one in ours.items()
+        if only_adds or key in theirs or one != before.get(key)
+    }
+    places = {key: at for at, key in enumerate(kept)}
+    last = _last_question([*kept.values()]) if only_adds else len(kept)
+    added: dict[int, list[Any]] = {}
+    place = 0
+    for key, one in theirs.items():
+        if key in places:
+            place = max(place, places[key] + 1)
+        elif key not in ours and one != before.get(key) and _is_complete(one):
+            added.setdefault(min(place, last), []).extend(one)
+    rows = enumerate([*kept.values(), []])
+    return [message for at, one in rows for message in (*added.get(at, ()), *one)]
+
+
+def _field(message: Any, name: str) -> Any:
+    return message.get(name) if isinstance(message, Mapping) else getattr(message, name, None)
+
+
+def _exchanges(messages: Sequence[Any]) -> list[_Exchange]:
+    found: list[_Exchange] = []
+    for message in messages:
+        if found and _field(message, "tool_call_id") and _field(found[-1][0], "tool_calls"):
+            found[-1].append(message)
+        else:
+            found.append([message])
+    return found
+
+
+def _shared(older: Sequence[_Exchange], newer: Sequence[_Exchange]) -> list[_Exchange]:
+    """Return the messages with which two lists begin, which stand for their base."""
+    equal = takewhile(lambda two: two[0][0] == two[1][0], zip(older, newer, strict=False))
+    return [one[:1] for one, _ in equal]
+
+
+def _keyed(
+    exchanges: Sequence[_Exchange], base: Sequence[_Exchange], dump: _Dump
+) -> dict[Hashable, _Exchange]:
+    """Return exchanges by a key that each shares with its versions in the other lists."""
+    keys: list[Any] = [_field(one[0], "id") for one in exchanges]
+    if not all(keys) or len({*keys}) < len(keys):
+        old, new = ([dump(one[0]) for one in side] for side in (base, exchanges))
+        start = len(_shared([[one] for one in old], [[one] for one in new]))
+        places = {at: at for at in range(start)}
+        rest = SequenceMatcher(None, old[start:], new[start:], autojunk=False)
+        for old_at, new_at, size in rest.get_matching_blocks():
+            places |= {start + new_at + step: start + old_at + step for step in range(size)}
+        seen: set[Hashable] = set()
+        for at, key in enumerate(keys):
+            keys[at] = key if key and key not in seen else places.get(at, object())
+            seen.add(key)
+    return dict(zip(keys, exchanges, strict=True))
+
+
+def _merged(base: _Exchange | None, older: _Exchange | None, newer: _Exchange) -> _Exchange:
+    """Return an exchange with the changes of both branches; each call keeps one result."""
+    if older is None or older == base:
+        return newer
+    if newer == base:
+        return older
+    first = older[0] if base and newer[0] == base[0] else newer[0]
+    results = {_field(one, "tool_call_id"): one for one in (*older[1:], *newer[1:])}
+    return [first, *[results[call] for call in _calls(first) if call in results]]
+
+
+def _calls(message: Any) -> list[Any]:
+    return [_field(call, "id") for call in _field(message, "tool_calls") or ()]
+
+
+def _is_complete(exchange: _Exchange) -> bool:
+    return {*_calls(exchange[0])} <= {_field(one, "tool_call_id") for one in exchange[1:]}
+
+
+def _last_question(exchanges: Sequence[_Exchange]) -> int:
+    """Return the place of the user's last message, or else of the last exchange."""
+    roles = [_field(one[0], "role") or _field(one[0], "type") for one in exchanges]
+    asked = [at for at, role in enumerate(roles) if role in ("human", "user")]
+    return max(asked, default=max(0, len(exchanges) - 1))
