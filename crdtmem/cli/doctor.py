@@ -257,7 +257,7 @@ async def _job_problems(
 
 
 async def _storage_notes(client: Client, spaces: list[SpaceName]) -> list[str]:
-    """Return the notes on ``facts_per_user`` and ``store_once``, or the reason for having none."""
+    """Return the notes on ``facts_per_user``, or the reason for having none."""
     from crdtmem.cli.storage_notes import storage_notes
 
     try:

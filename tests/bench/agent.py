@@ -9,7 +9,7 @@
   default embeddings, and no language model.
 
 The sides take turns in one run, on one disk, and each checkpoint is durable before the next step.
-``CrdtSaver`` runs with ``store_once``. Times are medians. A part whose peer is not installed is
+Times are medians. A part whose peer is not installed is
 left out, and the caption names what it needs.
 
 ``--only`` selects parts. To install all peers::
@@ -139,9 +139,9 @@ def _beside_sqlite(folder: Path, savers: Sequence[Any], turns: int) -> tuple[lis
 def _saver(folder: Path, plan: Plan) -> list[Row]:
     from crdtmem.integrations.langgraph import CrdtSaver
 
-    with CrdtSaver(folder / "once.db", store_once=True) as saver:
+    with CrdtSaver(folder / "once.db") as saver:
         times_ms, theirs = _beside_sqlite(folder, [saver], plan.turns)
-    with CrdtSaver(folder / "whole.db") as saver:
+    with CrdtSaver(folder / "whole.db", store_once=False) as saver:
         _chat([saver], plan.turns)
     return [
         *_turn_rows("in a file", "SqliteSaver", times_ms, 1.3),
@@ -186,7 +186,7 @@ def _postgres(folder: Path, plan: Plan) -> list[Row]:
         Postgres("fsync=on") as server,
         PostgresSaver.from_conn_string(server.url) as theirs,
         NodeProcess(folder) as node,
-        CrdtSaver(node.url, store_once=True) as ours,
+        CrdtSaver(node.url) as ours,
     ):
         theirs.setup()
         times_ms = _chat([ours, theirs], plan.turns)
@@ -203,9 +203,9 @@ def _instances(_: Path, plan: Plan) -> list[Row]:
     with (
         Postgres("fsync=on") as server,
         PostgresSaver.from_conn_string(server.url) as theirs,
-        CrdtSaver(f"{server.url}&schema=own", store_once=True) as host,
+        CrdtSaver(f"{server.url}&schema=own") as host,
         Instance(server.url, "host"),
-        CrdtSaver(server.url, store_once=True) as guest,
+        CrdtSaver(server.url) as guest,
     ):
         theirs.setup()
         host_ms, guest_ms, theirs_ms = _chat([host, guest, theirs], plan.turns)

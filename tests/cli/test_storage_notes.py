@@ -1,13 +1,11 @@
-"""``crdtmem doctor`` names the spaces that need ``facts_per_user`` or ``store_once``."""
+"""``crdtmem doctor`` names the spaces that need ``facts_per_user``."""
 
 from __future__ import annotations
 
 import pytest
 
 from crdtmem import Policy, attach_sync
-from crdtmem.api.checkpoints.threads import ONCE
 from crdtmem.cli import storage_notes
-from crdtmem.crdt.own_records import THREADS
 
 
 @pytest.mark.slow
@@ -19,12 +17,8 @@ def test_doctor_notes_large_spaces_of_its_sample_and_passes(run, tmp_path, monke
         for name, count in {"large": 3, "small": 2, "divided": 3, "beyond/sample": 3}.items():
             for number in range(count):
                 memory.space(*name.split("/")).facts.of(user="ada").add(f"She has key {number}.")
-        for root, count, more in ("whole", 100, {}), ("short", 99, {}), ("once", 100, {ONCE: True}):
-            records = {f"{number:03}": {"metadata": {}, **more} for number in range(count)}
-            memory.space(root, THREADS, "chat", "-").put_many(records)
         ended = run("doctor", "--json", "--node", store)
     assert ended.code == 0
     assert [note.partition(":")[0] for note in ended.json["notes"]] == [
         "large has 3 facts without facts_per_user",
-        "whole has a thread of 100 checkpoints that store whole values",
     ]
