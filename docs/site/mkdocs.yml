@@ -89,6 +89,7 @@ nav:
       - audit.md
   - Integrations:
       - frameworks.md
+      - two-regions.md
       - langgraph.md
       - claude.md
       - mcp.md
