@@ -19,7 +19,7 @@ from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.checkpoints.leaves import RANK, Leaves
-from crdtmem.api.checkpoints.threads import Namespace, Record, StoredCheckpoint, Threads
+from crdtmem.api.checkpoints.threads import START, Namespace, Record, StoredCheckpoint, Threads
 from crdtmem.crdt.own_records import THREADS
 
 JOINED, LEFT, QUOTED = "joined", "left", "quoted"
@@ -34,7 +34,7 @@ MOST_WALKED: Final = 20_000
 """The most checkpoints that a search for a base visits; beyond them the base is unknown."""
 
 _MOST_NESTED: Final = 50
-"""The most bases that are joins in turn; beyond them the newest ancestor stands for the join."""
+"""The most bases that are joins in turn; beyond them the base is unknown."""
 
 _PAGE: Final = 32
 _UUID_LETTERS: Final = 36
@@ -71,6 +71,11 @@ def rank_of(checkpoint_id: str, record: Mapping[str, Any] | None) -> int:
     digits = checkpoint_id[:8] + checkpoint_id[9:13] + checkpoint_id[15:18]
     is_timed = len(checkpoint_id) == _UUID_LETTERS and not digits.strip("0123456789abcdef")
     return int(digits, 16) if is_timed else 0
+
+
+def _only_notes_input(record: Mapping[str, Any]) -> bool:
+    """Return whether a checkpoint has the state that its run began with, beside the input."""
+    return record.get("metadata", {}).get("source") == "input" and START in record.get("tips", ())
 
 
 class Lineage:
@@ -129,14 +134,26 @@ class Lineage:
             base: Join | str | NoBase
             if not bases:
                 base = await self._stand_in(ids[at - 1], newer, of_messages=QUOTED in links)
-            elif len(bases) > 1 and room:
-                base = await self._plan(bases, links, room - 1)
+            elif len(bases) > 1:
+                base = self._stored_join(bases) or NoBase.UNKNOWN
+                if base is NoBase.UNKNOWN and room:
+                    base = await self._plan(bases, links, room - 1)
             else:
-                base = await self._after_repeated_run(bases[-1], ids[at - 1], newer)
+                base = await self._after_repeated_run(bases[0], ids[at - 1], newer)
             self.planned.update([base] if isinstance(base, str) else ())
             plan = Join(base, plan, newer)
         self._plans[tuple(ids), links] = plan
         return plan
+
+    def _stored_join(self, ids: Sequence[str]) -> str | None:
+        """Return a checkpoint that has joined just some others, and has only noted an input."""
+        found = [
+            key
+            for key in self.walked
+            if _only_notes_input(record := self._records[key] or {})
+            and {record.get("parent"), *record.get(JOINED, ())} == {*ids}
+        ]
+        return max(found, default=None)
 
     async def _bases(self, older: Collection[str], newer: str, links: Sequence[str]) -> list[str]:
         """Return the newest common ancestors of a checkpoint and any of some others, in order."""
@@ -205,7 +222,7 @@ class Lineage:
         first, second = records = [self._records.get(root) or {} for root in roots]
         if not (first.get("parent") or second.get("parent")):
             return NoBase.BEGAN_APART
-        inputs = [one.get("metadata", {}).get("source") == "input" for one in records]
+        inputs = [*map(_only_notes_input, records)]
         if of_messages or not (first.get("parent") and second.get("parent")) or sum(inputs) != 1:
             return NoBase.UNKNOWN
         return roots[inputs.index(True)]

@@ -63,6 +63,9 @@ INTERRUPT, ERROR = "__interrupt__", "__error__"
 BRANCH, TASKS = "branch:to:", "__pregel_tasks"
 """LangGraph's prefix of the channel that starts a node, and its channel of sent tasks."""
 
+START: Final = "__start__"
+"""LangGraph's channel for a run's input, which the first task then writes to the state."""
+
 KEYS_AT_ONCE: Final = 2_000
 PAGE: Final = 1_000
 _INLINE_BYTES: Final = 128 * 1024

@@ -11,6 +11,7 @@ from crdtmem.api.checkpoints.lineage import Join, Lineage, NoBase
 from crdtmem.api.checkpoints.threads import (
     BRANCH,
     HISTORIES,
+    START,
     TASKS,
     Namespace,
     StoredCheckpoint,
@@ -25,17 +26,18 @@ from crdtmem.integrations.langgraph.transcripts import is_pointer
 Ask = Callable[[Callable[[Threads], Awaitable[Any]]], Awaitable[Any]]
 """Calls a function with the threads, on the loop of their memory."""
 
-DUE: Final = BRANCH, TASKS, "__start__"
+DUE: Final = BRANCH, TASKS, START
 """How the names of channels begin that have a value while a task is due."""
 
 _CONTROL: Final = *DUE, "join:"
 
 
 class Held(NamedTuple):
-    """A channel's version and value."""
+    """A channel's version and value; one that ``is_partial`` lacks updates of some branch."""
 
     version: Any = None
     value: Any = ABSENT
+    is_partial: bool = False
 
 
 def holds_state(name: str, value: Any) -> bool:
@@ -98,10 +100,11 @@ class States:
         if older.value is ABSENT or older.version == newer.version:
             return newer
         base = await self.value(plan.base, name, [])
+        base = Held(value=UNKNOWN) if base.is_partial else base
         if self._codec.is_same(older.value, base.value):
             return newer
         if newer.value is ABSENT or self._codec.is_same(newer.value, base.value):
-            return Held(_version(older, newer), older.value)
+            return older._replace(version=_version(older, newer))
         merge = ChannelMerge(self._channels.get(name), self._codec)
         merged: MergedValue = merge.merged(base.value, older.value, newer.value)
         if merged.accumulates and base.value is not UNKNOWN:
@@ -110,7 +113,7 @@ class States:
         if merged.has_clash:
             loser = plan.older.newer if isinstance(plan.older, Join) else plan.older
             clashes.append(Leaf(loser, clash=name, is_lasting=merged.accumulates))
-        return Held(_version(older, newer), merged.value)
+        return Held(_version(older, newer), merged.value, merged.accumulates or older.is_partial)
 
     async def held(self, checkpoint: str | NoBase, name: str) -> Held:
         """Return a channel as a checkpoint has it."""

@@ -12,6 +12,7 @@ from langgraph.types import interrupt
 
 from crdtmem.integrations.langgraph import CrdtSaver
 from crdtmem.testing import Regions
+from tests.integrations.langgraph.newer_channels import TRANSCRIPT_CHANNELS
 
 THREAD = {"configurable": {"thread_id": "t"}}
 
@@ -27,6 +28,7 @@ CHATS = {
     "without ids": operator.add,
     "delta": DeltaChannel(_folded),
     "snapshots": DeltaChannel(_folded, snapshot_frequency=3),
+    **TRANSCRIPT_CHANNELS,
 }
 
 

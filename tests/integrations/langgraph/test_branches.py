@@ -14,6 +14,8 @@ from langgraph.graph import START, MessagesState, StateGraph
 from langgraph.types import Command, interrupt
 
 from crdtmem import Memory
+from crdtmem.api.checkpoints import lineage
+from crdtmem.api.checkpoints.threads import Threads
 from crdtmem.errors import ConditionFailed, NotCovered
 from crdtmem.testing import Regions
 from tests.integrations.langgraph.branching import (
@@ -72,19 +74,41 @@ def test_turns_of_both_regions_are_read_in_order_and_continued(regions, chat, du
     assert (len(state["messages"]), conflicts(regions)) == (6 * 5, [])
 
 
+@pytest.mark.parametrize("durability", ["sync", "exit"])
 @pytest.mark.parametrize("chat", ["reducer", "without ids"])
-def test_three_regions_that_join_and_go_on_apart_count_each_turn_once(chat):
+def test_three_regions_that_join_and_go_on_apart_count_each_turn_once(chat, durability):
     with Regions("eu", "us", "ap") as regions:
         graphs = begun(regions, shop(CHATS[chat]))
         for texts in ("bcd", "efg", "hij"):
             regions.cut("eu")
             regions.cut("us")
             for graph, text in zip(graphs, texts, strict=True):
-                say(graph, text)
+                say(graph, text, durability=durability)
             heal(regions)
         state = say(graphs[0], "k")
     assert said(state) == state["notes"] == [*"abcdefghijk"]
     assert state["turns"] == 11
+
+
+def test_read_after_many_partitions_loads_one_base(regions, monkeypatch):
+    eu, us = begun(regions)
+    for number in range(6):
+        with apart(regions):
+            say(eu, f"b{number}"), say(us, f"c{number}")
+    load, loaded = Threads.load, []
+    monkeypatch.setattr(Threads, "load", lambda *given: loaded.append(given) or load(*given))
+    assert (eu.get_state(THREAD).values["turns"], len(loaded)) == (13, 3)
+
+
+def test_sum_is_listed_if_its_bases_are_nested_too_deeply(regions, monkeypatch):
+    monkeypatch.setattr(lineage, "_MOST_NESTED", 1)
+    eu, us = begun(regions)
+    for number in range(3):
+        with apart(regions):
+            say(eu, f"b{number}", durability="exit"), say(us, f"c{number}", durability="exit")
+    state = say(eu, "d")
+    assert len(said(state)) == len({*said(state)}) == 8
+    assert conflicts(regions) == ["/leaves"]
 
 
 def test_thread_that_began_in_both_regions_is_joined(regions):

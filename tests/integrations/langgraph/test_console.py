@@ -176,11 +176,15 @@ def test_thread_that_two_regions_continued_is_one_fork(tmp_path: Path) -> None:
                 for thread in ("resumed", "chat"):
                     _accept(eu, thread)
                 assert await client.conflicts() == []
+            assert "Branch of us newest assistant It is no" in _shown(eu, "resumed")
             with CrdtSaver(eu) as saver:
                 read = await saver.aget_tuple(config_of("chat"))
             said = [one.content for one in read.checkpoint["channel_values"]["messages"][::2]]
             assert said == ["Hello", "yes", "no"]
-            assert "Branch of us newest assistant It is no" in _shown(eu, "resumed")
+            await asyncio.to_thread(_approving, linked.a, "resumed", {"messages": ["More"]})
+            assert "Two branches changed scan" in _shown(eu, "resumed")
+            _accept(eu, "resumed")
+            assert "Two branches changed" not in _shown(eu, "resumed")
 
     asyncio.run(scene())
 
