@@ -57,7 +57,7 @@ def test_only_program_left_to_an_integration_is_the_one_that_its_test_runs() -> 
         for block in blocks(page.read_text(encoding="utf-8"))
         if extra_of(block)
     ]
-    assert left == [("README.md", "langchain")]
+    assert left == [("README.md", "langchain"), ("two-regions.md", "langchain")]
 
 
 @pytest.mark.slow

@@ -45,7 +45,6 @@ from crdtmem.node.access.gate import Gate
 from crdtmem.node.access.reads import DailyReads
 from crdtmem.node.access.tokens import find_key
 from crdtmem.node.checks import check_start
-from crdtmem.node.deleted_threads import sweep_deleted_threads
 from crdtmem.node.gap_record import OwnHistory
 from crdtmem.node.handlers.access import access_verbs
 from crdtmem.node.handlers.departure import retire_and_stop
@@ -77,6 +76,7 @@ from crdtmem.node.shards.catch_up import ShardCatchUp
 from crdtmem.node.shards.copy_source import connect_as_node, copy_source_if_due
 from crdtmem.node.shards.keeper import ShardKeeper
 from crdtmem.node.stranded_writes import stranded_writes_error
+from crdtmem.node.thread_upkeep import tend_threads
 from crdtmem.replica.shard import Shard
 from crdtmem.runtime.admission import AdmissionControl
 from crdtmem.runtime.allocator import keep_pages_of_answers
@@ -272,7 +272,7 @@ class Node:
             runtime.spawn(node.memory.recall_indexer.reopen())
             runtime.spawn(node.audit.retention.run())
             runtime.spawn(node.history.run())
-            runtime.spawn(sweep_deleted_threads(node.memory))
+            runtime.spawn(tend_threads(node.memory))
             node.judges.start()
             node.learners.start()
             node.health.start()

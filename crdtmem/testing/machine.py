@@ -20,6 +20,7 @@ from crdtmem.membership.members import announcement_operation
 from crdtmem.membership.node_info import NodeInfo
 from crdtmem.memory import Memory
 from crdtmem.node.rpc.connection import ControlService
+from crdtmem.node.thread_upkeep import tend_threads
 from crdtmem.recall.embedders.choice import ModelChoice
 from crdtmem.recall.store_model import use_model
 from crdtmem.replica.changes import visible_segments
@@ -102,6 +103,7 @@ class Machine:
         self._watch(self.memory)
         self._note("start")
         HistoryFetch(self._runtime, self.memory._start()).start()
+        self._runtime.spawn(tend_threads(self.memory))
         for peer in self._peers:
             self._dial(peer)
         if self._serves_clients:

@@ -5,7 +5,8 @@ that did not see each other leave siblings, at one node as across regions, and n
 which checkpoint is the newest. The register holds three kinds of dicts:
 
 - A *leaf* has the ``leaf`` id. Its ``state`` is a checksum of the versions of all channels but
-  messages, so a node sees from the siblings alone whether only a graph can join them.
+  messages, and of its due tasks, so a node sees from the siblings alone whether only a graph can
+  join them.
 - A *clash* has the ``clash`` channel, and the ``leaf`` whose value of it a join could not keep.
 - A *marker* has only the ``generation`` that the deletion of a thread has begun. It lies in the
   graph's own namespace until a leaf of that generation replaces it.
@@ -19,6 +20,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
+from crdtmem.replica.read_results import Reading
+
 GENERATION: Final = "generation"
 """In a record or leaf: how often the thread had been deleted when the run read it; absent for 0."""
 
@@ -29,10 +32,13 @@ MARKER_MS: Final = 365 * 86_400_000
 """How long a deletion outlasts the turns that arrive late."""
 
 
+_EVEN_US: Final = 1_000_000
+"""Writes that are meant to expire together differ by their way to the node."""
+
+
 class Leaf(NamedTuple):
     """An entry of the register; ``id`` is empty for a marker.
 
-    ``is_passed`` says that a later question has taken the place of the one that the leaf asks.
     ``is_skewed`` says that some ancestor has a lower id than its parent. A clash that
     ``is_lasting`` is of an accumulated value, so a later write of the channel does not end it.
     """
@@ -40,7 +46,6 @@ class Leaf(NamedTuple):
     id: str = ""
     generation: int = 0
     state: int = 0
-    is_passed: bool = False
     is_skewed: bool = False
     clash: str = ""
     is_lasting: bool = False
@@ -60,14 +65,27 @@ class Leaf(NamedTuple):
         return {name: part for name, part in zip(_NAMES, self, strict=True) if part}
 
 
-_NAMES: Final = "leaf", GENERATION, "state", "passed", "skewed", "clash", "lasting"
+_NAMES: Final = "leaf", GENERATION, "state", "skewed", "clash", "lasting"
 
 
 class Leaves(NamedTuple):
-    """The entries of a namespace's register by their dots, and the generation of its thread."""
+    """The entries of a namespace's register by their dots, and the generation of its thread.
+
+    ``common_end_us`` is when the last leaf expires, if another one would expire before.
+    """
 
     entries: Mapping[int, Leaf]
     generation: int
+    common_end_us: int = 0
+
+    @classmethod
+    def of_reading(cls, reading: Reading, generation: int = 0) -> Leaves:
+        """Return the leaves in a reading of their register."""
+        leaves = cls.of([entry[:2] for entry in reading.entries], generation)
+        living = leaves.living
+        ends_us = [one[2].expires_at_us or 0 for one in reading.entries if one[0] in living]
+        is_uneven = len(ends_us) > 1 and all(ends_us) and max(ends_us) - min(ends_us) > _EVEN_US
+        return leaves._replace(common_end_us=max(ends_us)) if is_uneven else leaves
 
     @classmethod
     def of(cls, entries: Iterable[tuple[int, Any]], generation: int = 0) -> Leaves:
@@ -94,6 +112,11 @@ class Leaves(NamedTuple):
     def dead(self) -> set[int]:
         """The dots of the leaves and clashes of earlier generations."""
         return self.entries.keys() - self.markers - dict(self._present()).keys()
+
+    @property
+    def needs_tending(self) -> bool:
+        """Whether ``pruning.tend`` has something to do."""
+        return bool(self.common_end_us or self.dead)
 
     @property
     def is_conflict(self) -> bool:

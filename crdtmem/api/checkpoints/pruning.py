@@ -72,6 +72,17 @@ async def delete(threads: Threads, thread: str) -> None:
                 await _delete_keys(threads, space, keys)
 
 
+async def tend(threads: Threads, thread: str) -> None:
+    """Remove the late turns of a deleted thread, and let its branches expire together."""
+    leaves = await threads.leaves(Namespace(thread, ""))
+    if leaves.dead:
+        await sweep(threads, thread)
+    if leaves.common_end_us:
+        prolonging = Threads(threads.memory, threads.root, threads.writer)
+        prolonging.until_ms = leaves.common_end_us // 1000
+        await prolonging.prolong(thread)
+
+
 async def sweep(threads: Threads, thread: str, continued: Iterable[str] = ()) -> None:
     """Remove what runs have stored without knowing that their thread was deleted.
 
@@ -172,7 +183,7 @@ class _Pruning:
                 until_ms = record.value.get("until")
                 ttl_ms = until_ms and max(1, until_ms - self._threads.memory.now_us() // 1000)
                 moved = self._writer_for(record).space(*self._held.name).register(LEAVES)
-                value = leaf._replace(id=key, is_passed=False).value()
+                value = leaf._replace(id=key).value()
                 await moved.set(value, observed=Observed([dot]), ttl_ms=ttl_ms)
 
     async def delete_writes(self, ids: set[str]) -> None:

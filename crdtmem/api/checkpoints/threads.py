@@ -253,10 +253,9 @@ class Threads:
     async def leaves(self, namespace: Namespace) -> Leaves:
         """Read the leaves of a namespace."""
         reading = await self.space(CHANNELS, namespace).register(LEAVES).read()
-        entries = [entry[:2] for entry in reading.entries]
         if namespace.name:
-            return Leaves.of(entries, await self.generation(namespace.thread))
-        found = Leaves.of(entries)
+            return Leaves.of_reading(reading, await self.generation(namespace.thread))
+        found = Leaves.of_reading(reading)
         self.generations[namespace.thread] = found.generation
         return found
 

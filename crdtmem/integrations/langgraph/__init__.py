@@ -9,7 +9,8 @@ one is made from, or an open memory.
 - ``saver`` has ``CrdtSaver``. ``api.checkpoints`` reads and deletes its checkpoints, ``listing``
   lists them, and ``writing`` stores them. ``transcripts`` has the lists of a ``TranscriptChannel``.
 - ``branches`` joins the concurrent runs of a thread for one of the ``callers``, and ``line``
-  records that. ``states`` joins each channel, by ``merged_messages`` or ``merged_values``.
+  records that. ``states`` joins each channel, by ``merged_messages``, ``merged_values`` or
+  ``summaries``.
 - ``serializer`` restricts what a checkpoint may hold to the classes that ``own_types`` finds, and
   ``moved_classes`` finds crdtmem's results under any module. ``old_forms`` completes old pickles.
 - ``events`` writes the runs of graphs as events of a stream. ``users`` finds the user of a run,

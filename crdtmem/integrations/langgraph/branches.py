@@ -13,6 +13,7 @@ from __future__ import annotations
 import hashlib
 import secrets
 from collections.abc import Mapping, Sequence
+from enum import Enum, auto
 from typing import Any, Final
 
 from crdtmem.api.checkpoints.leaves import Leaf
@@ -26,15 +27,25 @@ from crdtmem.api.checkpoints.threads import (
     Threads,
 )
 from crdtmem.crdt.edits import ABSENT
-from crdtmem.crdt.own_records import CHANNELS, LEAVES
-from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import ConditionFailed
 from crdtmem.integrations.langgraph.callers import Caller, Purpose, is_answer
 from crdtmem.integrations.langgraph.line import Line
+from crdtmem.integrations.langgraph.merged_messages import are_messages, is_final_answer
 from crdtmem.integrations.langgraph.merged_values import Codec
 from crdtmem.integrations.langgraph.states import DUE, Ask, Held, States
+from crdtmem.integrations.langgraph.summaries import OF_SUMMARY, SUMMARY
 
 _ANSWER_BYTES: Final = 8
+
+
+class _Depth(Enum):
+    """How much of other branches a join takes."""
+
+    WHOLE = auto()
+    MESSAGES = auto()
+    """The branches stay leaves, and their other values are joined later."""
+    SAME_QUESTION = auto()
+    """The branches end with the leader's answer. A sum that would change under it is a clash."""
 
 
 class Branches:
@@ -45,7 +56,6 @@ class Branches:
     ) -> None:
         self._ask, self._codec, self._caller, self._namespace = ask, codec, caller, namespace
         self._ends, self._leaves = ends
-        self._passed = {leaf.id for leaf in self._leaves.living.values() if leaf.is_passed}
 
     async def read(
         self, named: StoredCheckpoint | None, parents: Mapping[str, str]
@@ -77,18 +87,34 @@ class Branches:
             named and others and not caller.writes and named.id != (await self._leader(parents)).id
         ):
             return leader, line
-        is_whole = caller.graph is not None and (
-            caller.purpose is Purpose.INPUT or not others or not self._is_unfinished(leader)
-        )
-        if is_whole:
-            line.replaced |= self._leaves.living.keys()
-        elif caller.writes:
-            # A chat that consists of interrupts always waits, and would never get these messages.
-            others = [one for one in others if self._questions(one)]
+        depth, others = self._depth(leader, others, is_named=named is not None)
+        if depth is not _Depth.MESSAGES:
+            # The leaves of checkpoints that are gone, or have a child, go too.
+            staying = {*ids} - {leader.id, *[one.id for one in others]}
+            line.replaced |= {
+                dot for dot, one in self._leaves.living.items() if one.id not in staying
+            }
         if others:
-            line.links[JOINED if is_whole else QUOTED] = [one.id for one in others]
-            line.joined = leader = await self._join(others, leader, line, is_whole=is_whole)
+            line.links[QUOTED if depth is _Depth.MESSAGES else JOINED] = [one.id for one in others]
+            line.joined = leader = await self._join(others, leader, line, depth)
         return leader, line
+
+    def _depth(
+        self, leader: StoredCheckpoint, others: list[StoredCheckpoint], *, is_named: bool
+    ) -> tuple[_Depth, list[StoredCheckpoint]]:
+        """Return how far the leader takes other branches in, and which of them."""
+        caller = self._caller
+        if caller.graph is None:
+            return _Depth.MESSAGES, others
+        if not others or caller.purpose is Purpose.INPUT or not self._is_unfinished(leader):
+            return _Depth.WHOLE, others
+        if not caller.writes:
+            return _Depth.MESSAGES, others
+        # A chat that consists of interrupts always waits, and would never get these messages.
+        waiting = [one for one in others if self._questions(one)]
+        is_for_all = caller.answers and not (caller.named or caller.shown or is_named)
+        is_same = is_for_all and all(self._request(one) == self._request(leader) for one in waiting)
+        return _Depth.SAME_QUESTION if is_same else _Depth.MESSAGES, waiting
 
     def awaits(self, stored: StoredCheckpoint | None) -> bool:
         """Return whether a checkpoint asks a question that the caller answers."""
@@ -99,53 +125,57 @@ class Branches:
 
     async def _leader(self, parents: Mapping[str, str]) -> StoredCheckpoint:
         caller, ends = self._caller, self._ends
-        if len(ends) == 1 or caller.purpose is Purpose.INPUT:
+        if (len(ends) == 1 and not caller.shown) or caller.purpose is Purpose.INPUT:
             return ends[-1]
         if caller.purpose is Purpose.COMPARE:
             return next((one for one in ends if one.id == caller.compared), ends[-1])
         # A subgraph goes on where the resumed step of its parent has left it.
         ends = [one for one in ends if parents and _has_parents(one, parents)] or ends
-        answered = [one for one in ends if caller.named & self._questions(one)]
-        open_ends = [one for one in ends if one.id not in self._passed]
-        waiting = [one for one in open_ends if self._questions(one)]
-        if caller.answers and len(waiting) > 1 and not caller.named:
-            await self._refuse_answer(waiting)
+        meant = caller.named or caller.shown
+        answered = [one for one in ends if meant & self._questions(one)]
+        waiting = [one for one in ends if self._questions(one)]
+        if caller.answers and not caller.named and not answered:
+            is_ambiguous = len(waiting) > 1 and len({*map(self._request, waiting)}) > 1
+            if is_ambiguous or (caller.shown and waiting):
+                raise self._refusal(waiting)
         is_resumed = caller.purpose is Purpose.RESUME
-        unfinished = [one for one in open_ends if is_resumed and self._is_unfinished(one)]
+        unfinished = [one for one in ends if is_resumed and self._is_unfinished(one)]
         return (answered or waiting or unfinished or ends)[-1]
 
-    async def _refuse_answer(self, waiting: Sequence[StoredCheckpoint]) -> None:
-        """Raise ``ConditionFailed``; the newest question then replaces the others."""
-        older = {one.id: one.about for one in waiting[:-1]}
+    def _request(self, stored: StoredCheckpoint) -> bytes | str:
+        """Return a value that two checkpoints share only if an answer means the same to both.
 
-        async def note(threads: Threads) -> None:
-            space = threads.space(CHANNELS, self._namespace).name
-            for dot, leaf in self._leaves.living.items():
-                if leaf.id in older:
-                    writer = threads.writer.session(about=sorted(older[leaf.id]))
-                    value = leaf._replace(is_passed=True).value()
-                    register = writer.space(*space).register(LEAVES)
-                    await register.set(value, observed=Observed([dot]), ttl_ms=threads.ttl_ms)
+        That is so where a graph asks in fixed words for the user's next message: the checkpoints
+        then differ only in messages, which end with the model's answer.
+        """
+        dump, load = self._codec
+        parts = [[one.value for one in _interrupts(stored, self._codec)]]
+        is_chat = False
+        for name, data in sorted(stored.values.items()):
+            value = None if name in stored.record.get(HISTORIES, ()) else load(data)
+            if value and are_messages(value):
+                is_chat = True
+                if not is_final_answer(value[-1]):
+                    return stored.id
+            else:
+                parts.append([name, data])
+        return dump(parts) if is_chat and parts[0] else stored.id
 
-        await self._ask(note)
-        raise ConditionFailed(
-            f"the thread {self._namespace.thread!r:.80} has asked {len(waiting)} questions in "
-            "concurrent runs, and this answer does not say which one it is for",
-            hint="show the question of get_state again, and send the answer to that; an answer "
-            "that names its interrupt, as in Command(resume={id: answer}), is never refused",
+    def _refusal(self, waiting: Sequence[StoredCheckpoint]) -> ConditionFailed:
+        why = f"has asked {len(waiting)} questions in concurrent runs, and this answer names none"
+        if self._caller.shown:
+            why = "has gone on since its handover, and asks another question now"
+        return ConditionFailed(
+            f"the thread {self._namespace.thread!r:.80} {why}",
+            hint="show a question again, and name it, as in Command(resume={question.id: answer}); "
+            "a new input drops the questions",
             checkpoints=[one.id for one in waiting],
         )
 
     def _questions(self, stored: StoredCheckpoint) -> set[str]:
         """Return the ids of a checkpoint's interrupts; its own id if it waits at a breakpoint."""
-        found: set[str] = set()
-        for write in stored.writes:
-            if write.channel == INTERRUPT:
-                asked = self._codec.load(write.data)
-                listed = asked if isinstance(asked, list | tuple) else [asked]
-                found |= {getattr(one, "id", stored.id) for one in listed}
         at_breakpoint = self._caller.has_breakpoints and self._has_due_tasks(stored)
-        return found or ({stored.id} if at_breakpoint else set())
+        return interrupts_of(stored, self._codec) or ({stored.id} if at_breakpoint else set())
 
     def _is_unfinished(self, stored: StoredCheckpoint) -> bool:
         return self._has_due_tasks(stored) or bool(self._questions(stored))
@@ -170,21 +200,17 @@ class Branches:
     # ------------------------------------------------------------------ the join
 
     async def _join(
-        self,
-        others: list[StoredCheckpoint],
-        leader: StoredCheckpoint,
-        line: Line,
-        *,
-        is_whole: bool,
+        self, others: list[StoredCheckpoint], leader: StoredCheckpoint, line: Line, depth: _Depth
     ) -> StoredCheckpoint:
-        """Return the leader with the others' values, or with their messages unless ``is_whole``."""
+        """Return the leader with what it takes from the others."""
+        is_whole, has_values = depth is _Depth.WHOLE, depth is not _Depth.MESSAGES
         states = States(self._ask, self._namespace, self._codec, self._caller.graph)
         states.checkpoints = {one.id: one for one in (*others, leader)}
         ids = [*states.checkpoints]
 
         async def prepare(threads: Threads) -> list[Join | str]:
             lineage = Lineage(threads, self._namespace)
-            plans = [await lineage.plan(ids, of_messages=one) for one in (True, not is_whole)]
+            plans = [await lineage.plan(ids, of_messages=one) for one in (True, not has_values)]
             for key in lineage.planned.difference(ids):
                 if (base := await threads.load(self._namespace, key)) is not None:
                     states.checkpoints[key] = base
@@ -198,8 +224,19 @@ class Branches:
         for name in filter(states.is_joined, sorted(names)):
             if await states.is_chat(name, ids):
                 joined[name] = await states.messages(of_messages, name, only_adds=only_adds)
-            elif is_whole:
-                joined[name] = await states.value(of_values, name, clashes)
+            elif has_values and name not in OF_SUMMARY:
+                held, own = (
+                    await states.value(of_values, name, clashes),
+                    await states.held(leader.id, name),
+                )
+                if is_whole:
+                    joined[name] = held
+                elif not self._codec.is_same(held.value, own.value):
+                    clashes.append(Leaf(others[-1].id, clash=name, is_lasting=True))
+        if SUMMARY in names and "messages" in joined:
+            joined[SUMMARY] = await states.summary(
+                ids if is_whole else ids[-1:], joined["messages"]
+            )
         line.new_clashes = [one._replace(generation=line.generation) for one in clashes]
         for other in others:
             line.follow(other)
@@ -219,6 +256,18 @@ class Branches:
         }
         about = leader.about.union(*[one.about for one in others])
         return leader._replace(record=record, values=values, about=about)
+
+
+def interrupts_of(stored: StoredCheckpoint, codec: Codec) -> set[str]:
+    """Return the ids of the interrupts that a checkpoint's tasks have raised."""
+    return {one.id for one in _interrupts(stored, codec)}
+
+
+def _interrupts(stored: StoredCheckpoint, codec: Codec) -> list[Any]:
+    asked = [codec.load(write.data) for write in stored.writes if write.channel == INTERRUPT]
+    found = [one for some in asked for one in (some if isinstance(some, list | tuple) else [some])]
+    # A program that stores checkpoints itself may have written anything.
+    return [one for one in found if hasattr(one, "id")]
 
 
 def _has_parents(stored: StoredCheckpoint, parents: Mapping[str, str]) -> bool:

@@ -36,7 +36,8 @@ class Caller(NamedTuple):
     """The reader of a checkpoint; ``graph`` is ``None`` if it calls the saver itself.
 
     ``command`` is the input of a graph that resumes, and ``named`` has the ids of the interrupts
-    that it answers. ``compared`` is the id of the checkpoint that it compares.
+    that it answers, or ``shown`` those of its handover. ``compared`` is the id of the checkpoint
+    that it compares.
     """
 
     purpose: Purpose = Purpose.SHOW
@@ -44,6 +45,7 @@ class Caller(NamedTuple):
     command: Any = None
     named: frozenset[str] = frozenset()
     compared: str = ""
+    shown: frozenset[str] = frozenset()
 
     @property
     def writes(self) -> bool:

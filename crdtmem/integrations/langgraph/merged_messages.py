@@ -7,12 +7,15 @@ place among those of the base.
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from difflib import SequenceMatcher
 from itertools import takewhile
-from typing import Any
+from typing import Any, Final
 
 from langchain_core.messages import BaseMessage
+
+_BOTH: Final = "\n\nA concurrent run of this call returned:\n"
 
 _Exchange = list[Any]
 _Dump = Callable[[Any], bytes]
@@ -30,6 +33,11 @@ def have_ids(value: Any) -> bool:
     return are_messages(value) and all(_field(one, "id") for one in value)
 
 
+def is_final_answer(message: Any) -> bool:
+    """Return whether a message is the model's, and calls no tool."""
+    return _role(message) in ("ai", "assistant") and not _calls(message)
+
+
 def merged_messages(
     base: list[Any] | None, older: list[Any], newer: list[Any], dump: _Dump, *, only_adds: bool
 ) -> list[Any]:
@@ -42,6 +50,8 @@ def merged_messages(
     sides = _exchanges(older), _exchanges(newer)
     common = _shared(*sides) if base is None else _exchanges(base)
     before, theirs, ours = [_keyed(one, common, dump) for one in (common, *sides)]
+    if base is not None:
+        theirs = _without_taken_ids(theirs, {key: ours[key] for key in ours.keys() - before.keys()})
     kept = {
         key: one if only_adds else _merged(before.get(key), theirs.get(key), one)
         for key, one in ours.items()
@@ -99,6 +109,25 @@ def _keyed(
     return dict(zip(keys, exchanges, strict=True))
 
 
+def _without_taken_ids(
+    older: Mapping[Hashable, _Exchange], added: Mapping[Hashable, _Exchange]
+) -> dict[Hashable, _Exchange]:
+    """Give a new id to each message under whose id the other branch has added another content."""
+    found = {}
+    for key, (first, *results) in older.items():
+        content = _field(first, "content")
+        if key not in added or content == _field(added[key][0], "content"):
+            found[key] = [first, *results]
+            continue
+        own = f"{key}-{zlib.crc32(repr(content).encode(errors='replace')):08x}"
+        found[own] = [_with(first, id=own), *results]
+    return found
+
+
+def _with(message: Any, **fields: Any) -> Any:
+    return message | fields if type(message) is dict else message.model_copy(update=fields)
+
+
 def _merged(base: _Exchange | None, older: _Exchange | None, newer: _Exchange) -> _Exchange:
     """Return an exchange with the changes of both branches; each call keeps one result."""
     if older is None or older == base:
@@ -106,8 +135,32 @@ def _merged(base: _Exchange | None, older: _Exchange | None, newer: _Exchange) -
     if newer == base:
         return older
     first = older[0] if base and newer[0] == base[0] else newer[0]
-    results = {_field(one, "tool_call_id"): one for one in (*older[1:], *newer[1:])}
-    return [first, *[results[call] for call in _calls(first) if call in results]]
+    old, theirs, ours = (
+        {_field(one, "tool_call_id"): one for one in side[1:]}
+        for side in (base or [], older, newer)
+    )
+    results = [_result(old.get(call), theirs.get(call), ours.get(call)) for call in _calls(first)]
+    return [first, *[one for one in results if one is not None]]
+
+
+def _result(base: Any, older: Any, newer: Any) -> Any:
+    """Return the one result of a call. It tells of both outcomes, as each has happened."""
+    if older is None or older == base:
+        return newer
+    if newer is None or newer == base:
+        return older
+    one, other = _field(older, "content"), _field(newer, "content")
+    if type(one) is type(other) is str:
+        theirs, ours = one.split(_BOTH), other.split(_BOTH)
+        return _with(newer, content=_BOTH.join(dict.fromkeys([*theirs, *ours])))
+    first, second = (
+        it if type(it) is list else [{"type": "text", "text": it}] for it in (one, other)
+    )
+    return _with(newer, content=[*[part for part in first if part not in second], *second])
+
+
+def _role(message: Any) -> Any:
+    return _field(message, "role") or _field(message, "type")
 
 
 def _calls(message: Any) -> list[Any]:
@@ -120,6 +173,5 @@ def _is_complete(exchange: _Exchange) -> bool:
 
 def _last_question(exchanges: Sequence[_Exchange]) -> int:
     """Return the place of the user's last message, or else of the last exchange."""
-    roles = [_field(one[0], "role") or _field(one[0], "type") for one in exchanges]
-    asked = [at for at, role in enumerate(roles) if role in ("human", "user")]
+    asked = [at for at, one in enumerate(exchanges) if _role(one[0]) in ("human", "user")]
     return max(asked, default=max(0, len(exchanges) - 1))

@@ -50,9 +50,10 @@ from crdtmem.api.checkpoints.threads import (
 from crdtmem.api.lost_writes import lost_of
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning, with_answering_shards
+from crdtmem.crdt.edits import ABSENT
 from crdtmem.crdt.own_records import CHANNELS, THREADS
 from crdtmem.errors import ConditionFailed, Forbidden, InvalidValue, NotCovered
-from crdtmem.integrations.langgraph.branches import Branches
+from crdtmem.integrations.langgraph.branches import Branches, interrupts_of
 from crdtmem.integrations.langgraph.callers import Caller, caller_of, is_answer
 from crdtmem.integrations.langgraph.line import LINE, Line, state_checksum
 from crdtmem.integrations.langgraph.listing import Listing
@@ -74,6 +75,9 @@ _PERSONS_AT_MOST: Final = 20_000
 
 _PARENTS: Final = "checkpoint_map"
 """The name, in a subgraph's config, of the checkpoints of the graphs around it."""
+
+_ASKED: Final = "crdtmem_asked"
+"""The name, in the config of a handover, of the ids of the interrupts that were waiting."""
 
 _AT_LEAST: Final = "crdtmem_at_least"
 """The name of a context in a config: reads wait until it has been joined."""
@@ -147,7 +151,8 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         self._persons = FIFOCache[tuple[Namespace, str | None], frozenset[str]](_PERSONS_AT_MOST)
         # For calls outside a graph's run, such as ``update_state``: the read behind a checkpoint.
         self._reads = FIFOCache[tuple[Namespace, str | None], Run](_READS_AT_MOST)
-        # Guards these two, which are used on the callers' threads.
+        self._answered = FIFOCache[str, bool](_HANDOVERS_AT_MOST)
+        # Guards these three, which are used on the callers' threads.
         self._lock = threading.Lock()
 
     # ------------------------------------------------------------------ coroutines
@@ -155,12 +160,12 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
     async def ahandover(self, config: Any) -> Any:
         """Return a copy of a config with which another region can safely continue the thread.
 
-        The copy has one more string in ``configurable``: the context of all that this region has
-        now. A graph that runs with it waits until its region has joined that context, and raises
-        ``NotCovered`` after ``timeout_ms``. Without it, a run during a partition continues the
-        latest checkpoint that its region has. Of several shards only the thread's is needed:
-        another one that is away is left out, with a warning. ``handover`` does the same without
-        ``await``.
+        The copy has more strings in ``configurable``: the context of all that this region has now,
+        and the question that waits here, to which alone an answer then applies. A graph that runs
+        with it waits until its region has joined that context, and raises ``NotCovered`` after
+        ``timeout_ms``. Without it, a run during a partition continues the latest checkpoint that
+        its region has. Of several shards only the thread's is needed: another one that is away is
+        left out, with a warning. ``handover`` does the same without ``await``.
         """
 
         async def joined(memory: MemoryProtocol) -> str:
@@ -168,25 +173,36 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
             with concerning(await with_answering_shards(memory, self._space_of(config))):
                 return str(await memory.joined())
 
-        context = await self._serve(_thread_of(config), joined)
-        return {**config, "configurable": {**config["configurable"], _AT_LEAST: context}}
+        graph = Namespace(_namespace(config).thread, "")
+        ends = await self._ask(
+            lambda threads: Lineage(threads, graph).ends(), _config_of(graph.thread)
+        )
+        asked = [ids for one in ends.checkpoints if (ids := interrupts_of(one, self._codec))]
+        named = {name: one for name, one in config["configurable"].items() if name != _ASKED}
+        named[_AT_LEAST] = await self._serve(graph.thread, joined)
+        if len(asked) == 1:
+            named[_ASKED] = " ".join(sorted(asked[0]))
+        return {**config, "configurable": named}
 
     async def aget_tuple(self, config: Any) -> CheckpointTuple | None:
         """Return the checkpoint that a config names, else the thread's newest; ``None`` if none.
 
         Concurrent branches are joined into the newest. For a graph that answers a question, raises
         ``NotCovered`` if that is not here and a member could not be asked, and ``ConditionFailed``
-        if concurrent runs have asked several.
+        if the answer may be for another question than the one that waits.
         """
         namespace, run = _namespace(config), run_of(config)
         read = run or Run()
         outer = read.threads.get(namespace.thread)
         caller = caller_of(config, outer and outer.command)
+        caller = self._with_shown_question(caller, config)
         must_ask = caller.answers and not namespace.name and _AT_LEAST not in config["configurable"]
         unasked = await self._ask(partial(self._catch_up, namespace), config) if must_ask else []
         named, ends, loaded = await self._ask(partial(self._load_for, read, config, caller), config)
         branches = Branches(partial(self._ask, config=config), self._codec, caller, namespace, ends)
         stored, line = await branches.read(named, config["configurable"].get(_PARENTS) or {})
+        if caller.shown:
+            self._note_answer(config)
         if unasked and not branches.awaits(stored):
             raise NotCovered(
                 f"the thread {namespace.thread!r:.80} waits for no such answer here, and "
@@ -276,8 +292,8 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
                 "saver.handover(config) returns there",
             )
         said = dict(get_serializable_checkpoint_metadata(config, metadata))
-        said.pop(_AT_LEAST, None)
-        stateful = [name for name in versions if holds_state(name, values.get(name))]
+        said = {name: one for name, one in said.items() if name not in (_AT_LEAST, _ASKED)}
+        stateful = [name for name in versions if holds_state(name, values.get(name, ABSENT))]
         values, pointers, parts = split_transcripts(values, self._dump)
         record = {
             "parent": parent,
@@ -434,6 +450,26 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         writer = self.writer(memory, author=self._author)
         return await call(Threads(memory, self._root, writer, self._ttl_ms))
 
+    def _with_shown_question(self, caller: Caller, config: Any) -> Caller:
+        """Return a caller with the question of its handover, until it has answered that here.
+
+        A program may keep that config for the questions that follow.
+        """
+        named = config["configurable"]
+        if not caller.answers or caller.named or named.get("checkpoint_ns"):
+            return caller
+        with self._lock:
+            is_answered = named.get(_ASKED) in self._answered
+        return (
+            caller
+            if is_answered
+            else caller._replace(shown=frozenset(named.get(_ASKED, "").split()))
+        )
+
+    def _note_answer(self, config: Any) -> None:
+        with self._lock:
+            self._answered[config["configurable"][_ASKED]] = True
+
     async def _catch_up(self, namespace: Namespace, threads: Threads) -> Sequence[str]:
         """Wait for the writes of the members that can be reached; return the others' names."""
         space = threads.space(CHANNELS, namespace).name
@@ -458,10 +494,10 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
             named = await threads.load(namespace, wanted)
         if not wanted or (named and (caller.writes or len(ends.leaves.living) > 1)):
             ends = await Lineage(threads, namespace).ends()
-        if ends.leaves.dead:
+        if ends.leaves.needs_tending and not namespace.name:
             # A key that may only read leaves this to its node.
             with suppress(Forbidden):
-                await pruning.sweep(threads, namespace.thread)
+                await pruning.tend(threads, namespace.thread)
         if known is not None and namespace.name:
             # A subgraph that begins after a deletion still belongs to the run from before.
             ends = ends._replace(leaves=ends.leaves._replace(generation=known.generation))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.checkpoints.leaves import Leaf
@@ -21,6 +21,7 @@ from crdtmem.api.checkpoints.threads import (
 from crdtmem.crdt.edits import ABSENT
 from crdtmem.integrations.langgraph.merged_messages import are_messages, have_ids, merged_messages
 from crdtmem.integrations.langgraph.merged_values import UNKNOWN, ChannelMerge, Codec, MergedValue
+from crdtmem.integrations.langgraph.summaries import SUMMARY, joined_summary
 from crdtmem.integrations.langgraph.transcripts import is_pointer
 
 Ask = Callable[[Callable[[Threads], Awaitable[Any]]], Awaitable[Any]]
@@ -41,7 +42,9 @@ class Held(NamedTuple):
 
 
 def holds_state(name: str, value: Any) -> bool:
-    """Return whether a channel has to be joined, and a reader without the graph cannot do that."""
+    """Return whether a reader without the graph misses a channel of another branch, or its task."""
+    if name.startswith(DUE):
+        return value is not ABSENT and (name != TASKS or bool(value))
     # The value of a ``DeltaChannel`` is not at hand. A chat is told by its last message.
     is_chat = name == "messages" or (type(value) is list and bool(value) and have_ids(value[-1:]))
     return not (is_chat or name.startswith(_CONTROL))
@@ -114,6 +117,17 @@ class States:
             loser = plan.older.newer if isinstance(plan.older, Join) else plan.older
             clashes.append(Leaf(loser, clash=name, is_lasting=merged.accumulates))
         return Held(_version(older, newer), merged.value, merged.accumulates or older.is_partial)
+
+    async def summary(self, ids: Sequence[str], messages: Held) -> Held:
+        """Return deepagents' summary for joined messages, out of those of some checkpoints."""
+        held = [await self.held(one, SUMMARY) for one in ids]
+        chats = [(await self.held(one, "messages")).value for one in ids]
+        found = joined_summary(
+            [*zip([one.value for one in held], chats, strict=True)], messages.value
+        )
+        if found is None or found is held[-1].value:
+            return held[-1]
+        return Held(_version(held[-1], messages), found)
 
     async def held(self, checkpoint: str | NoBase, name: str) -> Held:
         """Return a channel as a checkpoint has it."""

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from typing import Annotated, TypedDict
 
 import pytest
-from langchain_core.messages import AIMessage, HumanMessage
+from langchain_core.messages import AIMessage, HumanMessage, ToolMessage
 from langgraph.checkpoint.base import id as checkpoint_ids
 from langgraph.graph import START, MessagesState, StateGraph
 from langgraph.types import Command, interrupt
@@ -17,6 +17,7 @@ from crdtmem import Memory
 from crdtmem.api.checkpoints import lineage
 from crdtmem.api.checkpoints.threads import Threads
 from crdtmem.errors import ConditionFailed, NotCovered
+from crdtmem.integrations.langgraph import CrdtSaver
 from crdtmem.testing import Regions
 from tests.integrations.langgraph.branching import (
     CHATS,
@@ -151,6 +152,28 @@ def test_crashed_run_leaves_its_message_and_no_call_without_results(regions):
             say(eu, "crash")
         say(us, "c")
     assert said(say(us, "d")) == ["a", "crash", "c", "d"]
+
+
+def test_different_messages_with_one_id_both_stay_and_a_retry_counts_once(regions):
+    eu, us = begun(regions)
+    with apart(regions):
+        for graph, text in (eu, "b"), (us, "c"):
+            sent = [HumanMessage(text, id="2"), HumanMessage("again", id="3")]
+            graph.invoke({"messages": sent}, THREAD)
+    assert said(say(eu, "d")) == ["a", "b", "c", "again", "d"]
+
+
+def test_older_branch_expires_with_the_newest(regions):
+    savers = [CrdtSaver(regions.shared(name), ttl_ms=4 * 86_400_000) for name in regions]
+    eu, us = map(shop().compile, savers)
+    with apart(regions):
+        say(eu, "a")
+        regions.advance(days=2)
+        say(us, "b")
+    regions.advance(days=3.5)
+    assert shown(us) == [*"ab"]
+    regions.advance(days=2)
+    assert regions.sync("eu").spaces() == []
 
 
 def test_messages_that_one_branch_has_removed_stay_removed(regions):
@@ -390,14 +413,47 @@ def two_questions(regions):
     return eu, first
 
 
-def test_answer_to_one_of_two_questions_is_refused_once(regions):
-    eu, _ = two_questions(regions)
-    with pytest.raises(ConditionFailed, match="2 questions"):
-        eu.invoke(YES, THREAD)
-    assert eu.get_state(THREAD).interrupts[0].value[1] == 500
-    assert [eu.invoke(YES, THREAD)["paid"] for _ in range(2)] == [500, 500]
+def test_answer_that_names_neither_of_two_questions_is_always_refused(regions):
+    eu, first = two_questions(regions)
+    for _ in range(2):
+        with pytest.raises(ConditionFailed, match="2 questions") as refusal:
+            eu.invoke(YES, THREAD)
+    older = {
+        "configurable": {"thread_id": "t", "checkpoint_id": refusal.value.details["checkpoints"][0]}
+    }
+    assert [one.id for one in eu.get_state(older).interrupts] == [first.id]
     state = say(eu, "d")
-    assert (said(state), state["turns"]) == (["a", "pay little", "pay much", "d"], 4)
+    assert (said(state, may_wait=True), state["turns"]) == (["a", "pay little", "pay much", "d"], 4)
+    assert "paid" not in state
+
+
+def test_handover_answers_only_its_own_question(regions):
+    eu, us = begun(regions)
+    with apart(regions):
+        say(eu, "pay little", amount=100)
+        handed = eu.checkpointer.handover(THREAD)
+        say(us, "pay much", amount=500)
+    assert us.invoke(YES, handed)["paid"] == 100
+    regions.converge()
+    with pytest.raises(ConditionFailed, match="since its handover"):
+        eu.invoke(YES, handed)
+    # The program that has answered it may keep the config for the next question.
+    assert us.invoke(YES, handed)["paid"] == 500
+
+
+def test_call_that_regions_answer_differently_tells_of_both_outcomes(regions):
+    call = AIMessage("", tool_calls=[{"name": "pay", "args": {}, "id": "1"}])
+
+    def pay(_):
+        return {"messages": [ToolMessage(interrupt("Pay?"), tool_call_id="1")]}
+
+    builder = StateGraph(MessagesState).add_node(pay).add_edge(START, "pay")
+    eu, us = graphs_in(regions, builder)
+    eu.invoke({"messages": [call]}, THREAD)
+    with apart(regions):
+        eu.invoke(Command(resume="paid"), THREAD), us.invoke(Command(resume="rejected"), THREAD)
+    _, result = eu.get_state(THREAD).values["messages"]
+    assert result.content.split()[:: len(result.content.split()) - 1] == ["paid", "rejected"]
 
 
 def test_answer_that_names_its_question_applies_to_that_one(regions):
@@ -442,10 +498,11 @@ def test_chat_that_consists_of_interrupts_keeps_the_turns_of_both_regions(region
     say(eu, "a")
     with apart(regions):
         eu.invoke(Command(resume="b"), THREAD), us.invoke(Command(resume="c"), THREAD)
-    with pytest.raises(ConditionFailed):
-        eu.invoke(Command(resume="d"), THREAD)
+    assert "/leaves" in conflicts(regions)
     eu.invoke(Command(resume="d"), THREAD)
     assert said(us.invoke(Command(resume="e"), THREAD)) == [*"abcde"]
+    regions.converge()
+    assert "/leaves" not in conflicts(regions)
 
 
 def test_answer_waits_for_a_question_that_is_on_its_way(regions):

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 
 from crdtmem.errors import ConditionFailed
 from crdtmem.integrations.langgraph import CrdtSaver
-from crdtmem.node import deleted_threads
+from crdtmem.node import thread_upkeep
 from crdtmem.testing import Regions
 from tests.integrations.langgraph.branching import (
     CHATS,
@@ -107,12 +105,7 @@ def test_node_removes_a_late_turn_that_no_saver_reads(regions):
     heal(regions)
     assert has_text(regions, "secret")
 
-    async def sweep_once():
-        task = asyncio.create_task(deleted_threads.sweep_deleted_threads(regions["eu"]))
-        await regions.advance(ms=deleted_threads.LOOK_S * 1_000 + 5_000, exact=True)
-        task.cancel()
-
-    regions.run(sweep_once())
+    regions.advance(ms=thread_upkeep.LOOK_S * 1_000 + 5_000)
     assert (has_text(regions, "secret"), shown(us, other)) == (False, ["kept"])
 
 
