@@ -5,7 +5,7 @@ thread that runs no event loop, the others on any loop.
 
 Nothing in a region tells a new thread from one whose checkpoints are still on their way. A message
 may begin a branch, which is joined later (see ``branches``), but an answer has to meet its
-question. So before a resumption the saver waits for the context of a ``handover``, or else for the
+question. So before an answer the saver waits for the question of a ``handover``, or else for the
 members that its node can reach.
 """
 
@@ -173,13 +173,10 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
             with concerning(await with_answering_shards(memory, self._space_of(config))):
                 return str(await memory.joined())
 
-        graph = Namespace(_namespace(config).thread, "")
-        ends = await self._ask(
-            lambda threads: Lineage(threads, graph).ends(), _config_of(graph.thread)
-        )
-        asked = [ids for one in ends.checkpoints if (ids := interrupts_of(one, self._codec))]
+        thread = _namespace(config).thread
+        asked = await self._waiting(_config_of(thread))
         named = {name: one for name, one in config["configurable"].items() if name != _ASKED}
-        named[_AT_LEAST] = await self._serve(graph.thread, joined)
+        named[_AT_LEAST] = await self._serve(thread, joined)
         if len(asked) == 1:
             named[_ASKED] = " ".join(sorted(asked[0]))
         return {**config, "configurable": named}
@@ -196,8 +193,9 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         outer = read.threads.get(namespace.thread)
         caller = caller_of(config, outer and outer.command)
         caller = self._with_shown_question(caller, config)
-        must_ask = caller.answers and not namespace.name and _AT_LEAST not in config["configurable"]
-        unasked = await self._ask(partial(self._catch_up, namespace), config) if must_ask else []
+        unasked: Sequence[str] = []
+        if caller.answers and not namespace.name and not await self._has_shown(caller, config):
+            unasked = await self._ask(partial(self._catch_up, namespace), config)
         named, ends, loaded = await self._ask(partial(self._load_for, read, config, caller), config)
         branches = Branches(partial(self._ask, config=config), self._codec, caller, namespace, ends)
         stored, line = await branches.read(named, config["configurable"].get(_PARENTS) or {})
@@ -465,6 +463,19 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
             if is_answered
             else caller._replace(shown=frozenset(named.get(_ASKED, "").split()))
         )
+
+    async def _has_shown(self, caller: Caller, config: Any) -> bool:
+        """Return whether the question of a caller's handover has arrived, and still waits."""
+        meant = caller.named or caller.shown
+        if not meant or _AT_LEAST not in config["configurable"]:
+            return False
+        return any(meant <= asked for asked in await self._waiting(config))
+
+    async def _waiting(self, config: Any) -> Sequence[set[str]]:
+        """Return the ids of the interrupts in each branch of a thread that waits for an answer."""
+        graph = Namespace(_namespace(config).thread, "")
+        ends = await self._ask(lambda threads: Lineage(threads, graph).ends(), config)
+        return [ids for one in ends.checkpoints if (ids := interrupts_of(one, self._codec))]
 
     def _note_answer(self, config: Any) -> None:
         with self._lock:

@@ -441,6 +441,18 @@ def test_handover_answers_only_its_own_question(regions):
     assert us.invoke(YES, handed)["paid"] == 500
 
 
+def test_kept_handover_does_not_drop_the_answer_to_a_later_question(regions):
+    eu, us = begun(regions)
+    say(eu, "pay little", amount=100)
+    handed = eu.checkpointer.handover(THREAD)
+    assert us.invoke(YES, handed)["paid"] == 100
+    with apart(regions):
+        say(eu, "pay much", amount=500)
+        with pytest.raises(NotCovered, match="no such answer"):
+            us.invoke(YES, handed)
+    assert us.invoke(YES, handed)["paid"] == 500
+
+
 def test_call_that_regions_answer_differently_tells_of_both_outcomes(regions):
     call = AIMessage("", tool_calls=[{"name": "pay", "args": {}, "id": "1"}])
 
