@@ -23,6 +23,13 @@ from tests.compatibility.offered import (
 from tests.compatibility.stores import since
 from tests.support.capabilities import RELEASES, ROOT
 
+ANNOUNCED = {
+    "crdtmem.integrations.langgraph.CrdtSaver takes store_once=True for store_once=False": (
+        "still read a thread, pass `store_once=False`"
+    ),
+}
+"""The intended breaks, each with the words of its upgrade step in the changelog."""
+
 
 def by_name(lines: list[str]) -> dict[str, str]:
     """Return the parameters or parts of each line by the name before them."""
@@ -71,7 +78,9 @@ def test_all_that_the_previous_release_documents_exists(monkeypatch: pytest.Monk
     for name, parameters in by_name(RELEASED_LIST.read_text(encoding="utf-8").splitlines()).items():
         found = lost(parameters, present[name]) if name in present else ["is gone"]
         broken += [f"{name} {change}" for change in found]
-    assert not broken, "\n" + "\n".join(sorted(broken))
+    assert sorted(broken) == sorted(ANNOUNCED)
+    changelog = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
+    assert not [step for step in ANNOUNCED.values() if step not in changelog]
 
 
 def test_each_public_name_is_in_a_list() -> None:
