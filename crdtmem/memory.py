@@ -69,6 +69,7 @@ from crdtmem.history.time_travel import HistoryReader
 from crdtmem.history.timeline import history_gap
 from crdtmem.local.lone_store import explained, refuse_if_lost
 from crdtmem.local.reads import LocalReads
+from crdtmem.local.sweeper import Sweeper
 from crdtmem.local.writes import LocalWrites, answered
 from crdtmem.membership.node_info import NodeInfo
 from crdtmem.membership.rescue import LostWrite
@@ -185,6 +186,9 @@ class Memory(MemoryBase):
         self._locate_facts()
         self.engine.replica.on_shard.append(self._shard_changed)
         super().__init__(WriteOptions())
+        self._sweeper = Sweeper(runtime, self.session())
+        self._sweeper.visit_all()
+        self.services.after_restart.append(self._sweeper.visit_all)
 
     def __dir__(self) -> list[str]:
         """Leave the plumbing out of what a shell or a notebook proposes."""
@@ -808,6 +812,7 @@ class Memory(MemoryBase):
             self._tell_history(flight)
         if flight.installation is not None:
             self._locate_facts()
+        self._sweeper.note(flight)
         if flight.touches_system:
             # A member's announcement may make further erasures count as earlier ones.
             self._finish_earlier_erasures()

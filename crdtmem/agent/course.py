@@ -13,7 +13,7 @@ from crdtmem.agent.model_calls import ModelCalls
 from crdtmem.agent.open_turns import OpenTurn
 from crdtmem.agent.tool_writes import ToolWrites
 from crdtmem.api.facts.holds import Hold
-from crdtmem.api.facts.messages import Message
+from crdtmem.api.facts.messages import USER, Message
 from crdtmem.crdt.text.counted import counted
 
 _log = logging.getLogger("crdtmem.agent")
@@ -54,6 +54,12 @@ class Course:
     ending: asyncio.Task[None] | None = None
     """Stores the end of a turn that a blocking method has ended on the memory's own loop."""
     state: Literal["open", "finished", "rejected", "abandoned"] = "open"
+
+    @property
+    def question(self) -> str:
+        """The text of the user's last message; empty if this process has not seen it."""
+        asked = [one.text for one in self.said if one.role == USER]
+        return asked[-1] if asked else next((o._question for o in self.memories.values()), "")
 
     def drop_pending(self, level: int, reason: str) -> None:
         """Give the pending messages up, and log that."""

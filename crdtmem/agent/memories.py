@@ -67,6 +67,8 @@ class Memories:
     """With a team: the regions that the node does not reach, with the milliseconds of silence."""
     keeps_thinking: bool = field(default=False, compare=False)
     """Whether the model's thinking in this turn was made with these memories, and may be sent."""
+    _asked: tuple[str, ...] = field(default=(), compare=False, repr=False)
+    _question: str = field(default="", compare=False, repr=False)
 
     def __str__(self) -> str:
         return self.text

@@ -1,7 +1,7 @@
 """Describes the tools ``remember``, ``recall`` and ``forget`` to a model, and carries them out.
 
-Each tool has one argument, a text, which is all that a program passes to ``call_tool``. So a mark
-is a prefix of that text, and ``recall`` shows it in the same form. The functions get the facts of
+A program may pass only a tool's first argument, a text, to ``call_tool``. So a mark is a prefix of
+that text, and ``recall`` shows it in the same form. The functions get the facts of
 one user, and reach no other facts.
 """
 
@@ -18,7 +18,7 @@ from crdtmem.api.facts.holds import about_to_go
 from crdtmem.api.facts.lines import line_of
 from crdtmem.api.facts.linked import LINKED
 from crdtmem.api.facts.long_messages import with_beginnings
-from crdtmem.api.facts.orphans import orphans_among, was_deleted_as, without_orphans
+from crdtmem.api.facts.orphans import was_deleted_as
 from crdtmem.api.facts.prompt import shortened
 from crdtmem.api.facts.prompts.dialogue import as_question
 from crdtmem.api.facts.reranking import Reranker
@@ -33,12 +33,12 @@ from crdtmem.learning.forgetting import (
     plan_forgetting,
     question_on_unlearned,
 )
-from crdtmem.learning.remembering import remember, with_text
+from crdtmem.learning.remembering import Heard, remember, with_text
 from crdtmem.learning.tentative_facts import TentativeFact
 
 TOOLS: Final = {
     "remember": (
-        "text",
+        ("text",),
         (
             "Store one lasting fact about the user, as a sentence that stands alone. Begin with "
             "[always] if every answer needs it (identity, health and safety, how to answer), or "
@@ -46,16 +46,18 @@ TOOLS: Final = {
             "[wish] or [unmark], followed by the id that recall shows."
         ),
     ),
-    "recall": ("question", "Search what is remembered of the user. Returns memories with ids."),
+    "recall": (("question",), "Search what is remembered of the user. Returns memories with ids."),
     "forget": (
-        "memory_id",
+        ("memory_id", "request"),
         (
-            "Delete a memory that the user wants forgotten; recall has the id. The request to "
-            "forget is not stored, so use remember for any new fact in it."
+            "Delete a memory that the user wants forgotten; recall has the id. As request, "
+            "copy exactly the words of the user's message that ask to forget it, and no others: "
+            "they are not stored, and the rest of the message is. Pass an empty request if the "
+            "user has not asked."
         ),
     ),
 }
-"""The tools by name, each with its only argument, a text, and its description for the model."""
+"""The tools by name, each with the names of its arguments and its description for the model."""
 
 FILTERED: Final = "That was not stored: the program keeps such text out of the memory."
 READ_ONLY: Final = "That failed: this agent may only read the memory."
@@ -90,7 +92,7 @@ def schema_of(*arguments: str) -> dict[str, Any]:
 
 def parameters_of(tool: str) -> dict[str, Any]:
     """Return the JSON Schema of a tool's arguments."""
-    return schema_of(TOOLS[tool][0])
+    return schema_of(*TOOLS[tool][0])
 
 
 def user_tool_specs() -> dict[str, ToolSpec]:
@@ -103,6 +105,7 @@ async def call_remember(
     argument: str,
     conversation: str = "",
     tentative: list[TentativeFact] | None = None,
+    heard: Heard = (),
 ) -> str:
     """Carry out the tool ``remember``, and return its answer.
 
@@ -111,8 +114,8 @@ async def call_remember(
 
     async def store(text: str, kind: str | None) -> str:
         if tentative is None:
-            return await remember(facts, text, kind, conversation)
-        tentative.append(await TentativeFact.remember(facts, text, kind, conversation))
+            return await remember(facts, text, kind, conversation, heard)
+        tentative.append(await TentativeFact.remember(facts, text, kind, conversation, heard))
         return tentative[-1].id
 
     if (mark := _MARK.match(argument)) is None:
@@ -141,19 +144,17 @@ async def call_forget(
     facts: Facts,
     memory_id: str,
     delete: Callable[[Facts, Forgotten], Awaitable[Forgotten]] = carry_out,
-    *,
-    learns: bool = False,
 ) -> str:
     """Carry out the tool ``forget``, and return its answer.
 
-    ``delete`` carries the plan out. ``learns`` says that a learner reads the turns.
+    ``delete`` carries the plan out.
     """
     name = memory_id.strip().removesuffix(TEXT_ONLY)
     if not name or (fact := await facts.get(name)) is None:
         is_gone = name and await was_deleted_as(LINKED, facts, name)
         return "That was already deleted with another memory." if is_gone else _UNKNOWN_ID
     text_only = name != memory_id.strip()
-    if learns and not text_only and (question := question_on_unlearned(fact)):
+    if not text_only and (question := question_on_unlearned(fact)):
         return question
     plan = await plan_forgetting(facts, fact, text_only=text_only)
     return (plan if plan.choices else await delete(facts, plan)).describe()
@@ -174,9 +175,9 @@ async def find(
             more = await facts.recall(asked, count=_MOST_HITS, min_score=least)
             found = max(found, more.hits, key=len)
     hits = [hit.fact for hit in unfolded(found)]
-    orphans = await orphans_among(facts, hits, {fact.id for fact in hits})
-    kept = without_orphans(hits, orphans | await about_to_go(facts, withdrawn))
-    return await with_beginnings(kept, facts.get)
+    going = await about_to_go(facts, withdrawn)
+    await going.check(hits)
+    return await with_beginnings([*filter(None, map(going.as_left, hits))], facts.get)
 
 
 def recall_answer(found: Sequence[Fact], budget_tokens: int) -> str:

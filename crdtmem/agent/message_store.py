@@ -11,19 +11,22 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from crdtmem.agent.blocked_messages import BlockedMessages
 from crdtmem.agent.course import Course
 from crdtmem.agent.open_turns import OpenTurn, Stored, mark_of
 from crdtmem.agent.participant import Participant
+from crdtmem.api.facts import Fact
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
 from crdtmem.api.facts.turn_step import Step
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import concerning
-from crdtmem.crdt.turns import ASKED, CARRIED, MESSAGE
+from crdtmem.crdt.turns import ALSO_ASKED, ASKED, CARRIED, MESSAGE
 from crdtmem.errors import ConditionFailed, LimitExceeded, UnknownName
 from crdtmem.learning.dated_writes import unless_erased
+from crdtmem.learning.deleted_messages import deleted_among
+from crdtmem.learning.echoes import repeated_by
 from crdtmem.learning.edits import Edits, identified, is_held, may_return, was_blocked_once_stored
 from crdtmem.learning.forget_requests import ForgetRequests, is_request
 from crdtmem.learning.holding import carrying
@@ -35,16 +38,21 @@ from crdtmem.replica.transaction import Operation
 
 _log = logging.getLogger("crdtmem.agent")
 
+_MOST_ASKED: Final = 64
+
 
 class MessageStore:
     """Stores messages as turns. All messages have passed ``Participant.storable``.
 
-    With ``asked``, the id of a turn's message or an empty text, answers name their question.
+    An answer names the user's messages before it, and the memories of ``known`` that it repeats.
     """
 
-    def __init__(self, speaker: Participant, asked: str | None = None) -> None:
-        self.asked = asked
-        """The id of the last turn of the user that was passed."""
+    def __init__(self, speaker: Participant, asked: Sequence[str] = ()) -> None:
+        self.asked = [*asked]
+        """The ids of the last parts of the user's messages that the next answer answers."""
+        self.known: Sequence[Fact] = ()
+        """The memories that the model has had for the next answer."""
+        self.question = ""
         self._speaker = speaker
         self._scopes = speaker.scopes
         self._turns = speaker.parts.turns
@@ -57,7 +65,7 @@ class MessageStore:
 
     def note_turn(self, turn: OpenTurn, said: Sequence[Message]) -> None:
         """Let the later calls of a turn know under which ids its messages are stored."""
-        self._turns.note_asked(self._scopes, turn, self.asked or "")
+        self._turns.note_asked(self._scopes, turn, self.asked)
         if self._new:
             asked = BlockedMessages(self._speaker, said).last_questions().values()
             places = [one._replace(message=Message(USER, "")) for one in asked]
@@ -77,13 +85,16 @@ class MessageStore:
         passed = await BlockedMessages(speaker, course.said).passed(session, pending)
         new = speaker.as_stored([*(one.message for one in passed), *pending[-1:]])
         self._carried = {kept: one.spot for kept, one in zip(new, passed, strict=False)}
-        await self._plan_edits(
-            session, course, [o for o in new if o not in course.known_new], answer
-        )
+        unknown = [one for one in new if one not in course.known_new]
+        gone = [unknown[at] for at in await deleted_among(speaker.own_facts(session), unknown)]
+        for message in gone:
+            self._turns.note_deleted(self._scopes, mark_of([message]), True)
+        new = [one for one in new if one not in gone]
+        await self._plan_edits(session, course, [one for one in unknown if one in new], answer)
         if len(new := [one for one in new if one.text.strip()]) > 1:
             stored = await stored_questions(speaker.own_facts(session), new)
             stored = stored if course.may_be_retry else stored[: len(new) - 1]
-            self.asked = stored[-1] if stored else self.asked
+            self.asked += stored
             return new[len(stored) :]
         # A program that stores a message only with its answer leaves none unanswered.
         is_early = not any(one.text for one in answer)
@@ -154,7 +165,7 @@ class MessageStore:
             is_erased = is_users and steps.is_erased
             if steps.outcome is not None and not steps.outcome.is_new:
                 if retried and (stored := await stored_questions(facts, retried)):
-                    self.asked = stored[-1]
+                    self.asked[-1:] = stored
                     continue
                 if is_users:
                     again = bool(retried) or message.id in self._edited
@@ -182,10 +193,12 @@ class MessageStore:
         if not (parts := [*parts_of(message, session._backend.draw_number())]):
             return
         metadata = {MESSAGE: mark} if mark and speaker.conversation else {}
-        if message.role == USER and self.asked is not None:
-            self.asked = turn_id(speaker.own_facts(session), parts[-1][0])
-        elif self.asked:
-            metadata[ASKED] = self.asked
+        if message.role == USER:
+            self._note_question(message, turn_id(speaker.own_facts(session), parts[-1][0]))
+        else:
+            metadata |= {ASKED: self.asked[-1]} if self.asked else {}
+            if self.known or len(self.asked) > 1:
+                options["origins"] = self._origins
         dormant: list[Operation] = []
         if place := self._carried.get(given) if message.role == USER else "":
             metadata[CARRIED], dormant = place, await carrying(speaker.facts(session), place)
@@ -218,6 +231,16 @@ class MessageStore:
             self._turns.note_deleted(self._scopes, mark, False)
         for task in [one.task for one in stored if one.task is not None]:
             agent.tasks.append((speaker.space, task.id))
+
+    def _note_question(self, message: Message, last_part: str) -> None:
+        self.asked = [*[one for one in self.asked if one != last_part], last_part][-_MOST_ASKED:]
+        self.question = message.text
+
+    def _origins(self, answer: str) -> dict[str, Any]:
+        """Return the ``ORIGINS`` of a part of an answer."""
+        known = [one for one in self.known if one.id not in self.asked]
+        repeated = repeated_by(answer, self.question, known) if known else {}
+        return repeated | dict.fromkeys(self.asked[:-1], ALSO_ASKED)
 
     async def _with_edits(
         self,
@@ -252,25 +275,36 @@ class MessageStore:
             rejected, suspects = await blocked.in_transcript(session)
             kept = _without(said, rejected)
             kept = await self.without_requests(writer, kept, number, running)
-            if identified(kept):
-                self._edits = Edits(facts, kept)
+            if identified(rest := _without(kept, await deleted_among(facts, kept))):
+                self._edits = Edits(facts, rest)
                 await self._edits.compare_transcript()
-            return _without(kept, await stored_in_transcript(facts, kept, suspects))
+            return _without(rest, await stored_in_transcript(facts, kept, suspects))
 
         async def store(index: int, session: Session) -> None:
             nonlocal turn, is_begun
             if turn is None or (is_begun and index >= own.stop):
                 turn, is_begun = await self.begin_turn(session, ()), False
-            if await is_held(speaker.own_facts(session), said[index]):
-                self._turns.note_deleted(self._scopes, mark_of([said[index]]), False)
+            if await is_held(facts := speaker.own_facts(session), message := said[index]):
+                self._turns.note_deleted(self._scopes, mark_of([message]), False)
+                if message.role == USER:
+                    self._note_question(message, turn_id(facts, [*parts_of(message, 0)][-1][0]))
             else:
                 writer = speaker.fenced(session, turn.began)
                 asked = next((one for one in said[index::-1] if one.role == USER and one.id), None)
                 await self.store(writer, [said[index]], None, mark_of(said[:index]), asked)
 
-        said = await speaker.ask(prepare, said) if said else said
-        for index in [at for at, one in enumerate(said) if one.text.strip()]:
-            await speaker.ask(partial(store, index), None)
+        given, said = said, await speaker.ask(prepare, said) if said else said
+        known, asked = self._turns.calls_of(turn).basis(), self._turns.asked(self._scopes, turn)
+        for index, message in enumerate(said):
+            if message.role == USER and (index == 0 or said[index - 1].role != USER):
+                self.asked = []
+            if message.role == USER and not message.text.strip():
+                # Only the running turn knows the id of a message that was stored without one.
+                self.asked = [*asked] if index in running else []
+                self.question = given[index].text
+            self.known = known if index in running else ()
+            if message.text.strip():
+                await speaker.ask(partial(store, index), None)
         if self._edits is not None and self._edits.outdated:
             await speaker.ask(self.finish_edits, None)
         if any(one.role == ASSISTANT for one in said[own.start : own.stop]):
@@ -301,6 +335,13 @@ class MessageStore:
         edits = Edits(self._speaker.own_facts(session), ())
         await edits.rewind([Message(USER, "", name) for name in ids])
         return edits
+
+
+def heard(speaker: Participant, session: Session, said: Sequence[Message]) -> list[tuple[str, str]]:
+    """Return the ids and texts that the turns of the user's last message have, if it has an id."""
+    last = [one for one in said if one.role == USER][-1:]
+    parts = [part for one in speaker.as_stored(last) if one.id for part in parts_of(one, 0)]
+    return [(turn_id(speaker.own_facts(session), key), part.text) for key, part in parts]
 
 
 def _without(said: Sequence[Message], indexes: Container[int]) -> list[Message]:

@@ -8,12 +8,16 @@ call after the turn's own ``forget``. Only the user's erasure overrides that.
 from __future__ import annotations
 
 import asyncio
+from collections import deque
+from collections.abc import Iterable
 from dataclasses import replace
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from crdtmem.agent.memories import Memories
-from crdtmem.api.facts import Assembled, Facts
+from crdtmem.api.facts import Assembled, Fact, Facts
 from crdtmem.api.facts.orphans import versions_of
+
+_MOST_FOUND: Final = 200
 
 
 class _Call(NamedTuple):
@@ -28,7 +32,18 @@ class ModelCalls:
     def __init__(self) -> None:
         self.prompt: Assembled | None = None
         """The user's part of the latest memories."""
+        self._found: deque[Fact] = deque(maxlen=_MOST_FOUND)
         self._latest: dict[str, _Call] = {}
+
+    def note_found(self, found: Iterable[Fact]) -> None:
+        """Note the memories that the tool ``recall`` has shown to the model."""
+        self._found.extend(found)
+
+    def basis(self, prompt: Assembled | None = None) -> list[Fact]:
+        """Return the memories that the model has had; by default with the latest prompt."""
+        prompt = prompt or self.prompt
+        shown = (*prompt.facts, *prompt.quoted) if prompt else ()
+        return [*{one.id: one for one in (*self._found, *shown)}.values()]
 
     def memories_of(self, agent: str) -> Memories | None:
         """Return the memories of an agent's latest call."""

@@ -41,12 +41,15 @@ class OpenTurn(NamedTuple):
     number: int
     mark: str = ""
     """The ``mark_of`` the message."""
+    asked: tuple[str, ...] = ()
+    """The ids of its stored messages, if the turn comes from its ``Memories``."""
 
     @classmethod
     def of(cls, memories: Memories) -> OpenTurn | None:
         """Return the turn of some memories, which may come from another process."""
-        began = memories.began
-        return None if began is None else cls(began, b"", memories._number, memories._mark)
+        if memories.began is None:
+            return None
+        return cls(memories.began, b"", memories._number, memories._mark, memories._asked)
 
     def is_begun_by(self, text: str) -> bool:
         """Return whether a text is that of this turn's message."""
@@ -88,7 +91,7 @@ class OpenTurns:
         self._deleted = SharedCache[bytes, bool](_MOST_TURNS)
         self._rejected = SharedCache[bytes, bool](_MOST_TURNS)
         self._answered = SharedCache[int, bool](_MOST_TURNS)
-        self._asked = SharedCache[bytes, str](_MOST_TURNS)
+        self._asked = SharedCache[bytes, tuple[str, ...]](_MOST_TURNS)
         self._new = SharedCache[bytes, Stored](_MOST_TURNS)
         self._writes = WeakValueDictionary[int, ToolWrites]()
         self.unsettled = Unsettled()
@@ -165,14 +168,16 @@ class OpenTurns:
         found = None if turn is None else self._writes.get(turn.number)
         return found if found is not None and found.state == "tentative" else None
 
-    def note_asked(self, scopes: Mapping[str, str], turn: OpenTurn, turn_id: str) -> None:
-        """Note the id under which the message of a turn is stored."""
-        if turn_id:
-            self._asked[_digest((scopes, turn.number, turn.mark))] = turn_id
+    def note_asked(self, scopes: Mapping[str, str], turn: OpenTurn, ids: Sequence[str]) -> None:
+        """Note the ids under which the messages of a turn are stored."""
+        if ids:
+            self._asked[_digest((scopes, turn.number, turn.mark))] = (*ids,)
 
-    def asked(self, scopes: Mapping[str, str], turn: OpenTurn | None) -> str:
-        """Return what ``note_asked`` has noted, or an empty text."""
-        return self._asked.get(_digest((scopes, turn.number, turn.mark)), "") if turn else ""
+    def asked(self, scopes: Mapping[str, str], turn: OpenTurn | None) -> tuple[str, ...]:
+        """Return what ``note_asked`` has noted, here or in the process that began the turn."""
+        if turn is None or turn.asked:
+            return turn.asked if turn else ()
+        return self._asked.get(_digest((scopes, turn.number, turn.mark)), ())
 
     def note_answer(self, number: int) -> None:
         """Note that a turn has its answer."""

@@ -12,7 +12,7 @@ from functools import partial
 from crdtmem.agent.blocked_messages import BlockedMessages
 from crdtmem.agent.course import Course
 from crdtmem.agent.message_lists import unanswered
-from crdtmem.agent.message_store import MessageStore
+from crdtmem.agent.message_store import MessageStore, heard
 from crdtmem.agent.participant import Participant
 from crdtmem.agent.pauses import question_of, resumed_context, store_pause
 from crdtmem.agent.tool_writes import TentativeWrite
@@ -57,6 +57,9 @@ class Outcome:
             messages = MessageStore(speaker, turns.asked(speaker.scopes, course.opened))
             if course.opened is None and course.said:
                 course.opened = await messages.begin_turn(session, course.said)
+            if not (messages.asked or course.pending):
+                # The turn has begun in another process.
+                messages.asked = [name for name, _ in heard(speaker, session, course.said)[-1:]]
             number, mark = (course.opened.number, course.opened.mark) if course.opened else (-1, "")
             if course.opened and course.pending:
                 turns.note_wording(speaker.scopes, course.pending[-1], course.opened)
@@ -66,6 +69,8 @@ class Outcome:
             writer = speaker.in_turn(session, course.opened)
             if turns.forgetting(speaker.scopes, number).matters:
                 said = await messages.without_requests(writer, said, number, range(len(said)))
+            messages.known = turns.calls_of(course.opened).basis(basis)
+            messages.question = course.question
             await messages.store(writer, said, basis, mark)
             await messages.finish_edits(session)
             if course.rewound:

@@ -81,13 +81,16 @@ class Recall:
                 course.opened = self._turns.begin(speaker.scopes, said, self._known)
         if (turn := course.opened) is None:
             return memories
-        return replace(memories, began=turn.began, _mark=turn.mark, _number=turn.number)
+        return replace(
+            memories, began=turn.began, _mark=turn.mark, _number=turn.number,
+            _asked=self._turns.asked(speaker.scopes, turn), _question=course.question,
+        )  # fmt: skip
 
     async def _recall_and_store(
         self, session: Session, asked: Sequence[Message], new: Sequence[Message]
     ) -> Memories:
         """Do the work in one step, unless a message replaces or repeats a turn."""
-        speaker, course, messages = self._speaker, self._course, MessageStore(self._speaker, "")
+        speaker, course, messages = self._speaker, self._course, MessageStore(self._speaker)
         ids, stores = {one.id for one in identified(self._said)}, course.is_accepted and bool(new)
         resent = [one for one in new if one.id in ids]
         # A step knows neither the context of the team's shard nor that of an enclosing turn.

@@ -273,7 +273,9 @@ class Turn:
             if speaker.parts.team is not None and name in TEAM_TOOLS:
                 return await TeamMember(speaker, self.began).call_tool(name, argument)
             if name in TOOLS:
-                return await UserTools(speaker, course.opened, writes).call(name, argument)
+                return await UserTools(speaker, course.opened, writes, course.said).call(
+                    name, argument
+                )
             raise InvalidValue(
                 f"there is no tool {name!r:.40}", hint=f"use {', '.join(self.tool_specs)}"
             )

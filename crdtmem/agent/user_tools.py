@@ -20,7 +20,7 @@ from crdtmem.agent.memory_tools import (
     find,
     recall_answer,
 )
-from crdtmem.agent.message_store import MessageStore
+from crdtmem.agent.message_store import MessageStore, heard
 from crdtmem.agent.open_turns import OpenTurn
 from crdtmem.agent.participant import Participant
 from crdtmem.agent.tool_writes import TentativeWrite, ToolWrites, uncancelled
@@ -36,6 +36,7 @@ from crdtmem.learning.forget_requests import ForgetRequests, is_request
 from crdtmem.learning.forgetting import Forgotten, carry_out
 from crdtmem.learning.holding import carry_out_turn, lift_holds, put_on_hold
 from crdtmem.learning.matters import Matter, without_request
+from crdtmem.learning.remembering import Heard
 from crdtmem.learning.tentative_facts import TentativeFact
 
 FACT: Final = "fact"
@@ -43,6 +44,7 @@ FACT: Final = "fact"
 
 NO_USER: Final = "this conversation has no user"
 
+_Tool = Callable[[Session, str], Awaitable[str]]
 _Write = Callable[[Session], Awaitable[None]]
 
 
@@ -50,25 +52,33 @@ class UserTools:
     """The three tools of one user. ``turn`` is ``None`` if this process has begun no turn."""
 
     def __init__(
-        self, speaker: Participant, turn: OpenTurn | None, writes: ToolWrites | None = None
+        self,
+        speaker: Participant,
+        turn: OpenTurn | None,
+        writes: ToolWrites | None = None,
+        said: Sequence[Message] = (),
     ) -> None:
         self._speaker = speaker
         self._options = speaker.parts.options
         self._turn = turn
+        self._said = said
         self._writes = writes if writes is not None and writes.state == "tentative" else None
 
     async def call(self, name: str, argument: object) -> str:
         """Carry out one of ``TOOLS``, and return its answer for the model."""
         if not self._speaker.user:
             return f"That failed: {NO_USER}."
+        first, request = TOOLS[name][0][0], ""
         if isinstance(argument, Mapping):
-            argument = argument.get(TOOLS[name][0])
+            request, argument = str(argument.get("request") or ""), argument.get(first)
         if not (isinstance(argument, str) and argument.strip()):
-            return f"That failed: pass a text as {TOOLS[name][0]}."
+            return f"That failed: pass a text as {first}."
         text = self._speaker.filtered(FACT, argument) if name == "remember" else argument
         if not text:
             return FILTERED
-        tool = {"remember": self._remember, "recall": self._recall, "forget": self._forget}[name]
+        forget = partial(self._forget, request=request)
+        tools: dict[str, _Tool] = {"remember": self._remember, "recall": self._recall}
+        tool = tools.get(name, forget)
         asking = self._ask(lambda session: tool(session, text))
         # A guard that runs beside the model cancels the tool, and its write must still be known.
         return await (asking if self._writes is None else uncancelled(asking))
@@ -103,10 +113,11 @@ class UserTools:
     async def _remember(self, session: Session, text: str) -> str:
         speaker, made = self._speaker, list[TentativeFact]()
         tentative = None if self._writes is None else made
+        told = await self._heard(session)
         try:
             return await speaker.change_facts(
                 self._fenced(session),
-                lambda facts: call_remember(facts, text, speaker.conversation, tentative),
+                lambda facts: call_remember(facts, text, speaker.conversation, tentative, told),
             )
         except ConditionFailed as error:
             if not is_refused_as_erased(error):
@@ -116,8 +127,18 @@ class UserTools:
             for fact in made:
                 self._at_end(self._changing(fact.confirm), self._changing(fact.take_back))
 
+    async def _heard(self, session: Session) -> Heard:
+        """Return the turns of the user's message, if an edit can name it."""
+        speaker = self._speaker
+        if self._said or not (self._turn and self._turn.mark and speaker.conversation):
+            return heard(speaker, session, self._said) if speaker.conversation else ()
+        asked = speaker.parts.turns.asked(speaker.scopes, self._turn)
+        return [(one.id, str(one)) for one in await held(speaker.facts(session), asked[-1:])]
+
     async def _recall(self, session: Session, question: str) -> str:
-        return recall_answer(await self.find(session, question), self._options.budget_tokens)
+        found = await self.find(session, question)
+        self._speaker.parts.turns.calls_of(self._turn).note_found(found)
+        return recall_answer(found, self._options.budget_tokens)
 
     async def find(self, session: Session, question: str) -> list[Fact]:
         """Return the facts and turns that the tool ``recall`` lists, the best first."""
@@ -128,14 +149,14 @@ class UserTools:
         )
         return await find(facts, asked, self._options.rerank, outdated) if asked else []
 
-    async def _forget(self, session: Session, memory_id: str) -> str:
+    async def _forget(self, session: Session, memory_id: str, request: str) -> str:
         speaker = self._speaker
         last = await ForgetRequests(session, speaker.space, speaker.scopes).last_question()
 
         async def delete(facts: Facts, plan: Forgotten) -> Forgotten:
             if not plan.gone:
                 return plan if self._writes is not None else await carry_out(facts, plan)
-            matters, requests = self._note_matters(plan, last)
+            matters, requests = self._note_matters(plan, last, request)
             # A node of the previous release would put a memory on hold into its prompts.
             if self._writes is not None and await facts._backend._is_upgraded(speaker.space):
                 with suppress(QuotaExceeded):  # A full space still lets its users delete.
@@ -143,9 +164,7 @@ class UserTools:
             done = await carry_out(facts, plan)
             return done.with_gone(await self._delete_requests(session, plan, matters, requests))
 
-        return await speaker.change_facts(
-            session, lambda own: call_forget(own, memory_id, delete, learns=self._options.learns)
-        )
+        return await speaker.change_facts(session, lambda own: call_forget(own, memory_id, delete))
 
     async def _hold(
         self,
@@ -173,11 +192,13 @@ class UserTools:
             self._at_end(confirm, self._changing(partial(lift_holds, turn=name)))
         return hidden.with_gone(requests)
 
-    def _note_matters(self, plan: Forgotten, last: Fact | None) -> tuple[list[Matter], list[Fact]]:
+    def _note_matters(
+        self, plan: Forgotten, last: Fact | None, request: str
+    ) -> tuple[list[Matter], list[Fact]]:
         """Note the matters of a plan; return them with the requests, such as the ``last``."""
         turn, turns, scopes = self._turn, self._speaker.parts.turns, self._speaker.scopes
         told = {str(one) for one in plan.gone if one.source not in SPEAKERS} or {str(plan.named)}
-        matters = [*map(Matter.of, sorted(told))]
+        matters = [Matter.of(text, request) for text in sorted(told)]
 
         def has_begun_turn(text: str) -> bool:
             return bool(turn and turn.is_begun_by(text) and not turns.is_answered(turn.number))

@@ -39,7 +39,7 @@ CommitSteps = Callable[..., Awaitable[Committed]]
 
 With ``locally=True`` it ignores the session's ``durability``, and waits for no other node. A blob
 writes its early parts so: other nodes receive transactions in order, so waiting for the last one
-waits for all.
+waits for all. With ``trust`` it writes with that trust, if the session's is higher.
 """
 
 NO_ERASURES: Final = 1 << 32

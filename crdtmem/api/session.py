@@ -430,10 +430,12 @@ class Session:
         return self._commit_steps((operation,))
 
     async def _commit_steps(
-        self, operations: Iterable[Operation], *, locally: bool = False
+        self, operations: Iterable[Operation], *, locally: bool = False, trust: int | None = None
     ) -> Committed:
         """Commit operations as one transaction: see ``CommitSteps``."""
         transaction, about = self._new_transaction(), self.options.about
+        if trust is not None:
+            transaction.trust = min(trust, transaction.trust)
         for operation in operations:
             # An operation's metadata comes before the transaction's.
             named = about and _has_subjects(operation)

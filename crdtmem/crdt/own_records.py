@@ -33,8 +33,8 @@ FAILED_TURN, PAUSED_TURN = "failed:", "paused "
 COMPARING: Final = "comparing"
 """The subspace with the cursors of learners, and with the tasks of comparisons."""
 
-FINDER_CURSOR, SWEEPER_CURSOR = "cursor", "swept "
-"""The prefixes of the keys of those cursors."""
+FINDER_CURSOR: Final = "cursor"
+"""The prefix of the keys of those cursors."""
 
 RETRY_RECORD_PREFIX: Final = "idempotency/"
 """The prefix of the keys, beside the tasks, by which a node recognises a retried request."""
@@ -52,7 +52,7 @@ _OF_BRIDGES: Final = frozenset({(BRIDGES, "parts"), (BRIDGES, "scopes")})
 _PREFIXES_BY_LABEL: Final = {
     TASKS_LABEL: (TASK_PREFIX, REQUEST_PREFIX, RETRY_RECORD_PREFIX),
     LEARNING: (FEED_LEASE, FAILED_TURN, PAUSED_TURN),
-    COMPARING: (FINDER_CURSOR, SWEEPER_CURSOR),
+    COMPARING: (FINDER_CURSOR,),
 }
 _THREAD_LABELS: Final = 4
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from types import MappingProxyType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.verdicts import digest_of
 
@@ -30,6 +30,23 @@ MESSAGE: Final = "_message"
 
 ASKED: Final = "_asked"
 """The metadata of an assistant's turn with the id of the user's turn that it answers."""
+
+ORIGINS: Final = "_origins"
+"""The metadata with the ids of the memories that an answer or a remembered fact was made from.
+
+Each id has ``ALSO_ASKED``, ``TOLD``, or the list of a ``Repeated``: see ``api.facts.origins``.
+"""
+
+ALSO_ASKED, TOLD = "asked", "told"
+"""The roles of an earlier message that an answer answers, and of one that has told a fact."""
+
+CUT: Final = "_cut"
+"""The metadata of an answer that has lost the sentences which repeated a forgotten memory."""
+
+ASKED_FIELD, ORIGINS_FIELD, CUT_FIELD = (f"metadata:{name}" for name in (ASKED, ORIGINS, CUT))
+
+MARKER: Final = "gone "
+"""Precedes the id of a deleted memory in the key of the set with its markers."""
 
 CARRIED: Final = "_carried"
 """The metadata of a user's turn that was stored with a later message, with its place."""
@@ -73,6 +90,26 @@ def listed_in(record: Any, name: str) -> list[str]:
     """Return a list of a record such as the learner's mark; any client may have written that."""
     listed = record.get(name) if isinstance(record, dict) else None
     return [*map(str, listed[:MOST_LISTED])] if isinstance(listed, list | tuple) else []
+
+
+class Repeated(NamedTuple):
+    """The digests of a memory's text, and of the sentences by which an answer repeats it."""
+
+    text: str
+    sentences: list[str]
+
+
+def origins_in(metadata: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a copy of a memory's ``ORIGINS``; empty if a client has stored anything else."""
+    origins = metadata.get(ORIGINS)
+    named = [*origins.items()][:MOST_LISTED] if isinstance(origins, dict) else ()
+    return {name: role for name, role in named if name and isinstance(name, str)}
+
+
+def repeated_in(metadata: Mapping[str, Any]) -> dict[str, Repeated]:
+    """Return by id the memories that an answer repeats."""
+    lists = {name: listed_in(metadata[ORIGINS], name) for name in origins_in(metadata)}
+    return {name: Repeated(one[0], one[1:]) for name, one in lists.items() if one}
 
 
 def digests_in(mark: Any) -> dict[str, str]:

@@ -71,7 +71,7 @@ async def comparing(
         tasks.append(asyncio.create_task(job.run(queue.work)))
 
     @asynccontextmanager
-    async def finding(_is_taking_over: bool) -> AsyncIterator[Progress]:
+    async def finding() -> AsyncIterator[Progress]:
         job = job_of(session, "search for concurrent facts", next(iter(comparers)), _log)
         finders = [
             ConcurrentFacts(session, space, comparer, queues[space].add, job, own)

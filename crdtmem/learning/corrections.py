@@ -14,7 +14,7 @@ from crdtmem.crdt.fact_ids import cited_facts
 from crdtmem.crdt.turns import LEARNED, learned_key, listed_in
 from crdtmem.learning.marks import Mark
 from crdtmem.learning.old_forms import is_corrected_since_commit
-from crdtmem.learning.turns import is_in_history
+from crdtmem.learning.turns import was_stored
 
 
 class OwnFacts(NamedTuple):
@@ -33,7 +33,7 @@ async def intact_facts(facts: Facts, turn: Fact) -> OwnFacts | None:
     corrected = {fact.id: await is_corrected(facts, fact, turn) for fact in own}
     beside = facts.of(**turn.scopes)
     # An undo takes the mark back too, so only the history knows of those facts.
-    if any(corrected.values()) or await is_in_history(beside, learned_key(turn.id, len(ids))):
+    if any(corrected.values()) or await was_stored(beside, learned_key(turn.id, len(ids))):
         return None
     return OwnFacts(own, [fact for fact in own if corrected[fact.id] is None])
 

@@ -3,7 +3,8 @@
 That may be an edit, a regeneration, a redelivery, or a new message of a client whose counter has
 started again. Only an *evident* edit or regeneration deletes: that of the conversation's last
 message, or of a message whose neighbour is the same in the passed history. An edit must also be
-recent. In doubt an ending (``crdt.verdicts``) takes the old text out of prompts.
+recent, unless its id is a UUID or the message before it has kept its time. In doubt an ending
+(``crdt.verdicts``) takes the old text out of prompts.
 
 Invariants: a turn that the passed history has is never touched. A turn that it merely lacks may
 have been trimmed, so it stays too. ``Edits`` plans by reads. The plan is committed with the new
@@ -13,12 +14,14 @@ message, so a turn that stores nothing deletes nothing.
 from __future__ import annotations
 
 import logging
+import re
 from collections import Counter
 from collections.abc import Container, Iterable, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
 from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.deletion import steps_of
 from crdtmem.api.facts.fact import began_us
 from crdtmem.api.facts.linked import (
     BLOCKED,
@@ -29,19 +32,32 @@ from crdtmem.api.facts.linked import (
     linked_to,
 )
 from crdtmem.api.facts.messages import USER, Message
+from crdtmem.api.facts.origins import is_told_by, naming
 from crdtmem.api.facts.orphans import was_deleted_as
 from crdtmem.api.facts.replies import place_of
 from crdtmem.api.facts.verdicts import ending, withdrawal
 from crdtmem.crdt.datatypes.fact import SCOPES
-from crdtmem.crdt.turns import MESSAGE, RESENT, SPEAKERS, TURNS, USER_TURN, text_digest
+from crdtmem.crdt.turns import (
+    MESSAGE,
+    ORIGINS,
+    RESENT,
+    SPEAKERS,
+    TOLD,
+    TURNS,
+    USER_TURN,
+    text_digest,
+)
 from crdtmem.errors import ConditionFailed, UnknownName
-from crdtmem.learning.turns import is_in_history, parts_of, turn_id
-from crdtmem.replica.transaction import Operation
+from crdtmem.learning.echoes import tells
+from crdtmem.learning.turns import parts_of, turn_id, was_stored
+from crdtmem.replica.transaction import Operation, Options
 
 _log = logging.getLogger("crdtmem.agent")
 
 _EDIT_US: Final = 6 * 3_600_000_000
 """After this time, another text under a message's id is more likely a new message than an edit."""
+
+_UUID: Final = re.compile(r"[0-9a-f]{8}(?:-?[0-9a-f]{4}){3}-?[0-9a-f]{12}", re.IGNORECASE)
 
 
 class _Exchange(NamedTuple):
@@ -90,7 +106,7 @@ async def _was_forgotten(facts: Facts, question: Message) -> bool:
     """Return whether a turn of a message has been deleted otherwise than by an edit."""
     for key, _ in parts_of(question, 0):
         if await facts.get(key=key) is None:
-            is_deleted = await is_in_history(facts, key)
+            is_deleted = await was_stored(facts, key)
             return is_deleted and not await was_deleted_as(WITHDRAWN, facts, turn_id(facts, key))
     return False
 
@@ -100,7 +116,7 @@ class _Withdrawal(NamedTuple):
 
     turns: list[Fact]
     linked: list[Fact]
-    spared_replies: list[str]
+    spared: list[str]
 
 
 class Edits:
@@ -135,7 +151,7 @@ class Edits:
         deleter, steps = self._facts._deleter(), [*self._revivals, *self._endings.values()]
         for turns, linked, spared in self._withdrawals:
             steps += await deleter.revivals(linked)
-            steps += deleter.steps(turns, linked, spared, **{WITHDRAWN: True})
+            steps += steps_of(deleter.removals(turns, linked, spared, **{WITHDRAWN: True}))
         return steps
 
     async def apply(self, facts: Facts) -> None:
@@ -186,7 +202,7 @@ class Edits:
         for question, turns in await _marked_turns(self._facts, identified(self._said)):
             last, first = _last_exchange(turns), next(parts_of(question, 0), None)
             if first and any(one.id not in self._passed_ids for one in last.asked):
-                if not await is_in_history(self._facts, first[0]):
+                if not await was_stored(self._facts, first[0]):
                     await self._replace(question, last)
 
     async def rewind(self, questions: Sequence[Message]) -> None:
@@ -210,10 +226,21 @@ class Edits:
         self.edited.add(question.id)
         sent_us = question.at_us or self._facts._backend.now_us()
         is_recent = abs(sent_us - began_us(old.asked[0])) <= _EDIT_US
+        is_recent = is_recent or await self._is_same_message(question)
         if may_delete and is_recent and await self._is_in_place(question, old):
-            await self._withdraw(old.asked + old.answers)
+            await self._withdraw(old.asked + old.answers, question)
         else:
             await self._set_aside(old, with_facts=is_recent)
+
+    async def _is_same_message(self, question: Message) -> bool:
+        """Return whether a message's id cannot come from a counter that has started again."""
+        if _UUID.search(question.id):
+            return True
+        before = self._said[: [one.id for one in self._said].index(question.id)][-1:]
+        if not (before and before[0].at_us and (ids := _ids(self._facts, before))):
+            return False
+        turn = await self._facts.get(min(ids))
+        return turn is not None and turn.valid_at_us == before[0].at_us
 
     async def _is_in_place(self, question: Message, old: _Exchange) -> bool:
         """Return whether a message stands in the passed history where an exchange stood."""
@@ -240,7 +267,7 @@ class Edits:
                     return True
         return False
 
-    async def _withdraw(self, turns: Sequence[Fact]) -> None:
+    async def _withdraw(self, turns: Sequence[Fact], edited: Message | None = None) -> None:
         facts = self._facts
         named = [one for one in turns if one.id not in self._passed_ids]
         # A learner may have marked a turn since it was read, and the mark lists its facts.
@@ -248,6 +275,20 @@ class Edits:
         linked = await linked_to(facts, named, facts._trust)
         linked = [one for one in linked if one.id not in self._passed_ids]
         spared = [one.id for one in turns if one.id in self._passed_ids and one.source != USER_TURN]
+        parts = [] if edited is None else [*parts_of(edited, 0)]
+        for turn in [one for one in named if one.source == USER_TURN]:
+            for fact in await naming(facts, turn.scopes, turn.id):
+                if not is_told_by(fact, turn.id) or highest_trust(fact) > facts._trust:
+                    continue
+                telling = [
+                    key for key, part in parts if tells(part.text, str(fact), fact.user or "")
+                ]
+                if not telling:
+                    linked.append(fact)
+                    continue
+                spared.append(fact.id)
+                told = {"metadata": {ORIGINS: {turn_id(facts, telling[0]): TOLD}}}
+                self._revivals.append(facts._operation(fact.id, "write", told, options=Options()))
         self._withdrawals.append(_Withdrawal(named, linked, spared))
 
     async def _set_aside(self, old: _Exchange, *, with_facts: bool) -> None:

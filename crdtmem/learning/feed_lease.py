@@ -1,11 +1,11 @@
-"""Lets one learner of each replica follow the change feeds, for its sweeper and its finder.
+"""Lets one learner of each replica follow the change feeds, for its finder of concurrent facts.
 
 A learner that starts takes the lease, so the successor of a crashed process waits for nothing. The
 holder does not renew it. Once a minute, each other learner looks for a change of a fact beyond the
 lease's cursor, and only then *asks*. The holder answers with its present cursor, or else loses the
 lease. So a lone learner writes at its start and end, and idle learners write nothing.
 
-Invariant: the lease only saves work. The followers resume at their own saved cursors, two holders
+Invariant: the lease only saves work. The follower resumes at its own saved cursor, two holders
 do no harm, and a learner that cannot use the lease follows the feeds without it.
 """
 
@@ -14,8 +14,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
-from functools import partial, reduce
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
 from typing import Any, Final, Protocol
 
 from crdtmem.api.facts.judge_lease import Lease, cursor_of
@@ -25,7 +25,7 @@ from crdtmem.api.shards.tenants import backend_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.turns import FEED_LEASE, LEARNING, text_digest
-from crdtmem.crdt.version_vector import Context, VersionVector
+from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Closed, CrdtmemError, HistoryGap, InvalidToken, NotCovered
 from crdtmem.learning.jobs import job_of
 from crdtmem.replica.changes import Lagging
@@ -48,15 +48,15 @@ class Progress(Protocol):
     """The cursor up to which it has finished; ``None`` until it reads changes."""
 
 
-Following = Callable[[bool], AbstractAsyncContextManager[Progress]]
-"""Runs a follower during a block; the argument says whether it takes over from another learner."""
+Following = Callable[[], AbstractAsyncContextManager[Progress]]
+"""Runs a follower during a block."""
 
 
 class FeedLease(Lease):
     """One learner's view of the lease for some spaces.
 
-    Each level of trust and each author has its own lease, since a sweeper cannot delete the facts
-    of a higher trust, and an API key limits the trust.
+    Each level of trust and each author has its own lease, since a learner's verdicts cannot
+    replace the facts of a higher trust, and an API key limits the trust.
     """
 
     def __init__(self, session: Session, spaces: Sequence[SpaceName], replica: int) -> None:
@@ -70,20 +70,16 @@ class FeedLease(Lease):
         self._quiet: Context | None = None
         """The holder has finished all changes of facts within this cursor."""
 
-    async def run(self, followers: Sequence[Following]) -> None:
-        """Run some followers whenever this learner holds the lease, until the call is cancelled."""
+    async def run(self, follower: Following) -> None:
+        """Run a follower whenever this learner holds the lease, until the call is cancelled."""
         try:
-            is_taking_over = await self._tolerating(self._has_holder)
             is_held = await self._tolerating(self._take)
             while True:
-                async with AsyncExitStack() as stack:
-                    started = [
-                        await stack.enter_async_context(one(is_taking_over)) for one in followers
-                    ]
+                async with follower() as started:
                     while not (is_held and await self._tolerating(partial(self._hold, started))):
                         await asyncio.sleep(self._takeover_s)
                         is_held = is_held or await self._tolerating(self._take)
-                is_held, is_taking_over = await self._tolerating(self._wait_for_turn), True
+                is_held = await self._tolerating(self._wait_for_turn)
         finally:
             await self.release_in_time()
 
@@ -97,21 +93,18 @@ class FeedLease(Lease):
             _log.info("a learner follows the changes without a lease: %s", error)
             return False
 
-    async def _has_holder(self) -> bool:
-        return bool((await self._read())["holder"])
-
     async def _take(self) -> bool:
         await self._set(self._name, None)
         return True
 
-    async def _hold(self, followers: Sequence[Progress]) -> bool:
+    async def _hold(self, follower: Progress) -> bool:
         """Answer the other learners; return ``True`` once one of them has the lease."""
         while True:
             lease = await self._read()
             if lease["holder"] not in ("", self._name):
                 return True
             if lease.get("is_asked") or not lease["holder"]:
-                await self._set(self._name, _common_cursor(followers))
+                await self._set(self._name, None if follower.done is None else str(follower.done))
             await asyncio.sleep(self.pause_s)
 
     async def _wait_for_turn(self) -> bool:
@@ -160,24 +153,17 @@ class FeedLease(Lease):
 
 @asynccontextmanager
 async def following_in_turn(
-    session: Session, spaces: Sequence[SpaceName], followers: Sequence[Following]
+    session: Session, spaces: Sequence[SpaceName], follower: Following
 ) -> AsyncIterator[None]:
-    """Within a block, run some followers whenever no other learner of the replica does."""
+    """Within a block, run a follower whenever no other learner of the replica does."""
 
     async def follow() -> None:
         replica = (await backend_of(session._backend, spaces[0])).replica_id
-        await FeedLease(session, spaces, replica).run(followers)
+        await FeedLease(session, spaces, replica).run(follower)
 
     job = job_of(session, "follower of changes", spaces[0], _log)
     async with running(asyncio.create_task(job.run(follow))):
         yield
-
-
-def _common_cursor(followers: Sequence[Progress]) -> str | None:
-    vectors = [one.done.vector for one in followers if one.done is not None]
-    if len(vectors) < len(followers):
-        return None
-    return str(Context(reduce(VersionVector.meet, vectors)))
 
 
 def _valid_cursor(lease: dict[str, Any]) -> Context | None:

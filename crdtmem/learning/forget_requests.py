@@ -20,6 +20,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.fact import SCOPES
 from crdtmem.crdt.fact_ids import fact_id
 from crdtmem.crdt.subjects import is_refused_as_erased
+from crdtmem.crdt.text.sentences import sentences_of
 from crdtmem.crdt.turns import LEARNING, MESSAGE, USER_TURN, text_digest
 from crdtmem.errors import ConditionFailed
 from crdtmem.learning.forgetting import delete_forgotten
@@ -27,8 +28,8 @@ from crdtmem.learning.matters import (
     Matter,
     asks_only_to_forget,
     asks_to_forget,
+    has_quoted_request,
     is_about,
-    sentences_of,
     without_request,
 )
 
@@ -36,12 +37,19 @@ from crdtmem.learning.matters import (
 def is_request(text: str, matters: Sequence[Matter], *, has_begun_turn: bool) -> bool:
     """Return whether a user's message has asked to forget some matters.
 
-    Unless it has begun the turn that forgot them, it must name a matter, and ask for nothing else.
+    Unless it has begun the turn that forgot them, it must name a matter, and be quoted by the model
+    or ask for nothing else.
     """
     if not matters or without_request(text, matters) == text:
         return False
-    return has_begun_turn or any(
-        asks_only_to_forget(one, matters) and is_about(one, matters) for one in sentences_of(text)
+    is_quoted = is_about(text, matters) and has_quoted_request(text, matters)
+    return (
+        has_begun_turn
+        or is_quoted
+        or any(
+            asks_only_to_forget(one, matters) and is_about(one, matters)
+            for one in sentences_of(text)
+        )
     )
 
 

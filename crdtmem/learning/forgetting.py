@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.cuts import Cut
 from crdtmem.api.facts.lines import line_of
 from crdtmem.api.facts.linked import (
     cited_ids,
@@ -19,13 +20,14 @@ from crdtmem.api.facts.linked import (
     is_learned,
     learned_facts,
     learned_ids,
-    of_same_owner,
     repetitions_of,
     telling,
 )
 from crdtmem.api.facts.prompt import shortened
+from crdtmem.crdt.text.counted import counted
 from crdtmem.crdt.turns import LEARNED, SPEAKERS, USER_TURN
-from crdtmem.learning.matters import says_more, sentences_of, words_of
+from crdtmem.learning.matters import says_more, tells_several_things
+from crdtmem.learning.mentions import aftermath
 
 TEXT_ONLY: Final = "_text"
 """Follows the id of a message, to name that message without the facts that were learned from it."""
@@ -34,7 +36,6 @@ _LISTED: Final = 10
 _MOST_CHOICES: Final = 60
 _GONE_TOKENS: Final = 20
 _LINE_TOKENS: Final = 120
-_SEARCHED_WORDS: Final = 8
 
 
 class Forgotten(NamedTuple):
@@ -51,6 +52,8 @@ class Forgotten(NamedTuple):
     """The facts of a named message, if the caller has to choose. Nothing is deleted then."""
     spares_facts: bool = False
     """Whether a message was named without its facts."""
+    cuts: Sequence[Cut] = ()
+    """The later answers that lose the sentences which repeat the matter."""
 
     def with_gone(self, further: Sequence[Fact]) -> Forgotten:
         """Return the outcome with further deleted memories."""
@@ -84,6 +87,9 @@ class Forgotten(NamedTuple):
             lines += [f"- {line_of(shortened(one, _GONE_TOKENS))}" for one in along[:_LISTED]]
         if len(along) > _LISTED:
             lines.append(f"- {len(along) - _LISTED} more of its repetitions and messages")
+        if self.cuts:
+            answers = counted(len(self.cuts), "later answer")
+            lines.append(f"The sentences that repeated it are cut from {answers}.")
         return "\n".join(lines)
 
 
@@ -99,8 +105,8 @@ def _listed(heading: str, facts: Sequence[Fact], most: int = _LISTED) -> list[st
 
 
 def question_on_unlearned(turn: Fact) -> str:
-    """Return the answer for a message whose several sentences wait for a learner; else nothing."""
-    if turn.source != USER_TURN or LEARNED in turn.metadata or len(sentences_of(str(turn))) < 2:
+    """Return the answer for a message with several statements and no facts; else nothing."""
+    if turn.source != USER_TURN or LEARNED in turn.metadata or not tells_several_things(str(turn)):
         return ""
     return (
         "Nothing was deleted, since that message may tell several things, and none is a fact yet. "
@@ -127,16 +133,20 @@ async def carry_out(facts: Facts, plan: Forgotten) -> Forgotten:
     going = [*plan.trusted, *plan.gone[::-1]]
     # The record of a linked turn spares its facts.
     last = [] if plan.spares_facts else [one for one in going if one.id == plan.named.id]
-    gone = await delete_forgotten(facts, last, [one for one in going if one not in last])
+    gone = await delete_forgotten(facts, last, [o for o in going if o not in last], plan.cuts)
     return plan._replace(gone=gone[::-1], trusted=await held(facts, [one.id for one in going]))
 
 
 async def delete_forgotten(
-    facts: Facts, named: Sequence[Fact], linked: Sequence[Fact]
+    facts: Facts, named: Sequence[Fact], linked: Sequence[Fact], cuts: Sequence[Cut] = ()
 ) -> list[Fact]:
-    """Delete memories with their replies, leaving holes; return those that have no claim left."""
-    await facts._deleter().leave_holes([*linked, *named])
-    return await facts._deleter().delete(named, linked, spared_replies=())
+    """Delete memories with their replies; return those that have no claim left.
+
+    Later answers are cut first, so that a second call after a crash still finds them.
+    """
+    deleter = facts._deleter()
+    await deleter.cut(await deleter.cuts_for([*linked, *named], cuts))
+    return await deleter.delete(named, linked)
 
 
 async def plan_forgetting(facts: Facts, named: Fact, *, text_only: bool = False) -> Forgotten:
@@ -153,19 +163,10 @@ async def plan_forgetting(facts: Facts, named: Fact, *, text_only: bool = False)
     # A large deletion takes several transactions. In this order, a second call finds the rest.
     going = {one.id: one for one in (*turns, *equal[::-1]) if one.id != named.id}
     going[named.id] = named
-    mentions = {one.id: one for one in stored}
-    mentions |= {one.id: one for fact in told for one in await _mentions(facts, fact, turns)}
     gone = [one for one in going.values() if highest_trust(one) <= facts._trust]
     trusted = [one for one in going.values() if highest_trust(one) > facts._trust]
-    left = [one for one in mentions.values() if one.id not in going]
-    return Forgotten(named, gone[::-1], trusted, left, spares_facts=text_only)
-
-
-async def _mentions(facts: Facts, fact: Fact, turns: Sequence[Fact]) -> list[Fact]:
-    """Return the memories with all words that a fact shares with its turn, or else has itself."""
-    said = {word for turn in turns if turn.id in cited_ids(fact) for word in words_of(str(turn))}
-    if not (words := words_of(str(fact)) & said or words_of(str(fact))):
-        return []
-    searched = [{"text": {"icontains": word}} for word in sorted(words)[:_SEARCHED_WORDS]]
-    found = await of_same_owner(facts, fact, {"AND": searched})
-    return [one for one in found if words <= words_of(str(one))]
+    mentions, cuts = await aftermath(facts, gone, told)
+    left = {one.id: one for one in (*stored, *mentions) if one.id not in going}
+    return Forgotten(
+        named, gone[::-1], trusted, [*left.values()], spares_facts=text_only, cuts=cuts
+    )

@@ -17,6 +17,7 @@ from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.turns import USER_TURN
 from crdtmem.learning.edits import Edits
 from crdtmem.learning.forgetting import Forgotten, delete_forgotten
+from crdtmem.learning.mentions import aftermath
 from crdtmem.replica.transaction import Operation
 
 _OWN_NODE_US: Final = 3_600_000_000
@@ -68,14 +69,14 @@ async def carry_out(facts: Facts, hidden: Sequence[Hidden]) -> None:
         going.get(hold.reason, going[ALONG]).update({one.id: one for one in memories})
     named, blocked = going[NAMED], [*going[DORMANT].values()]
     along = [one for one in going[ALONG].values() if one.id not in named]
-    await delete_forgotten(facts, [*named.values()], along)
+    _, cuts = await aftermath(facts, [*along, *named.values()], ())
+    await delete_forgotten(facts, [*named.values()], along, cuts)
     await withdraw_blocked(facts, blocked)
     await _commit(facts, await _removing(facts, [one.hold for one in hidden]))
 
 
 async def withdraw_blocked(facts: Facts, memories: Sequence[Fact]) -> None:
     """Delete a blocked message's turns and facts. The memories that these replaced hold again."""
-    await facts._deleter().leave_holes(memories)
     turns = [one for one in memories if one.source == USER_TURN]
     learned = [one for one in memories if one.source != USER_TURN]
     await facts._deleter().withdraw(turns, learned, (), **{BLOCKED: True})

@@ -52,7 +52,6 @@ from crdtmem.learning.old_turns import FurtherFacts, OldTurnFacts, ShareUsedUp
 from crdtmem.learning.own_turns import ClocksDiffer, FreeSlot
 from crdtmem.learning.own_writes import OwnWrites
 from crdtmem.learning.pacing import Pacing
-from crdtmem.learning.sweeping import sweeping
 from crdtmem.learning.turn_comparer import TurnComparer
 from crdtmem.learning.turn_facts import AUTHOR, TurnFacts
 from crdtmem.learning.turn_worker import Outcome, Outcomes, Postponed, TurnWorker
@@ -176,10 +175,11 @@ class Learner:
         each = min(concurrency, _TASKS_PER_GROUP) if groups else concurrency
         workers = [asyncio.create_task(self._work(space, slots, each, stop)) for space in spaces]
         try:
-            async with comparing(self._session, comparers, self.own_writes) as finding:
-                followers = finding, partial(sweeping, self._session, spaces, self._author)
-                async with following_in_turn(self._session, spaces, followers):
-                    ended, _ = await asyncio.wait(workers, return_when=asyncio.FIRST_EXCEPTION)
+            async with (
+                comparing(self._session, comparers, self.own_writes) as finding,
+                following_in_turn(self._session, spaces, finding),
+            ):
+                ended, _ = await asyncio.wait(workers, return_when=asyncio.FIRST_EXCEPTION)
             for worker in ended:
                 worker.result()
         finally:

@@ -2,29 +2,39 @@
 
 These are guesses, so they only narrow a removal: they make ``forget`` ask before it deletes, and
 they keep the clauses of a request to forget that are about something else.
+
+The model quotes the request when it calls ``forget``. The lists of words in ``phrases.toml`` serve
+only the calls without a quote.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from difflib import SequenceMatcher
 from typing import Final, NamedTuple, Self
 
 from crdtmem.api.facts.prompts.phrases import has_cue, topic_words
+from crdtmem.crdt.text.sentences import sentences_of, spaced_sentences
+from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.turns import text_digest
 
 _WORD: Final = re.compile(r"\w{3,}|\d+")
 _TERM: Final = re.compile(r"[\u0e00-\u0eff\u3040-\u9fff]|[^\W\u0e00-\u0eff\u3040-\u9fff]{3,}|\d+")
 """A word, a number, or one letter of a script without spaces."""
+_TOKEN: Final = re.compile(r"[\u0e00-\u0eff\u3040-\u9fff]|[^\W\u0e00-\u0eff\u3040-\u9fff]+")
 _NAME: Final = re.compile(r"\d+|(?<=[\w,] )[A-Z]\w{2,}")
-_SENTENCE_END: Final = re.compile(r"(?<=[.!?])(?<!\b[DM][rs]\.)\s+|(?<=[\n\u3002\uff01\uff1f])\s*")
 _CLAUSE_END: Final = re.compile(
     r"(?<=[,;\u2013\u2014])\s+|(?<=\uff0c)|\s+(?=but |and (?:I|note|remember)\b)"
 )
 _SPEAKER: Final = re.compile(r"\b(?:I|[Mm]y|[Ww]e|[Oo]ur)\b")
 _FILLERS: Final = frozenset({"the", "user", "has", "have", "had", "was", "are", "and", "with"})
+_MARKS: Final = " \t\n.,;:!?\u2013\u2014\u3002\uff01\uff0c\uff1f"
 _STEM_LETTERS: Final = 6
 _FEW_WORDS: Final = 3
+_MOST_QUOTED: Final = 200
+_MOST_SKIPPED: Final = 3
+"""A quote may leave out so many words in a row."""
 
 
 def words_of(text: str) -> set[str]:
@@ -38,6 +48,10 @@ def _terms(text: str) -> list[str]:
     return [text_digest(one[:_STEM_LETTERS]) for one in found]
 
 
+def _digests(tokens: Iterable[str]) -> tuple[str, ...]:
+    return tuple([text_digest(composed(one).casefold()) for one in tokens])
+
+
 def _names(text: str) -> set[str]:
     return {*_terms(" ".join(_NAME.findall(text)))}
 
@@ -48,14 +62,16 @@ def says_more(message: str, fact: str) -> bool:
     return len(further) > _FEW_WORDS or not further.isdisjoint(_names(message))
 
 
+def tells_several_things(message: str) -> bool:
+    """Return whether more than one sentence or clause of a message is a statement."""
+    sentences = sentences_of(message)
+    clauses = [one for sentence in sentences for one in _CLAUSE_END.split(sentence)]
+    return len(sentences) > 1 or sum(map(_stands_alone, clauses)) > 1
+
+
 def asks_to_forget(text: str) -> bool:
     """Return whether a text has a word such as "forget" or "delete"."""
     return (has_cue(text, "forgets") or has_cue(text, "deletes")) and not has_cue(text, "reminds")
-
-
-def sentences_of(text: str) -> list[str]:
-    """Return the sentences of a message."""
-    return [*filter(None, map(str.strip, _SENTENCE_END.split(text)))]
 
 
 class Matter(NamedTuple):
@@ -64,12 +80,14 @@ class Matter(NamedTuple):
     terms: frozenset[str]
     telltale: frozenset[str]
     """Its names and numbers, and its last word, such as "peanuts" in "is allergic to peanuts"."""
+    request: tuple[str, ...] = ()
+    """The digests of the words with which the user has asked to forget it, as the model quotes."""
 
     @classmethod
-    def of(cls, text: str) -> Self:
+    def of(cls, text: str, request: str = "") -> Self:
         """Return the matter of a text."""
-        terms = _terms(text)
-        return cls(frozenset(terms), frozenset(_names(text).union(terms[-1:])))
+        terms, quoted = _terms(text), _TOKEN.findall(request)[:_MOST_QUOTED]
+        return cls(frozenset(terms), frozenset(_names(text).union(terms[-1:])), _digests(quoted))
 
     def is_told_by(self, text: str) -> bool:
         """Return whether a text has a telltale term, or most of the terms."""
@@ -122,12 +140,55 @@ def is_about(text: str, matters: Sequence[Matter]) -> bool:
     return any(one.is_told_by(text) for one in matters)
 
 
+def _quoted_span(message: str, request: Sequence[str]) -> slice | None:
+    """Return the place of a quote in a message, if the message has three quarters of its words."""
+    tokens = [*_TOKEN.finditer(message)] if request else []
+    matcher = SequenceMatcher(None, _digests([one[0] for one in tokens]), request, autojunk=False)
+    runs: list[list[int]] = []
+    for first, _, size in matcher.get_matching_blocks()[:-1]:
+        if not runs or first - runs[-1][-1] - 1 > _MOST_SKIPPED:
+            runs.append([])
+        runs[-1] += range(first, first + size)
+    run = max(runs, key=len, default=[])
+    is_found = run and 4 * len(run) >= 3 * len(request)
+    return slice(tokens[run[0]].start(), tokens[run[-1]].end()) if is_found else None
+
+
+def has_quoted_request(message: str, matters: Sequence[Matter]) -> bool:
+    """Return whether a message has the words that a model has quoted as the request to forget."""
+    return any(_quoted_span(message, one) for one in {it.request for it in matters})
+
+
+def _without_quotes(message: str, matters: Sequence[Matter]) -> str:
+    """Return a message without the quoted requests, and without what is left of their clauses."""
+    for request in sorted({one.request for one in matters}):
+        if (span := _quoted_span(message, request)) is None:
+            continue
+        kept, end = list[str](), 0
+        for sentence in spaced_sentences(message):
+            start, end = end, end + len(sentence)
+            if end <= span.start or start >= span.stop:
+                kept.append(sentence)
+                continue
+            # A model may quote too much, but "I am allergic to nuts" asks to forget nothing else.
+            is_vital = has_cue(sentence, "vital") and not asks_to_forget(sentence)
+            if is_vital and not is_about(sentence, matters):
+                kept.append(sentence)
+                continue
+            for side in (message[start : span.start], message[span.stop : end]):
+                side = side.lstrip(_MARKS)
+                kept += [side] if _stands_alone(side) else []
+        message = "".join(kept).strip()
+    return message
+
+
 def without_request(message: str, matters: Sequence[Matter]) -> str:
     """Return a message without the clauses that ask to forget some matters, or repeat them."""
+    whole, message = message, _without_quotes(message, matters)
     sentences = [[*filter(None, _CLAUSE_END.split(one))] for one in sentences_of(message)]
     cued = [one for clauses in sentences for one in clauses if _is_request(one, matters)]
     # Beside "Forget Tom", "Forget the table" is another request.
-    asking = [one for one in cued if is_about(one, matters)] or cued[:1]
+    asking = [one for one in cued if is_about(one, matters)] or cued[: message == whole]
     kept, is_whole = list[str](), True
     for clauses in sentences:
         # In "Forget, please, that I met Tom", a further clause names the matter.

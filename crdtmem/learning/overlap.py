@@ -148,7 +148,15 @@ async def stored_in_transcript(
         known = [one for exchange in stored for one in exchange.answers]
         is_covered = bool(answered) or pairs.get(0) == 0
         old += [one for one in opening if is_covered or any(map(one.may_be, known))]
-    return {one.at for one in old if not said[one.at].id}
+    # A deleted answer may have an id although its question has none, and so its hole no mark.
+    gone = {
+        answer.at
+        for at, its in pairs.items()
+        for answer in passed[at].answers
+        if any(one.text is None and answer.may_be(one) for one in stored[its].answers)
+        and not (said[passed[at].question.at].id or any(one.text for one in stored[its].answers))
+    }
+    return {one.at for one in old if not said[one.at].id} | gone
 
 
 def _old_answers(exchange: _Exchange, stored: Sequence[_Exchange]) -> list[_Line]:

@@ -3,24 +3,33 @@
 One sentence is one fact. It belongs to its conversation, and is deleted with that. Once a second
 conversation remembers it, it belongs to the user, so that deleting either conversation leaves it.
 A learned fact with that sentence is no substitute, since it goes with its turn.
+
+A new fact names the message that tells it, and goes if that message is edited or withdrawn. Once it
+is remembered again, it names none.
 """
 
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
+from typing import Any
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.claim_input import CheckedStatement
 from crdtmem.api.facts.kinds import KINDS, stored_kind, without_kind
 from crdtmem.api.facts.linked import highest_trust, is_learned
 from crdtmem.crdt.fact_ids import is_id_of_statement, normalised
-from crdtmem.crdt.turns import NO_TURNS, TENTATIVE
+from crdtmem.crdt.turns import NO_TURNS, ORIGINS, TENTATIVE, TOLD, origins_in
 from crdtmem.crdt.verdicts import SAME
 from crdtmem.errors import ConditionFailed, LimitExceeded, UnknownName
+from crdtmem.learning.echoes import tells
 from crdtmem.learning.holding import lift_holds
 from crdtmem.learning.turn_writes import linked_repetitions
 
 _log = logging.getLogger("crdtmem.agent")
+
+Heard = Sequence[tuple[str, str]]
+"""The ids and texts of the turns of the user's message that a model is answering."""
 
 
 async def with_text(facts: Facts, text: str) -> list[Fact]:
@@ -32,9 +41,12 @@ async def with_text(facts: Facts, text: str) -> list[Fact]:
     return [one async for one in found if normalised(str(one)) == wanted and not one.replaced_by]
 
 
-async def remember(facts: Facts, text: str, kind: str | None, conversation: str = "") -> str:
+async def remember(
+    facts: Facts, text: str, kind: str | None, conversation: str = "", heard: Heard = ()
+) -> str:
     """Store a fact of a user, and give its ``kind`` to all facts with this text; return its id."""
-    name = await Sentence(facts, text, kind, conversation, await with_text(facts, text)).store()
+    sentence = Sentence(facts, text, kind, conversation, await with_text(facts, text))
+    name = await sentence.store(heard)
     await lift_holds(facts, name)
     return name
 
@@ -64,14 +76,23 @@ class Sentence:
         """The id of the sentence's fact in its scope."""
         return CheckedStatement({"text": self._text}, self.own.scopes).identities(None)[0]
 
-    async def store(self) -> str:
+    def origins(self, heard: Heard) -> dict[str, Any]:
+        """Return the metadata by which a new fact names the turn that tells it."""
+        user = self._facts.scopes.get("user", "")
+        told = [name for name, text in heard if not self.equal and tells(text, self._text, user)]
+        return {ORIGINS: {told[0]: TOLD}} if told else {}
+
+    async def store(self, heard: Heard = ()) -> str:
         """Write the fact and its mark, and merge the copies of other conversations into it."""
         facts, copies = self._facts, self._copies
         for fact in self.equal if self._kind is not None else ():
             await facts.update(fact.id, kind=self._kind)
         if self.marked_id:
             return self.marked_id
-        name = (await self.own.add(self._text, kind=self.new_kind)).id
+        name = (await self.own.add(self._text, kind=self.new_kind, metadata=self.origins(heard))).id
+        for known in [one for one in self.equal if one.id == name and ORIGINS in one.metadata]:
+            if origins_in(known.metadata).keys().isdisjoint([turn for turn, _ in heard]):
+                await facts.update(name, metadata={ORIGINS: None})
         if any(one.id == name and TENTATIVE in one.metadata for one in self.equal):
             await facts.update(name, metadata={TENTATIVE: None})
         if all(one.id != name for one in self.equal):
@@ -79,7 +100,7 @@ class Sentence:
             relations = {one.id: SAME for one in linked_repetitions(lasting)}
             relations |= {one.fact_id: one.relation for copy in copies for one in copy.verdicts}
             await _relate(facts, name, relations)
-        await facts._deleter().delete([one for one in copies if _is_bare(one, facts)], None)
+        await facts._deleter().purge([one for one in copies if _is_bare(one, facts)], None)
         return name
 
 
@@ -91,7 +112,7 @@ def _is_plain(fact: Fact, facts: Facts) -> bool:
 
 def _is_bare(copy: Fact, facts: Facts) -> bool:
     """Return whether a conversation's copy holds nothing that the user's fact lacks."""
-    labels = without_kind(copy.metadata).keys() - {TENTATIVE}
+    labels = without_kind(copy.metadata).keys() - {TENTATIVE, ORIGINS}
     more = copy.tags, labels, copy.evidence, copy.source, copy.claims
     times = copy.valid_at_us, copy.invalid_at_us, copy.expires_at_us
     # Undoing this author must not take another author's statement along.

@@ -23,9 +23,10 @@ from crdtmem.api.shards.tenants import joined_at
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError
+from crdtmem.learning.deleted_messages import deleted_among
 from crdtmem.learning.edits import replaces_turns
 from crdtmem.learning.overlap import stored_questions
-from crdtmem.learning.turns import is_in_history
+from crdtmem.learning.turns import was_stored
 from crdtmem.replica.transaction import Committed, Transaction
 
 BEGAN: Final = "turn_began"
@@ -84,9 +85,9 @@ async def _is_new(facts: Facts, step: Step) -> bool:
         if await facts.get(key=key) is not None:
             return False
     for key in step.unseen:
-        if await is_in_history(facts, key):
+        if await was_stored(facts, key):
             return False
-    if await stored_questions(facts, step.resent):
+    if await stored_questions(facts, step.resent) or await deleted_among(facts, step.resent):
         return False
     return not await replaces_turns(facts, [one for one in step.resent if one.id])
 
@@ -117,7 +118,7 @@ async def prompt_unless_kept(facts: Facts, wanted: PromptRequest) -> Assembled |
     if wanted.kept is not None:
         held = await asyncio.gather(*map(facts.get, {name for name, _, _ in wanted.kept}))
         going = await about_to_go(facts)
-        if wanted.kept <= statements_of([one for one in held if one and one.id not in going]):
+        if wanted.kept <= statements_of(filter(None, map(going.as_left, filter(None, held)))):
             return None
     return await facts._prompt(wanted)
 

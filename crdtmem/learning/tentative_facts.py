@@ -16,7 +16,7 @@ from crdtmem.api.facts.linked import highest_trust
 from crdtmem.crdt.turns import TENTATIVE
 from crdtmem.errors import ConditionFailed, UnknownName
 from crdtmem.learning.holding import lift_holds
-from crdtmem.learning.remembering import Sentence, with_text
+from crdtmem.learning.remembering import Heard, Sentence, with_text
 from crdtmem.replica.transaction import Options
 
 _log = logging.getLogger("crdtmem.agent")
@@ -34,10 +34,11 @@ class TentativeFact(NamedTuple):
     added: Remembered | None
     is_complete: bool = False
     """Whether the added fact was all that there was to write."""
+    heard: Heard = ()
 
     @classmethod
     async def remember(
-        cls, facts: Facts, text: str, kind: str | None, conversation: str
+        cls, facts: Facts, text: str, kind: str | None, conversation: str, heard: Heard = ()
     ) -> TentativeFact:
         """Do the first part of ``remembering.remember``."""
         sentence = Sentence(facts, text, kind, conversation, await with_text(facts, text))
@@ -45,9 +46,11 @@ class TentativeFact(NamedTuple):
             await _check_trust(facts, fact, kind or "")
         await lift_holds(facts, name := sentence.marked_id or sentence.own_id)
         if sentence.marked_id or await facts.get(name) is not None:
-            return cls(name, text, kind, conversation, await _stand_in(sentence.own, text, kind))
-        added = await sentence.own.add(text, kind=sentence.new_kind, metadata={TENTATIVE: True})
-        return cls(added.id, text, kind, conversation, added, not sentence.equal)
+            stand_in = await _stand_in(sentence.own, text, kind)
+            return cls(name, text, kind, conversation, stand_in, heard=heard)
+        labels = {TENTATIVE: True, **sentence.origins(heard)}
+        added = await sentence.own.add(text, kind=sentence.new_kind, metadata=labels)
+        return cls(added.id, text, kind, conversation, added, not sentence.equal, heard)
 
     @classmethod
     async def mark(cls, facts: Facts, fact: Fact, kind: str) -> TentativeFact:
@@ -69,7 +72,9 @@ class TentativeFact(NamedTuple):
             else:
                 found = await with_text(facts, self.text)
                 equal = [one for one in found if not self.added or one.id != self.added.id]
-                await Sentence(facts, self.text, self.kind, self.conversation, equal).store()
+                await Sentence(facts, self.text, self.kind, self.conversation, equal).store(
+                    self.heard
+                )
                 await facts.update(self.id, metadata={TENTATIVE: None})
         except (ConditionFailed, UnknownName) as error:
             _log.warning("a remembered fact leaves its earlier statements as they are: %s", error)

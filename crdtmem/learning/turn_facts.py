@@ -329,13 +329,9 @@ class TurnFacts:
         return True
 
     async def _finish(self, facts: Facts, turn_id: str, owner: Mapping[str, str]) -> list[str]:
-        """Store the verdicts that a turn's mark lists; without the turn, delete its orphans."""
+        """Store the verdicts that a turn's mark lists."""
         turn = await facts.get(turn_id)
         if turn is None:
-            await self._author.write(
-                self._session,
-                lambda writer: self._facts(writer, owner)._deleter().delete_orphans(turn_id),
-            )
             return []
         mark = turn.metadata.get(MARK, {})
         for verdict in mark.get("verdicts", ()):

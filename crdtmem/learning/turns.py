@@ -15,11 +15,12 @@ from typing import Any, Final, NamedTuple
 from crdtmem.api.facts import Facts
 from crdtmem.api.facts.claim_input import CheckedStatement
 from crdtmem.api.facts.long_messages import PART_CHARACTERS
+from crdtmem.api.facts.markers import markers_of
 from crdtmem.api.facts.messages import USER, Message, dated
 from crdtmem.api.session import OpenTransaction, Session
 from crdtmem.api.tasks.tasks import Task, Tasks
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.turns import ANSWER, ASSISTANT_TURN, LEARNING, OFFSET, PART, USER_TURN
+from crdtmem.crdt.turns import ANSWER, ASSISTANT_TURN, LEARNING, OFFSET, ORIGINS, PART, USER_TURN
 from crdtmem.errors import LimitExceeded, UnknownName
 from crdtmem.learning.own_turns import MOST_CLAIMS, FreeSlot
 from crdtmem.replica.transaction import Committed, Operation, Transaction
@@ -97,6 +98,7 @@ async def store_turns(
     commit_if_new: Callable[[Transaction], Awaitable[Committed | None]] | None = None,
     slot: FreeSlot | None = None,
     note_turn: Callable[[str], object] = lambda _: None,
+    origins: Callable[[str], Mapping[str, Any]] | None = None,
     **said: Any,
 ) -> list[StoredTurn]:
     """Store the ``parts_of`` a message, with tasks if it is the user's and ``learn`` is set.
@@ -108,7 +110,7 @@ async def store_turns(
 
     With ``commit_if_new`` nothing is read here: that function makes the checks and the commit.
     A ``slot`` gets the claim of the task; the message must then be one turn. ``note_turn`` gets
-    the id of each turn before the commit.
+    the id of each turn before the commit. ``origins`` returns those of a turn with some text.
     """
     about = [scopes["user"]] if "user" in scopes else []
     stored: list[StoredTurn] = []
@@ -127,14 +129,17 @@ async def store_turns(
                 said["metadata"] = {**said.get("metadata", {}), PART: turn_id(turns, parts[0][0])}
             for key, turn in parts:
                 said = _fields_of(turn, said, session._backend.now_us())
+                if origins is not None:
+                    labels = {**said.get("metadata", {}), ORIGINS: origins(turn.text)}
+                    said["metadata"] = {name: one for name, one in labels.items() if one}
                 if commit_if_new is not None:
                     name = await turns._add_absent(key, **said)
                 elif turn.id and basis is None and not stored:
                     # ``add`` reads too, so both reads share one round trip.
                     facts = session.space(*space).facts.of(**scopes)
                     adding = turns.add(key=key, **said)
-                    added, was_stored = await asyncio.gather(adding, is_in_history(facts, key))
-                    if (was_stored and not again) or added.action != "add":
+                    added, is_old = await asyncio.gather(adding, was_stored(facts, key))
+                    if (is_old and not again) or added.action != "add":
                         raise _StoredBefore
                     name = added.id
                 else:
@@ -176,9 +181,11 @@ def turn_id(facts: Facts, key: str) -> str:
     return CheckedStatement({}, facts.scopes).identities(key)[0]
 
 
-async def is_in_history(facts: Facts, key: str) -> bool:
-    """Return whether the history shows that a conversation has had the turn with a key."""
+async def was_stored(facts: Facts, key: str) -> bool:
+    """Return whether a marker or the history shows that a conversation has had a turn or fact."""
     name = turn_id(facts, key)
+    if await markers_of(facts, name):
+        return True
     if await facts._backend._surely_never_had(facts._space, facts.scopes, name):
         return False
     try:

@@ -328,6 +328,7 @@ class AdmissionControl:
             hint="retry after a pause; delete what is not needed, finish or remove tasks, or raise "
             "admission.memory_bytes",
             retry_after_ms=_RETRY_MEMORY_MS,
+            is_full=True,
         )
 
     def require_room(self, size_bytes: int) -> None:

@@ -16,7 +16,6 @@ from typing import Any, Final
 from crdtmem.api.facts.claim_input import CheckedStatement
 from crdtmem.crdt.own_records import COMPARING, FINDER_CURSOR
 from crdtmem.crdt.turns import ASKED, MESSAGE, text_digest
-from crdtmem.learning.sweeping import saved_cursor
 from crdtmem.learning.turn_facts import MARK
 from crdtmem.learning.turns import ANSWERS
 from tests.bench.turns_data import Turn, fact_in, turn_of
@@ -67,7 +66,6 @@ async def save_cursors(memory: Any) -> None:
     """Save the cursors that a learner has after these turns, or the next would read them all."""
     cursor = str(await memory._backend.joined())
     await memory.space(SPACE, COMPARING).register(FINDER_CURSOR).set(cursor)
-    await saved_cursor(memory.session(), (SPACE,), memory._backend.replica_id).set(cursor)
 
 
 async def _store(memory: Any, user: str, turns: list[_Records], context: str) -> None:

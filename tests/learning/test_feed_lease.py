@@ -11,8 +11,6 @@ import pytest
 
 from crdtmem import AgentMemory, ModelExtractor, Overloaded
 from crdtmem.api.facts import Facts
-from crdtmem.crdt.turns import NO_TURNS
-from crdtmem.learning import sweeping
 from crdtmem.learning.concurrent_facts import ConcurrentFacts
 from crdtmem.learning.feed_lease import FeedLease
 from crdtmem.membership.rescue import is_data
@@ -110,28 +108,6 @@ def test_learner_that_takes_over_after_a_crash_finds_concurrent_facts(workers):
     assert not workers.facts().conflicts()
     workers.regions.advance(TAKEOVER_MS)
     assert len(workers.facts().conflicts()) == 1
-
-
-def test_learner_that_takes_over_finds_late_facts_of_a_turn_deleted_long_ago(workers, monkeypatch):
-    monkeypatch.setattr(sweeping, "_LOOK_BACK_US", 90_000_000)
-    workers.start(), workers.start()
-    with AgentMemory(workers.regions.shared("us"), learn=True) as there:
-        there.of("alice", "may").before("I have a cat.")
-        workers.regions.cut("us", "eu")
-        workers.regions.sync("us").space("memories", "learning").tasks.claim(for_ms=5_000)
-    workers.regions.heal()
-    workers.regions.advance(1_000)
-    workers.regions.cut("eu")
-    workers.facts().delete_all(linked=True)
-    workers.regions.advance(100_000)
-    assert workers.start("us").wait_for_learning()
-    workers.kill_followers(1)
-    workers.kill_followers(2)
-    workers.regions.heal()
-    workers.regions.converge()
-    assert len(workers.facts().get_all(where=NO_TURNS).facts) == 1
-    workers.regions.advance(TAKEOVER_MS)
-    assert not workers.facts().get_all().facts
 
 
 def test_lease_costs_no_write_for_a_turn_or_while_idle(workers):

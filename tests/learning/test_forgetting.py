@@ -16,7 +16,7 @@ from crdtmem.api.facts.messages import Message
 from crdtmem.cli import main
 from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.integrations.mcp.graph import KnowledgeGraph
-from crdtmem.learning import forgetting, sweeping
+from crdtmem.learning import forgetting
 from crdtmem.learning.learner import Learner
 from crdtmem.learning.turns import store_turn
 from crdtmem.replica.transaction import Operation, Transaction
@@ -209,10 +209,8 @@ def test_purge_spares_the_fact_that_another_region_learns_meanwhile():
     play(scene, "eu", "us")
 
 
-@pytest.mark.deep
-@pytest.mark.parametrize("sweeper", ["eu", "us", "later"])
 @pytest.mark.parametrize("verb", VERBS)
-def test_fact_that_another_region_learns_meanwhile_goes_too(verb, sweeper):
+def test_fact_that_another_region_learns_meanwhile_goes_too(verb):
     async def scene(regions, eu, us):
         await learn(eu, await say(eu, "I live in Oslo.", "Oslo is lovely.", "clerk"))
         turn = await say(eu, "I moved to Lima.")
@@ -221,54 +219,11 @@ def test_fact_that_another_region_learns_meanwhile_goes_too(verb, sweeper):
         await VERBS[verb](us, turn.id)
         await learn(eu, turn)
         assert "lives in Lima" in await prompt(eu)
-        if sweeper == "later":
-            regions.heal()
-            await regions.converge()
-            await regions.advance(120_000)
-            for memory in (eu, us):
-                assert "Lima" not in await prompt(memory)
-                assert ("lives in Oslo" in await prompt(memory)) == (verb == "undo")
-                assert "Lima" not in str(await memory_tools.find(facts_of(memory), "Lima", None))
-        async with learning(us if sweeper == "us" else eu):
-            await regions.advance(1_000)
-            regions.heal()
-            await regions.converge()
-            await regions.advance(1_000)
-        assert set(await ids(eu)) == set(await ids(us)) == OTHERS
-        assert ("lives in Oslo" in await prompt(us)) == (verb == "undo")
-
-    play(scene, "eu", "us")
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("sweeper", ["eu", "us"])
-def test_sweeper_resumes_at_its_cursor_and_finds_later_orphans(sweeper, monkeypatch):
-    visited, versions_of = [], sweeping.versions_of
-    monkeypatch.setattr(sweeping, "_CHANGES_PER_SAVE", 1)
-    monkeypatch.setattr(
-        sweeping, "versions_of", lambda facts, key: visited.append(key) or versions_of(facts, key)
-    )
-
-    async def scene(regions, eu, us):
-        async def sweep(memory):
-            visited.clear()
-            async with sweeping.sweeping(memory, [SPACE], sweeping.PreferredAuthor("extractor")):
-                await regions.advance(1_000)
-            return visited
-
-        turn = await say(eu, TURN)
-        await regions.converge()
-        regions.cut("eu")
-        await facts_of(us).delete(turn.id)
-        assert turn.id in await sweep(us)
-        assert not await sweep(us)
-        await learn(eu, turn)
         regions.heal()
         await regions.converge()
-        memory = us if sweeper == "us" else eu
-        assert FACT in await ids(memory)
-        await sweep(memory)
-        assert not await ids(memory)
+        await regions.advance(1_000)
+        assert set(await ids(eu)) == set(await ids(us)) == OTHERS
+        assert ("lives in Oslo" in await prompt(us)) == (verb == "undo")
 
     play(scene, "eu", "us")
 

@@ -7,28 +7,41 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from crdtmem.api.facts.cuts import Cut, cuts_for, united
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.holes import leaving_holes
 from crdtmem.api.facts.linked import (
+    BLOCKED,
+    CUTS,
     WITHDRAWN,
     cited_ids,
     deletion_record,
+    forgotten_among,
     held,
     highest_trust,
     learned_ids,
     linked_to,
 )
-from crdtmem.api.facts.orphans import orphans_of
+from crdtmem.api.facts.markers import marking
+from crdtmem.api.facts.orphans import Deletion, missed_by
 from crdtmem.api.facts.outdated_turns import BY_EVIDENCE
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.facts.verdicts import ending, withdrawals
 from crdtmem.crdt.datatypes.fact import SCOPES, FactType
 from crdtmem.crdt.slices import sliced
+from crdtmem.crdt.subjects import is_refused_as_erased
+from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.crdt.verdicts import REPLACED_BY, SAME
-from crdtmem.errors import ConditionFailed, LimitExceeded, QuotaExceeded, UnknownName
+from crdtmem.errors import (
+    ConditionFailed,
+    CrdtmemError,
+    LimitExceeded,
+    Overloaded,
+    QuotaExceeded,
+    UnknownName,
+)
 from crdtmem.replica.facts.index import FactQuery, look_up
 from crdtmem.replica.facts.views import Position
 from crdtmem.replica.transaction import Committed, Operation, Options
@@ -39,6 +52,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger("crdtmem.facts")
 
 _PER_PAGE: Final = 100
+_CUT_ATTEMPTS: Final = 8
 _PER_TRANSACTION: Final = 25
 """The number of facts that share a transaction, so that the node does other work in between."""
 
@@ -74,6 +88,26 @@ def total_of(outcomes: Sequence[DeletedFacts]) -> DeletedFacts:
     )
 
 
+class Removal(NamedTuple):
+    """The deletion of one memory, and the writes of its marker and its hole."""
+
+    fact: Fact
+    step: Operation
+    traces: Sequence[Operation] = ()
+
+
+def steps_of(removals: Sequence[Removal]) -> list[Operation]:
+    """Return the writes of some removals, for one transaction; the deletions come last."""
+    return [*[step for one in removals for step in one.traces], *[one.step for one in removals]]
+
+
+def _may_be_for_traces(error: CrdtmemError) -> bool:
+    """Return whether a refusal may concern only the entries that a deletion adds."""
+    if isinstance(error, ConditionFailed):
+        return is_refused_as_erased(error)
+    return isinstance(error, LimitExceeded) or "is_full" in error.details
+
+
 class Deleter:
     """Deletes facts with the trust and the writes of one session or transaction."""
 
@@ -89,68 +123,131 @@ class Deleter:
         self._apply = apply
         self._commit = commit
 
-    def steps(
+    def removals(
         self,
         named: Sequence[Fact],
         linked: Sequence[Fact] | None,
-        spared_replies: Sequence[str] | None = None,
+        spared_replies: Sequence[str] = (),
         **noted: bool,
-    ) -> list[Operation]:
-        """Return the operations that delete the ``linked`` memories, and then the named ones.
+    ) -> list[Removal]:
+        """Return the removals of the ``linked`` memories, and then of the named ones.
 
-        With ``None``, a turn also spares the facts that another region is learning from it.
-        ``spared_replies`` is that of ``deletion_record``.
+        With ``None``, the named memories take nothing, also not what another region adds to them.
         """
-        if linked is None:
-            return [self._step(fact, {}) for fact in named]
-        going = {fact.id for fact in (*linked, *named)}
-        record = partial(deletion_record, going=going, spared_replies=spared_replies)
-        return [
-            self._step(fact, record(fact, is_linked=at < len(linked)) | noted)
-            for at, fact in enumerate((*linked, *named))
-        ]
+        going = {one.id: one for one in (*(linked or ()), *named)}
+        takes = linked is not None
+        cutting = forgotten_among(going.values()) if takes and WITHDRAWN not in noted else ()
+        forgotten, found = {one.id for one in cutting}, list[Removal]()
+        for at, fact in enumerate((*(linked or ()), *named)):
+            is_linked, record = at < len(linked or ()), dict[str, Any]()
+            if takes:
+                record = deletion_record(fact, going, spared_replies, is_linked=is_linked) | noted
+            traces = marking(
+                self._facts, fact, record | ({CUTS: True} if fact.id in forgotten else {})
+            )
+            if WITHDRAWN not in noted or BLOCKED in noted:
+                traces += leaving_holes(self._facts, [fact])
+            # The sweeper tells by this decision that a turn's claim was concurrent.
+            is_decided = record or fact.source in SPEAKERS
+            step = self._step(fact, {"action": "delete", **record} if is_decided else None)
+            found.append(Removal(fact, step, traces if highest_trust(fact) <= self._trust else ()))
+        return found
 
-    def _step(self, fact: Fact, record: Mapping[str, Any]) -> Operation:
-        arguments = ({"action": "delete", **record},) if record else ()
+    def _step(self, fact: Fact, decision: Mapping[str, Any] | None) -> Operation:
+        arguments = () if decision is None else (decision,)
         return Operation(self._facts._space, FactType.code, fact.id, "delete", arguments, Options())
 
     async def delete(
         self,
         named: Sequence[Fact],
-        linked: Sequence[Fact] | None,
-        spared_replies: Sequence[str] | None = None,
+        linked: Sequence[Fact],
+        spared_replies: Sequence[str] = (),
         **noted: bool,
     ) -> list[Fact]:
-        """Commit the ``steps`` in few transactions; return the memories that have no claim left."""
-        steps = self.steps(named, linked, spared_replies, **noted)
-        planned = [*zip((*(linked or ()), *named), steps, strict=True)]
+        """Commit the ``removals`` in few transactions; return the memories without a claim left."""
+        return await self._remove(self.removals(named, linked, spared_replies, **noted))
+
+    async def purge(self, named: Sequence[Fact], linked: Sequence[Fact] | None) -> list[Fact]:
+        """Do as ``delete``, but leave neither markers nor holes."""
+        going, planned = {one.id for one in (*(linked or ()), *named)}, list[Removal]()
+        for at, fact in enumerate((*(linked or ()), *named)):
+            is_linked = at < len(linked or ())
+            record = {} if linked is None else deletion_record(fact, going, (), is_linked=is_linked)
+            decision = {"action": "delete", **record} if record else None
+            planned.append(Removal(fact, self._step(fact, decision)))
+        return await self._remove(planned)
+
+    async def _remove(self, planned: Sequence[Removal]) -> list[Fact]:
         gone: list[Fact] = []
         for part in sliced(planned, _PER_TRANSACTION):
             if await self._try_together(part):
-                gone += [fact for fact, _ in part]
+                gone += [one.fact for one in part]
             else:
-                gone += filter(None, await asyncio.gather(*[self._try(*one) for one in part]))
+                gone += filter(None, await asyncio.gather(*map(self._try, part)))
         return gone
 
-    async def _try_together(self, part: Sequence[tuple[Fact, Operation]]) -> bool:
+    async def _try_together(self, part: Sequence[Removal]) -> bool:
         """Try to delete facts in a single transaction; return whether they were deleted."""
-        if self._commit is None or any(highest_trust(fact) > self._trust for fact, _ in part):
+        if self._commit is None or any(highest_trust(one.fact) > self._trust for one in part):
             return False
         try:
-            await self._commit([step for _, step in part])
+            await self._commit(steps_of(part))
         except (ConditionFailed, LimitExceeded):
             # A claim came meanwhile, or the facts have more claims than a transaction holds.
             return False
         return True
 
-    async def _try(self, fact: Fact, step: Operation) -> Fact | None:
+    async def _try(self, removal: Removal) -> Fact | None:
         """Delete a fact; return it if this has removed its last claim."""
         try:
-            committed = await self._apply(step)
+            committed = await self.commit([removal])
         except ConditionFailed:
             return None
         has_written = committed is None or committed.count > 0 or committed.repeated
-        return fact if has_written and highest_trust(fact) <= self._trust else None
+        return removal.fact if has_written and highest_trust(removal.fact) <= self._trust else None
+
+    async def commit(self, removals: Sequence[Removal]) -> Committed | None:
+        """Commit some removals as one transaction, or add them to the open one."""
+        if self._commit is None:
+            return [await self._apply(step) for step in steps_of(removals)][-1]
+        try:
+            return await self._commit(steps_of(removals))
+        except (ConditionFailed, LimitExceeded, Overloaded) as error:
+            if not (_may_be_for_traces(error) and any(one.traces for one in removals)):
+                raise
+            # A full space or node still lets its users delete.
+            committed = await self._commit([one.step for one in removals])
+            _log.warning("a deletion leaves no marker, so only the history has it: %s", error)
+            return committed
+
+    async def cuts_for(self, going: Sequence[Fact], found: Iterable[Cut] = ()) -> list[Cut]:
+        """Return the cuts that go with the deletion of some memories, and the ``found`` ones."""
+        ids, own = {one.id for one in going}, [o for o in going if highest_trust(o) <= self._trust]
+        cuts = united([*found, *await cuts_for(self._facts, forgotten_among(own))])
+        return [
+            c for c in cuts if c.answer.id not in ids and highest_trust(c.answer) <= self._trust
+        ]
+
+    async def cut(self, cuts: Sequence[Cut]) -> None:
+        """Cut some answers, which keep their trust. An answer without a rest is deleted."""
+        await self.delete([], [one.answer for one in cuts if not one.rest])
+        for cut in [one for one in cuts if one.rest]:
+            await self.leave_holes([cut.answer])
+            for _ in range(_CUT_ATTEMPTS):
+                try:
+                    step, trust = cut.step(self._facts._space), highest_trust(cut.answer)
+                    await (self._commit([step], trust=trust) if self._commit else self._apply(step))
+                    break
+                except ConditionFailed as error:
+                    _log.debug("an answer has changed since its cut was planned: %s", error)
+                answer = await self._everywhere().get(cut.answer.id)
+                if answer is None or highest_trust(answer) > self._trust:
+                    break
+                if (cut := Cut(answer, cut.sentences)).rest == str(answer):
+                    break
+                if not cut.rest:
+                    await self.delete([], [answer])
+                    break
 
     async def delete_matches(
         self,
@@ -177,7 +274,7 @@ class Deleter:
                     left |= unmatched
                     linked = None
                     await self.commit_with_outdated_turns(page.facts, [])
-            gone = await self.delete(page.facts, linked)
+            gone = await self.purge(page.facts, linked)
             along += [one.id for one in gone if one.id in unmatched]
             deleted, visited = deleted + len(gone), visited + len(page) + len(linked or ())
             if (after := page.after) is None:
@@ -222,20 +319,22 @@ class Deleter:
         await self._withdraw_verdicts(linked)
         return await self.delete(turns, linked, spared_replies, **{WITHDRAWN: True}, **noted)
 
-    async def delete_orphans(self, turn_id: str) -> None:
-        """Delete the facts and replies that the deletion or withdrawal of a turn has missed."""
-        orphans = await orphans_of(self._facts, turn_id)
-        await self._withdraw_verdicts([one.fact for one in orphans if one.is_withdrawn])
-        await self.delete([], [one.fact for one in orphans])
+    async def delete_missed(self, deletions: Sequence[Deletion]) -> None:
+        """Delete the orphans of the deletions of one memory, and make the cuts that they missed."""
+        orphans, cuts = await missed_by(self._facts, deletions)
+        withdrawn = [one.fact for one in orphans if one.is_withdrawn]
+        await self.withdraw([], withdrawn)
+        await self.delete([], [one.fact for one in orphans if not one.is_withdrawn])
+        await self.cut(cuts)
 
     async def leave_holes(self, going: Iterable[Fact]) -> None:
-        """Note the places of the messages that are about to be deleted by id: see ``holes``."""
+        """Note the places of the messages that are about to change or go: see ``holes``."""
         steps = leaving_holes(self._facts, [o for o in going if highest_trust(o) <= self._trust])
         try:
             for part in sliced(steps, _PER_PAGE):
                 if self._commit is not None:
                     await self._commit(part)
-        except (ConditionFailed, QuotaExceeded) as error:  # The deletion itself must succeed.
+        except (ConditionFailed, QuotaExceeded) as error:  # The cut itself must succeed.
             _log.warning("a transcript without ids may store a deleted message again: %s", error)
 
     async def _withdraw_verdicts(self, mistaken: Iterable[Fact]) -> None:

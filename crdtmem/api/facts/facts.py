@@ -30,7 +30,7 @@ from crdtmem.api.facts.decision import (
     record_of,
     warn_of_weak_target,
 )
-from crdtmem.api.facts.deletion import DeletedFacts, Deleter
+from crdtmem.api.facts.deletion import DeletedFacts, Deleter, steps_of
 from crdtmem.api.facts.extraction import MOST_EVIDENCE, Extract, extracted
 from crdtmem.api.facts.fact import Claim, Fact
 from crdtmem.api.facts.fact_settler import FactSettler
@@ -50,7 +50,7 @@ from crdtmem.api.facts.reader import FactsRead, missing
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.facts.turn_step import PromptRequest, Step
-from crdtmem.api.facts.verdicts import Side, VerdictWrites, is_restatement, withdrawal, withdrawals
+from crdtmem.api.facts.verdicts import Side, VerdictWrites, is_restatement, withdrawal
 from crdtmem.api.jobs.job import Job
 from crdtmem.api.shards.tenants import joined_at
 from crdtmem.api.transaction_calls import TransactionCalls
@@ -493,7 +493,7 @@ class Facts(FactsRead):
             is_restated = target is not None and is_restatement(target, proposal.claim)
             beside = await self._verdicts().reopening(target) if is_restated and target else []
             if target is not None and target.verdicts:
-                beside += self._withdrawals(target, operation)
+                beside += self._keeping_replacements(target, operation)
             operation = made_from(operation, read)
             written = await self._commit(operation, beside, is_last=attempt == attempts - 1)
             if not isinstance(written, Context):
@@ -516,16 +516,14 @@ class Facts(FactsRead):
     def _verdicts(self) -> VerdictWrites:
         return VerdictWrites(self._stored(), self._operation, self._trust)
 
-    def _withdrawals(self, fact: Fact, write: Operation) -> list[Operation]:
-        """Return the removals of the replacements that a fact makes, if a write rewords it.
-
-        They lapse anyway. But left in place, they would become endings once the fact is deleted.
-        """
-        claim = write.arguments[0].get("claim") if write.name == "write" and fact.verdicts else None
-        if claim is None or self._in_transaction or highest_trust(fact) > self._trust:
+    def _keeping_replacements(self, fact: Fact, write: Operation) -> list[Operation]:
+        """Return the writes by which a fact that a write rewords still replaces earlier facts."""
+        claim = _rewording(fact, write)
+        if claim is None or highest_trust(fact) > self._trust:
             return []
-        is_reworded = claim_digest(claim) != claim_digest(fact.as_value())
-        return withdrawals(self._space, [fact]) if is_reworded else []
+        about = tuple(write.options.metadata.get(SUBJECTS, ())) if write.options else ()
+        new = Claim.of({**claim, "about": about, "trust": self._trust})
+        return self._verdicts().carrying_over(fact, new)
 
     def _deleter(self) -> Deleter:
         return Deleter(self, self._trust, self._apply, self._commit_steps)
@@ -731,14 +729,14 @@ class Facts(FactsRead):
                 operation = made_from(operation, fact.context)
             is_last = expect is None and attempt == _ATTEMPTS - 1
             beside = await self._marking_repetitions(fact, said)
-            beside += (revivals := self._withdrawals(fact, operation))
+            beside += self._keeping_replacements(fact, operation)
             if said.get("ttl_ms") is not None:
                 beside += self._removing_longer_claims(fact, operation)
             written = await self._commit(operation, beside, is_last=is_last)
             if not isinstance(written, Context):
                 for step in beside if self._in_transaction else ():
                     await self._apply(made_from(step, fact.context))
-                return self._outcome(fact_id, "update", _note_on(revivals), fact, written)
+                return self._outcome(fact_id, "update", _note_on(fact, operation), fact, written)
             since = written
             if expect is not None:
                 raise _condition_failed(await self._require(fact_id, since))
@@ -823,10 +821,12 @@ class Facts(FactsRead):
 
         A turn goes with the facts that were learned from it, a learned fact with its turn, and both
         with the replies to that turn. The result names these ``linked`` memories, and deleting one
-        of them afterwards is a ``"noop"``. ``linked=False`` deletes only the named fact or turn.
+        of them afterwards is a ``"noop"``. Later answers of an agent lose the sentences that repeat
+        it. ``linked=False`` deletes only the named fact or turn.
 
-        A claim that another region writes concurrently survives, and the history keeps deleted
-        claims until it expires: ``memory.erase`` removes a person's data for good.
+        A fact's claim that another region writes concurrently survives; a turn's does not. The
+        history keeps deleted claims until it expires: ``memory.erase`` removes a person's data for
+        good.
 
         A fact that the deleted one had replaced stays outdated. Tags and metadata stay stored, and
         the key counts against quotas, until every member has the deletion. An edit rescued from an
@@ -845,18 +845,23 @@ class Facts(FactsRead):
         found = await linked_to(self, [fact], self._trust) if linked else []
         staying = [one.id for one in found if highest_trust(one) > self._trust]
         along = [one for one in found if one.id not in staying]
-        steps = self._deleter().steps([fact], along if linked else None)
+        deleter = self._deleter()
+        removals = deleter.removals([fact], along if linked else None)
         if expect is not None:
             options = Options(observed=_own_claims(expect, fact).dots, conditional=True)
-            steps[-1] = self._operation(fact.id, "delete", *steps[-1].arguments, options=options)
+            step = self._operation(fact.id, "delete", *removals[-1].step.arguments, options=options)
+            removals[-1] = removals[-1]._replace(step=step)
         reason = f"linked memories of higher trust stay: {', '.join(staying)}" if staying else ""
-        await self._deleter().leave_holes([*along, fact])
-        committed = await self._deleter().commit_with_outdated_turns(
-            [] if linked else [fact], steps
-        )
-        done = self._outcome(
-            fact.id, "delete", reason, fact, committed or await self._apply_all(steps)
-        )
+        # The sweeper makes the same cuts once the deletion is there, but as another author.
+        cuts = await deleter.cuts_for([*along, fact]) if linked and not self._in_transaction else []
+        if expect is None:
+            await deleter.cut(cuts)
+        committed = await deleter.commit_with_outdated_turns(
+            [] if linked else [fact], steps_of(removals)
+        ) or await deleter.commit(removals)
+        if expect is not None:
+            await deleter.cut(cuts)
+        done = self._outcome(fact.id, "delete", reason, fact, committed)
         return replace(done, linked=tuple([one.id for one in along])) if along else done
 
     async def delete_all(
@@ -1277,10 +1282,18 @@ def _own_claims(expect: AnyObserved, fact: Fact) -> Observed:
     return Observed(Observed.of(expect).dots - rivals)
 
 
-def _note_on(revivals: Sequence[Operation]) -> str:
-    """Return a note on the facts that hold again, since their replacement was reworded."""
-    ids = ", ".join([step.key for step in revivals])
-    return ids and f"it no longer replaces {ids}; relate them again if it should"
+def _rewording(fact: Fact, write: Operation) -> dict[str, Any] | None:
+    """Return the claim of a write, if the verdicts of a fact do not hold for it."""
+    claim = write.arguments[0].get("claim") if write.name == "write" and fact.verdicts else None
+    return claim if claim and claim_digest(claim) != claim_digest(fact.as_value()) else None
+
+
+def _note_on(fact: Fact, write: Operation) -> str:
+    """Return a note on the facts that stay outdated, although their replacement was reworded."""
+    ids = [one.fact_id for one in fact.verdicts if one.relation == REPLACES]
+    if not (ids and _rewording(fact, write)):
+        return ""
+    return f"it still replaces {', '.join(ids)}; relate them as compatible if it should not"
 
 
 def _condition_failed(fact: Fact) -> ConditionFailed:

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.linked import held, highest_trust, learned_facts, learned_ids
 from crdtmem.api.facts.notes import Notes
-from crdtmem.api.facts.orphans import Orphan
+from crdtmem.api.facts.orphans import Going, Orphan
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.facts.rejections import rejections_of
 from crdtmem.crdt.turns import CARRIED, USER_TURN
@@ -52,7 +52,7 @@ class Hidden(NamedTuple):
 
 def holds_of(facts: FactsRead) -> Notes[Hold]:
     """Return the holds of the user of some facts."""
-    return Notes(facts, "holds", {"user": facts.scopes["user"]}, Hold)
+    return Notes.of(facts, "holds", {"user": facts.scopes["user"]}, Hold)
 
 
 async def hidden_by_holds(facts: FactsRead) -> list[Hidden]:
@@ -74,12 +74,12 @@ async def hidden_by_holds(facts: FactsRead) -> list[Hidden]:
     return found
 
 
-async def about_to_go(facts: FactsRead, withdrawn: Sequence[str] = ()) -> dict[str, Orphan]:
-    """Return by id the memories on hold, and those that a pending edit will have ``withdrawn``."""
-    going = {one.id: Orphan(one, True) for one in await held(facts, withdrawn)} if withdrawn else {}
+async def about_to_go(facts: FactsRead, withdrawn: Sequence[str] = ()) -> Going:
+    """Return the memories on hold, and those that a pending edit will have ``withdrawn``."""
+    going = [Orphan(one, True) for one in await held(facts, withdrawn)] if withdrawn else []
     for hold, memories in await hidden_by_holds(facts):
-        going |= {one.id: Orphan(one, hold.reason == DORMANT) for one in memories}
-    return going
+        going += [Orphan(one, hold.reason == DORMANT) for one in memories]
+    return Going(facts, going)
 
 
 async def _told_at(facts: FactsRead, spot: str) -> list[Fact]:

@@ -1,7 +1,8 @@
 """Defines the *hole* that a deleted message leaves, so that no transcript brings it back.
 
 A hole has the message's time, speaker and length, and no digest of its text. It lasts until its
-user is erased. A purge by ``delete_all`` and an edit leave none.
+user is erased. A purge by ``delete_all`` and an edit leave none. An answer that loses sentences
+leaves the hole of its former text.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ class Hole(NamedTuple):
 
 def holes_of(facts: FactsRead, scopes: Mapping[str, str]) -> Notes[Hole]:
     """Return the holes of a conversation."""
-    return Notes(facts, "holes", scopes, Hole)
+    return Notes.of(facts, "holes", scopes, Hole)
 
 
 def leaving_holes(facts: FactsRead, going: Iterable[Fact]) -> list[Operation]:

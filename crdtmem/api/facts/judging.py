@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from crdtmem.api.facts.fact import Claim, Fact, Verdict
 from crdtmem.api.facts.model_calls import waiting_out_rate_limits
 from crdtmem.api.facts.nearest import are_of_one_replica
+from crdtmem.api.facts.verdicts import CARRIED_OVER
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.common.callbacks import run_callback
 from crdtmem.crdt.batch import SpaceName
@@ -236,7 +237,7 @@ class Judging:
             fact, other = await facts.get(fact_id), await facts.get(other_id)
             if not (fact and other) or {fact.dot, other.dot} in self._unanswered:
                 continue
-            if await facts.verdict(fact_id, other_id) is not None:
+            if (held := await facts.verdict(fact_id, other_id)) and held.judge != CARRIED_OVER:
                 continue
             earlier, later = sorted((fact, other), key=_age)
             is_stored = await self._passes(earlier, later) and await self._store(

@@ -7,13 +7,15 @@ A user's turn, the facts that were learned from it and the replies to it are *li
   *spares* the other facts of that turn, since deleting a pet must not delete an allergy. The
   argument ``linked`` gives either kind of deletion the meaning of the other.
 - ``forget`` takes ``repetitions_of`` a fact and ``telling`` of these, and spares other facts too.
-- An edit deletes its turn by id, and also *withdraws* it: the facts that it replaced hold again.
+- Both cut the sentences of later answers that repeat a deleted memory: see ``cuts``.
+- An edit deletes its turn by id, and also *withdraws* it: the facts that it replaced hold again,
+  and those go that ``remember`` has taken from it. It cuts nothing.
 
 A fact that a program has stored is never linked, even if it cites a turn or repeats a learned fact.
 
-The deletion of a user's turn records the spared facts, so that ``orphans`` can tell them from facts
-that were learned concurrently. A deletion without that record spares all facts. If it takes the
-turn's replies, it records that too, since a reply may still be on its way.
+The *record* of a deletion says what it takes and what it spares, so that ``orphans`` can judge the
+memories that it could not see. A deletion without a record takes nothing. The history has the
+record as the fact's last decision, and the state has it as a marker.
 """
 
 from __future__ import annotations
@@ -27,6 +29,7 @@ from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.facts.replies import replies_to
 from crdtmem.crdt.fact_ids import cited_facts, fact_id
 from crdtmem.crdt.turns import (
+    ASSISTANT_TURN,
     LEARNED,
     MOST_LISTED,
     NO_TURNS,
@@ -51,6 +54,10 @@ WITHDRAWN: Final = "withdrawn"
 
 BLOCKED: Final = "blocked"
 """The name that marks the record of a message which a guard has blocked after it was stored."""
+
+
+CUTS: Final = "cuts"
+"""The name that marks the record of a memory whose repetitions are cut from later answers."""
 
 
 def highest_trust(fact: Fact) -> int:
@@ -95,8 +102,8 @@ async def linked_to(facts: FactsRead, deleted: Sequence[Fact], trust: int) -> li
     linked: list[Fact] = []
     turns: dict[str, Fact] = {}
     for fact in [one for one in deleted if highest_trust(one) <= trust]:
-        if ids := learned_ids(fact):
-            linked += await learned_facts(facts, fact.id, ids)
+        if fact.source == USER_TURN:
+            linked += await learned_facts(facts, fact.id, learned_ids(fact))
             turns[fact.id] = fact
         elif ids := cited_ids(fact):
             turns |= {one.id: one for one in await held(facts, ids) if fact.id in learned_ids(one)}
@@ -140,15 +147,20 @@ async def telling(facts: FactsRead, told: Sequence[Fact]) -> list[Fact]:
 
 
 def deletion_record(
-    fact: Fact, going: Collection[str], spared_replies: Sequence[str] | None, *, is_linked: bool
+    fact: Fact, going: Collection[str], spared_replies: Sequence[str], *, is_linked: bool
 ) -> dict[str, Any]:
-    """Return the record of a fact's deletion among the ids ``going``; empty if it needs none.
-
-    With ``spared_replies``, any turn takes its other replies, also one without learned facts.
-    """
+    """Return the record of a fact's deletion among the ids ``going``; empty if it needs none."""
     record: dict[str, Any] = {LINKED: True} if is_linked else {}
     if fact.source == USER_TURN:
         record[SPARED] = [one for one in learned_ids(fact) if is_linked and one not in going]
-        if spared_replies is not None or is_linked or learned_ids(fact):
-            record[SPARED_REPLIES] = [*(spared_replies or ())]
+        record[SPARED_REPLIES] = [*spared_replies]
     return record
+
+
+def forgotten_among(going: Iterable[Fact]) -> list[Fact]:
+    """Return those of a deletion's memories whose repetitions are cut from later answers.
+
+    A turn whose other facts stay is not among them, since an answer may repeat it for those.
+    """
+    own = {one.id: one for one in going if one.user and one.source != ASSISTANT_TURN}
+    return [one for one in own.values() if own.keys() >= {*learned_ids(one)}]

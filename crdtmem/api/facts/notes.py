@@ -7,11 +7,12 @@ written a note: a reader skips those of another shape, and checks ``trust_of`` b
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Generic, TypeVar
 
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.crdt.datatypes.codes import SET
+from crdtmem.crdt.entries import Entry
 from crdtmem.crdt.fact_ids import fact_id
 from crdtmem.crdt.subjects import with_persons
 from crdtmem.replica.transaction import Operation, Options
@@ -20,15 +21,22 @@ N = TypeVar("N", bound=tuple[Any, ...])
 
 
 class Notes(Generic[N]):
-    """The notes of one ``name`` for some scopes. A ``kind`` is a named tuple with defaults."""
+    """The notes under one key, which are about some persons.
 
-    def __init__(
-        self, facts: FactsRead, name: str, scopes: Mapping[str, str], kind: type[N]
-    ) -> None:
+    A ``kind`` is a named tuple with defaults.
+    """
+
+    def __init__(self, facts: FactsRead, key: str, about: Iterable[str], kind: type[N]) -> None:
         self._backend = facts._backend
-        self._place = facts._space, SET, f"{name} {fact_id(scopes)}"
-        self._about = [scopes["user"]] if "user" in scopes else []
+        self._place = facts._space, SET, key
+        self._about = sorted(about)
         self._kind: Any = kind
+
+    @classmethod
+    def of(cls, facts: FactsRead, name: str, scopes: Mapping[str, str], kind: type[N]) -> Notes[N]:
+        """Return the notes of one ``name`` for some scopes."""
+        about = [scopes["user"]] if "user" in scopes else []
+        return cls(facts, f"{name} {fact_id(scopes)}", about, kind)
 
     async def read(self) -> list[N]:
         """Return all notes, by one read."""
@@ -38,10 +46,13 @@ class Notes(Generic[N]):
         rows = [one for one in elements if isinstance(one, list | tuple)]
         return [self._kind(*one) for one in rows if [*map(type, one)] == shape]
 
+    async def entries(self, note: N) -> Sequence[Entry]:
+        """Return the writes of a note; none if it has gone."""
+        return (await self._backend.read_member(*self._place, [*note])).entries
+
     async def trust_of(self, note: N) -> int:
         """Return the highest trust with which a note was written; -1 if it has gone."""
-        reading = await self._backend.read_member(*self._place, [*note])
-        return max([one.trust for one in reading.siblings], default=-1)
+        return max([stamp.trust for _, _, stamp in await self.entries(note)], default=-1)
 
     def adding(self, notes: Iterable[N], lifetime_us: int | None = None) -> list[Operation]:
         """Return the writes that add some notes."""

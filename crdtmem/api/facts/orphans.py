@@ -1,44 +1,70 @@
-"""Finds *orphans*: learned facts and replies that the removal of their turn has missed.
+"""Finds *orphans*: the memories that a deletion would have taken, had it seen them.
 
-A region that deletes a turn cannot delete the facts that another region is learning from it. Once
-both writes have arrived, the turn's history shows them. A missing turn alone proves nothing, since
-its deletion may have spared the fact (see ``linked``), or an import may have left the turn out.
-The expiry of a turn takes no fact.
+A region that deletes a turn cannot delete the facts that another region is learning from it, nor
+the answer that a model is still writing. Each of these names its origins (``origins``), and is an
+orphan if an origin is absent and its deletion takes it. A missing origin alone proves nothing: its
+deletion may have spared the memory, or it may have been purged or have expired.
 
-A deletion also misses the reply that a model is still writing. That reply names its question, and
-is an orphan if the record of the deletion has ``SPARED_REPLIES``.
+The node's sweeper deletes orphans as they arrive. Prompts do not wait for that, and omit them.
 """
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from crdtmem.api.facts.cuts import Cut, cut_of
 from crdtmem.api.facts.fact import Claim, Fact, Verdict
 from crdtmem.api.facts.linked import (
+    CUTS,
     SPARED,
     SPARED_REPLIES,
     WITHDRAWN,
     cited_ids,
+    held,
     highest_trust,
-    learned_facts,
+    is_learned,
 )
+from crdtmem.api.facts.markers import Marker, marker_notes, markers_of
+from crdtmem.api.facts.origins import answers_to, asked_ids, is_told_by, naming, origin_ids
 from crdtmem.api.facts.reader import FactsRead
-from crdtmem.api.facts.replies import asked_id, replies_naming
 from crdtmem.api.versions import Version
-from crdtmem.crdt.datatypes.fact import CLAIM, DECISION, MESSAGE_FIELD, SCOPES, FactType
+from crdtmem.crdt.datatypes.fact import CLAIM, DECISION, FactType, scopes_in
 from crdtmem.crdt.entries import UNDOES
-from crdtmem.crdt.turns import LEARNED_FIELD, listed_in
+from crdtmem.crdt.fact_ids import citation
+from crdtmem.crdt.turns import LEARNED_FIELD, NO_TURNS, ORIGINS, listed_in, origins_in
 from crdtmem.crdt.verdicts import REPLACED_BY
 from crdtmem.errors import HistoryGap, UnknownName
 
 _MOST_VERSIONS: Final = 1_000
 
 
+class Deletion(NamedTuple):
+    """A deletion of the memory with the id ``origin``, and the trust that it was made with."""
+
+    origin: str
+    marker: Marker
+    trust: int
+
+    def takes(self, fact: Fact) -> bool:
+        """Return whether a memory that names the origin goes with it."""
+        marker = self.marker
+        if highest_trust(fact) > self.trust or marker.spares(fact.id):
+            return False
+        if self.origin in asked_ids(fact):
+            return marker.has(SPARED_REPLIES)
+        if is_told_by(fact, self.origin):
+            return marker.has(WITHDRAWN)
+        return marker.has(SPARED) and self.origin in cited_ids(fact) and is_learned(fact)
+
+    def cuts(self, answer: Fact) -> bool:
+        """Return whether an answer loses its sentences that repeat the origin."""
+        return self.marker.has(CUTS) and highest_trust(answer) <= self.trust
+
+
 class Orphan(NamedTuple):
-    """A learned fact or a reply whose turn is gone."""
+    """A memory that goes because its origin has gone."""
 
     fact: Fact
     is_withdrawn: bool
@@ -61,112 +87,137 @@ def marked_ids(versions: Sequence[Version]) -> list[str]:
     return [name for one in marks if one.dot not in older for name in listed_in(one.value, "facts")]
 
 
-def _from_last_claim(versions: Sequence[Version]) -> Sequence[Version]:
+async def deletions_of(facts: FactsRead, memory_id: str) -> list[Deletion]:
+    """Return the last deletions of a memory that is absent: by its markers, or else its history."""
+    notes = marker_notes(facts, memory_id)
+    if markers := await markers_of(facts, memory_id):
+        return [Deletion(memory_id, one, await notes.trust_of(one)) for one in markers]
+    versions = await versions_of(facts, memory_id)
     claims = [at for at, one in enumerate(versions) if one.field == CLAIM and not one.removed]
-    return versions[claims[-1] :] if claims else ()
+    found: list[Deletion] = []
+    for version in versions[claims[-1] :] if claims else ():
+        if version.field == DECISION and isinstance(record := version.value, dict):
+            if record.get("action") != "delete":
+                continue
+        elif version.field == CLAIM and version.removed and UNDOES in version.metadata:
+            record = {SPARED: [], WITHDRAWN: True}
+        else:
+            continue
+        marker = Marker.of(record, scopes_in(versions[claims[-1]].value), version.physical_us)
+        found.append(Deletion(memory_id, marker, version.trust))
+    return found
 
 
-def _records(version: Version, name: str) -> bool:
-    return version.field == DECISION and isinstance(version.value, dict) and name in version.value
+async def was_deleted_as(reason: str, facts: FactsRead, memory_id: str) -> bool:
+    """Return whether the last deletion of an absent memory has a reason such as ``WITHDRAWN``."""
+    return any(one.marker.has(reason) for one in await deletions_of(facts, memory_id))
 
 
-async def was_deleted_as(name: str, facts: FactsRead, fact_id: str) -> bool:
-    """Return whether the record of a memory's last deletion has a name such as ``WITHDRAWN``."""
-    return any(_records(one, name) for one in _from_last_claim(await versions_of(facts, fact_id)))
+async def _is_restored(facts: FactsRead, fact: Fact, deletion: Deletion) -> bool:
+    """Return whether an undo has written a memory again since a deletion."""
+    reading = await facts._backend.read(facts._space, FactType.code, fact.id)
+    stamps = [stamp for _, _, stamp in reading.entries if UNDOES in stamp.metadata]
+    return any(one.recorded_us >= deletion.marker.at_us for one in stamps)
 
 
-def _takes(version: Version, fact: Fact) -> bool:
-    """Return whether a version has ended a turn in a way that also ends a fact of that turn."""
-    if highest_trust(fact) > version.trust:
-        return False
-    if version.field != CLAIM:
-        return _records(version, SPARED) and fact.id not in listed_in(version.value, SPARED)
-    return version.removed and UNDOES in version.metadata
+async def _as_orphan(facts: FactsRead, fact: Fact, deletions: Iterable[Deletion]) -> Orphan | None:
+    causes = [d for d in deletions if d.takes(fact) and not await _is_restored(facts, fact, d)]
+    return Orphan(fact, any(one.marker.has(WITHDRAWN) for one in causes)) if causes else None
 
 
-def takes_replies(versions: Sequence[Version]) -> list[Version]:
-    """Return the records of those last deletions of a turn that take its replies."""
-    return [one for one in _from_last_claim(versions) if _records(one, SPARED_REPLIES)]
+async def missed_by(
+    facts: FactsRead, deletions: Sequence[Deletion]
+) -> tuple[list[Orphan], list[Cut]]:
+    """Return the orphans of the deletions of one memory, and the cuts that are left to make."""
+    if not deletions or not (scopes := deletions[0].marker.scopes):
+        return [], []
+    origin = deletions[0].origin
+    near = await naming(facts, scopes, origin)
+    if any(one.marker.has(SPARED) for one in deletions):
+        citing = {**NO_TURNS, "OR": [{"evidence": {"contains": citation(origin)}}]}
+        near += [one async for one in facts._reader_of(scopes).every(where=citing)]
+        near += await answers_to(facts, scopes, origin)
+    orphans, cuts = list[Orphan](), list[Cut]()
+    for fact in {one.id: one for one in near}.values():
+        if orphan := await _as_orphan(facts, fact, deletions):
+            orphans.append(orphan)
+        elif cut := cut_of(fact, [origin]):
+            cutting = [one for one in deletions if one.cuts(fact)]
+            cuts += [cut for one in cutting if not await _is_restored(facts, fact, one)][:1]
+    return orphans, cuts
 
 
-async def _missed_replies(
-    facts: FactsRead, turn_id: str, versions: Sequence[Version]
-) -> list[Fact]:
-    if not (records := takes_replies(versions)):
-        return []
-    claim = _from_last_claim(versions)[0].value
-    scopes = {name: claim[name] for name in SCOPES if claim.get(name)}
-    marks = [one.value for one in versions if one.field == MESSAGE_FIELD and not one.removed]
-    return [
-        reply
-        for reply in await replies_naming(facts, scopes, turn_id, marks[-1] if marks else None)
-        if any(
-            highest_trust(reply) <= one.trust
-            and reply.id not in listed_in(one.value, SPARED_REPLIES)
-            for one in records
-        )
-    ]
+class Going:
+    """The memories that are about to go, as far as one reader has come across them."""
 
+    def __init__(self, facts: FactsRead, known: Iterable[Orphan] = ()) -> None:
+        """``known`` are memories that still exist, such as those on hold."""
+        self._facts = facts
+        self._orphans = {one.fact.id: one for one in known}
+        self._deletions: dict[str, list[Deletion]] = {}
+        self._cutting = False
 
-async def orphans_of(facts: FactsRead, turn_id: str) -> list[Orphan]:
-    """Return the orphans of a turn. While the turn exists, that takes one read."""
-    if (await facts._backend.read(facts._space, FactType.code, turn_id)).exists:
-        return []
-    return await orphans_by(facts, turn_id, await versions_of(facts, turn_id))
+    def __bool__(self) -> bool:
+        return bool(self._orphans) or self._cutting
 
+    def __contains__(self, memory_id: str) -> bool:
+        return memory_id in self._orphans
 
-async def orphans_by(facts: FactsRead, turn_id: str, versions: Sequence[Version]) -> list[Orphan]:
-    """Return the orphans of a turn that is gone, and has had some versions."""
-    last = _from_last_claim(versions)
-    orphans = [Orphan(one, False) for one in await _missed_replies(facts, turn_id, versions)]
-    for fact in await learned_facts(facts, turn_id, marked_ids(versions)):
-        if causes := [one for one in last if _takes(one, fact)]:
-            is_withdrawn = any(one.field == CLAIM or _records(one, WITHDRAWN) for one in causes)
-            orphans.append(Orphan(fact, is_withdrawn))
-    return orphans
+    async def check(self, shown: Iterable[Fact]) -> bool:
+        """Look for orphans among some memories and their verdicts; return whether any is new."""
+        facts, own = self._facts, {one.id: one for one in shown}
+        verdicts = [said for one in own.values() for said in one.verdicts if not said.gone]
+        judged = {one.fact_id: cited_ids(one.claim) for one in verdicts}
+        origins = {name for one in own.values() for name in origin_ids(one)}
+        new = origins.union(*judged.values()) - own.keys() - self._deletions.keys()
+        self._deletions |= {name: [] for name in new}
+        absent = new - await self._existing(new)
+        self._deletions |= {name: await deletions_of(facts, name) for name in sorted(absent)}
+        has_cuts = any(one.marker.has(CUTS) for name in absent for one in self._deletions[name])
+        is_new = has_cuts and any(self._cut_of(one) for one in own.values())
+        self._cutting |= has_cuts
+        suspects = [name for name, cited in judged.items() if self._deletions_of(cited)]
+        suspects = [name for name in suspects if name not in own and name not in self]
+        quoted = {one.id: one for one in await held(facts, suspects)}
+        for name in [one for one in suspects if one not in quoted]:
+            # The sweeper has deleted it since the verdict was read.
+            self._orphans[name], is_new = Orphan(Fact(id=name), False), True
+        for fact in (*own.values(), *quoted.values()):
+            deletions = self._deletions_of(origin_ids(fact))
+            if orphan := await _as_orphan(facts, fact, deletions):
+                is_new |= fact.id not in self
+                self._orphans[fact.id] = orphan
+        return is_new
 
+    async def _existing(self, ids: set[str]) -> set[str]:
+        facts = self._facts
+        if ids and "user" in facts.scopes and (local := facts._backend._local_prompts):
+            return local.existing(facts._space, {"user": facts.scopes["user"]}, sorted(ids))
+        return {one.id for one in await held(facts, sorted(ids))}
 
-async def orphans_among(
-    facts: FactsRead, shown: Iterable[Fact], checked: set[str]
-) -> dict[str, Orphan]:
-    """Return by id the orphans of the turns that some facts or their verdicts cite or answer.
+    def _deletions_of(self, origins: Iterable[str]) -> list[Deletion]:
+        return [one for name in origins for one in self._deletions.get(name, ())]
 
-    The turns in ``checked`` are skipped, and the others are added to it.
-    """
-    shown, local = [*shown], facts._backend._local_prompts if "user" in facts.scopes else None
-    claims = [one for fact in shown for one in (fact, *[said.claim for said in fact.verdicts])]
-    turns = {name for claim in claims for name in cited_ids(claim)}
-    turns = (turns | {*filter(None, map(asked_id, shown))}) - checked
-    checked.update(turns)
-    if turns and local is not None:
-        turns -= local.existing(facts._space, facts.scopes, sorted(turns))
-    if not turns:
-        return {}
-    found = await asyncio.gather(*[orphans_of(facts, name) for name in sorted(turns)])
-    orphans = {one.fact.id: one for orphans in found for one in orphans}
-    if local is not None:
-        # An orphan that a sweeper has deleted since it was read is no longer found as one.
-        citing = {
-            one.id: one for one in shown if not turns.isdisjoint([*cited_ids(one), asked_id(one)])
-        }
-        swept = citing.keys() - orphans.keys() - local.existing(facts._space, facts.scopes, citing)
-        orphans |= {name: Orphan(citing[name], False) for name in sorted(swept)}
-    return orphans
+    def _cut_of(self, answer: Fact) -> Cut | None:
+        if ORIGINS not in answer.metadata:
+            return None
+        named = origins_in(answer.metadata)
+        going = [self._orphans[name] for name in named if name in self]
+        forgotten = [one.fact.id for one in going if not one.is_withdrawn]
+        forgotten += [one.origin for one in self._deletions_of(named) if one.cuts(answer)]
+        return cut_of(answer, forgotten)
 
-
-def without_orphans(facts: Iterable[Fact], orphans: Mapping[str, Orphan]) -> list[Fact]:
-    """Return some facts as they will be once the orphans are deleted."""
-
-    def lasting(verdict: Verdict) -> Verdict | None:
-        if (orphan := orphans.get(verdict.fact_id)) is None:
+    def _lasting(self, verdict: Verdict) -> Verdict | None:
+        if (orphan := self._orphans.get(verdict.fact_id)) is None:
             return verdict
         if orphan.is_withdrawn or verdict.relation != REPLACED_BY:
             return None
         origin = Claim(recorded_at_us=verdict.recorded_at_us, dot=verdict.claim.dot)
         return replace(verdict, claim=origin, gone=True)
 
-    return [
-        replace(fact, verdicts=tuple(filter(None, map(lasting, fact.verdicts))))
-        for fact in facts
-        if fact.id not in orphans
-    ]
+    def as_left(self, fact: Fact) -> Fact | None:
+        """Return a memory as it will be once these have gone; ``None`` if it goes too."""
+        if fact.id in self or ((cut := self._cut_of(fact)) and not cut.rest):
+            return None
+        verdicts = tuple(filter(None, map(self._lasting, fact.verdicts)))
+        return replace(cut.applied() if cut else fact, verdicts=verdicts)

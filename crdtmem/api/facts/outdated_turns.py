@@ -6,6 +6,9 @@ the judge ``evidence``. That verdict is derived and never stored, so it ends wit
 erasure of the change. It hides nothing, since a turn may say more than the replaced fact. If the
 newer fact is gone, the turn stays outdated, and no fact holds in its place.
 
+A later answer names the memories that it repeats (``origins``), and is outdated with any of them.
+For an answer that names none, ``_is_echo`` guesses.
+
 Invariant: the result is a pure function of the given ids and of the facts that ``Rulings`` read.
 """
 
@@ -18,7 +21,16 @@ from typing import Final, NamedTuple
 
 from crdtmem.api.facts.fact import Claim, Fact, Verdict
 from crdtmem.crdt.fact_ids import CITATION_PREFIX
-from crdtmem.crdt.turns import ASSISTANT_TURN, LEARNED, SPEAKERS, digests_in, listed_in, text_digest
+from crdtmem.crdt.turns import (
+    ASSISTANT_TURN,
+    LEARNED,
+    ORIGINS,
+    SPEAKERS,
+    digests_in,
+    listed_in,
+    repeated_in,
+    text_digest,
+)
 from crdtmem.crdt.verdicts import (
     JUDGED,
     REPLACED_BY,
@@ -75,7 +87,7 @@ class Change(NamedTuple):
 def outdated_turns(keys: Sequence[str], rulings: Rulings) -> dict[str, list[Verdict]]:
     """Return the derived verdicts of each outdated turn among some facts."""
     changes = changes_near(keys, rulings)
-    found = {key: verdicts_on(key, changes, rulings) for key in keys if changes}
+    found = {key: verdicts_on(key, changes, rulings) for key in keys}
     return {key: derived for key, derived in found.items() if derived}
 
 
@@ -92,11 +104,31 @@ def changes_near(keys: Sequence[str], rulings: Rulings) -> list[Change]:
 def verdicts_on(key: str, changes: Sequence[Change], rulings: Rulings) -> list[Verdict]:
     """Return the verdicts that some changes give to a turn; any other fact gets none."""
     turn = rulings.fact(key) or {}
-    if not changes or turn.get("source") not in SPEAKERS:
+    if turn.get("source") not in SPEAKERS:
         return []
-    said = _words_of(rulings, key) if turn["source"] == ASSISTANT_TURN else None
+    is_answer = turn["source"] == ASSISTANT_TURN
+    found = [*_of_repeated(rulings, key)] if is_answer and ORIGINS in turn["metadata"] else []
+    said = _words_of(rulings, key) if is_answer and changes else None
     own = [one for one in changes if key == one.turn_id or (said and _is_echo(turn, said, one))]
-    return [*{one.verdict.fact_id: one.verdict for one in own}.values()][:MOST_CHANGES]
+    found += [one.verdict for one in own]
+    return [*{one.fact_id: one for one in found}.values()][:MOST_CHANGES]
+
+
+@remembered
+def _of_repeated(rulings: Rulings, key: str) -> tuple[Verdict, ...]:
+    """Return the verdicts that an answer gets from the changes of the memories that it repeats."""
+    answer, found = rulings.fact(key) or {}, list[Verdict]()
+    for name, repeated in repeated_in(answer["metadata"]).items():
+        if (origin := rulings.fact(name)) is None or origin.get("user") != answer.get("user"):
+            continue
+        if origin.get("source") in SPEAKERS:
+            changes = [one for one in changes_near([name], rulings) if one.turn_id == name]
+            found += [one.verdict for one in changes if one.ended & _words_of(rulings, key)]
+        elif successors := _successors(rulings, name):
+            found += successors
+        elif repeated.text != text_digest(str(claim := Claim.of(origin))):
+            found.append(derived_verdict(name, claim))
+    return tuple(found)
 
 
 @remembered

@@ -47,7 +47,7 @@ class Placed(NamedTuple):
 
 def rejections_of(facts: FactsRead) -> Notes[Rejection]:
     """Return the rejections of the user of some facts."""
-    return Notes(facts, "rejections", {"user": facts.scopes["user"]}, Rejection)
+    return Notes.of(facts, "rejections", {"user": facts.scopes["user"]}, Rejection)
 
 
 def placed(scopes: Mapping[str, str], said: Sequence[Message]) -> dict[int, Placed]:

@@ -1,45 +1,32 @@
 """Finds the assistant's replies to users' turns, without reading the rest of a long conversation.
 
 Listings run from the newest write backwards, and an update, import or undo moves a turn in them.
-So the turns that follow a turn are read by their time of creation, the earliest first. Where
-turns have overlapped, a reply does not follow its question, but names it by ``ASKED``.
+So the turns that follow a turn are read by their time of creation, the earliest first. That serves
+only the answers that name no question (see ``origins``). Any other is the reply to the messages
+that it names, wherever it stands.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Final
 
 from crdtmem.api.facts.fact import Fact
+from crdtmem.api.facts.long_messages import first_part_in
+from crdtmem.api.facts.origins import answers_to, asked_ids, naming
 from crdtmem.api.facts.reader import FactsRead
-from crdtmem.crdt.turns import ASKED, ASSISTANT_TURN, MESSAGE, TURNS
+from crdtmem.crdt.turns import ASSISTANT_TURN, MESSAGE, TURNS
 from crdtmem.replica.facts.rows import EARLIEST
 
 _TURNS_AT_ONCE: Final = 8
+_MOST_IN_A_ROW: Final = 1_024
+"""The longest message and the longest answer have fewer parts together."""
 
 
 def place_of(turn: Fact) -> tuple[int, ...]:
     """Return a turn's place in its conversation; an import, undo or update changes ``order``."""
     return turn.created_at_us or turn.recorded_at_us, *turn.order
-
-
-def asked_id(fact: Fact) -> str:
-    """Return the id of the turn that a reply names as its question; empty for other memories."""
-    name = fact.metadata.get(ASKED) if fact.source == ASSISTANT_TURN else None
-    return name if isinstance(name, str) else ""
-
-
-async def replies_naming(
-    facts: FactsRead, scopes: Mapping[str, str], turn_id: str, mark: object
-) -> list[Fact]:
-    """Return the replies that name a turn of a conversation. An index serves the turn's mark."""
-    talk = facts._reader_of(scopes)
-    where = {f"metadata.{ASKED}": turn_id}
-    if isinstance(mark, str):
-        where[f"metadata.{MESSAGE}"] = mark
-    found = talk.every(where=where)
-    return [one async for one in found if asked_id(one) and one.scopes == scopes]
 
 
 class _Stretch:
@@ -74,33 +61,39 @@ class _Stretch:
 
 
 async def replies_to(facts: FactsRead, turns: Iterable[Fact]) -> list[Fact]:
-    """Return the assistant's turns that answer some turns of users.
+    """Return the assistant's turns that answer some turns of users."""
+    stretches: dict[str, _Stretch] = {}
+    replies: dict[str, Fact] = {}
+    for turn in sorted(turns, key=place_of):
+        if (stretch := stretches.get(repr(turn.scopes))) is None or not stretch.has(turn):
+            stretch = stretches[repr(turn.scopes)] = _Stretch(facts, turn)
+        last_part, following = await _following(stretch, turn)
+        named = await answers_to(facts, turn.scopes, last_part)
+        named += await naming(facts, turn.scopes, last_part)
+        replies |= {one.id: one for one in following if not asked_ids(one)}
+        replies |= {one.id: one for one in named if last_part in asked_ids(one)}
+    return [*replies.values()]
+
+
+async def _following(stretch: _Stretch, turn: Fact) -> tuple[str, list[Fact]]:
+    """Return the id of the last part of a turn's message, and the answers that follow it.
 
     In a session or run, one answer serves all questions in a row. Without these, the next question
     may begin another conversation, so the answer has to follow directly.
     """
-    stretches: dict[str, _Stretch] = {}
-    replies: dict[str, Fact] = {}
-    passed: set[str] = set()
-    for turn in (turns := sorted(turns, key=place_of)):
-        if turn.id in passed:
-            continue
-        if (stretch := stretches.get(repr(turn.scopes))) is None or not stretch.has(turn):
-            stretch = stretches[repr(turn.scopes)] = _Stretch(facts, turn)
-        last, marks = turn, [None, turn.metadata.get(MESSAGE)]
-        while later := await stretch.after(last):
-            is_same_message = later.recorded_at_us == turn.recorded_at_us
-            if later.source == ASSISTANT_TURN:
-                if later.metadata.get(MESSAGE) not in marks:
-                    break  # It answers a message that has been deleted or filtered.
-                replies[later.id] = later
-            elif last.id in replies or not (turn.session or turn.run or is_same_message):
-                break
-            marks.append(later.metadata.get(MESSAGE))
-            passed.add((last := later).id)
-    answered = {str(one.metadata.get(MESSAGE)) for one in replies.values() if not asked_id(one)}
-    named = {*map(asked_id, replies.values())}
-    for turn in [one for one in turns if one.id not in named]:
-        if isinstance(mark := turn.metadata.get(MESSAGE), str) and mark not in answered:
-            replies |= {r.id: r for r in await replies_naming(facts, turn.scopes, turn.id, mark)}
-    return [*replies.values()]
+    last = last_part = turn
+    answers, marks = list[Fact](), [None, turn.metadata.get(MESSAGE)]
+    message = first_part_in(turn.metadata)
+    while (later := await stretch.after(last)) and len(marks) < _MOST_IN_A_ROW:
+        is_part = first_part_in(later.metadata) == message if message else None
+        is_same_message = is_part or later.recorded_at_us == turn.recorded_at_us
+        if later.source == ASSISTANT_TURN:
+            if later.metadata.get(MESSAGE) not in marks:
+                break  # It answers a message that has been deleted or filtered.
+            answers.append(later)
+        elif answers or not (turn.session or turn.run or is_same_message):
+            break
+        elif is_part:
+            last_part = later
+        marks.append((last := later).metadata.get(MESSAGE))
+    return last_part.id, answers

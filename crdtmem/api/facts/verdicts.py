@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 from operator import methodcaller
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from crdtmem.api.facts.fact import Claim, Fact, began_us
 from crdtmem.crdt.batch import SpaceName
@@ -36,6 +36,9 @@ if TYPE_CHECKING:
     from crdtmem.replica.read_results import Reading
 
 T = TypeVar("T")
+
+CARRIED_OVER: Final = "correction"
+"""The judge of a replacement whose newer fact has been reworded since. A judge is asked again."""
 
 Side = tuple[str, Claim]
 """The id of a fact, and the claim of it that is judged."""
@@ -147,6 +150,20 @@ class VerdictWrites:
         for name in [name for name in inherited if name != winner[0] and name not in losers]:
             if not await self._stored.ruled(methodcaller("between", winner[0], name)):
                 steps += await self._pair(winner, CONFLICTS, await self._side(name))
+        return steps
+
+    def carrying_over(self, fact: Fact, corrected: Claim) -> list[Operation]:
+        """Return the writes by which the new claim of a fact replaces what its former claim did.
+
+        Correcting 5 mg to 4 mg must not make 10 mg true again. Nobody has compared the new pair, so
+        its verdict has the judge ``CARRIED_OVER``.
+        """
+        steps: list[Operation] = []
+        for verdict in [one for one in fact.verdicts if one.relation == REPLACES]:
+            pair = (fact.id, corrected), REPLACES, (verdict.fact_id, verdict.claim)
+            twins, options = twin_writes(*pair, self._trust, CARRIED_OVER, "")
+            for key, verdicts in twins.items():
+                steps.append(self._operation(key, "write", {VERDICTS: verdicts}, options=options))
         return steps
 
     async def reopening(self, restated: Fact) -> list[Operation]:

@@ -9,7 +9,8 @@ Each prompt and each learned turn reads a user's facts that are no turns. So the
 rows: one for all, one for each kind, and one for each piece of evidence. Each message with an id
 looks for its earlier turns, so turns have a row for the mark of their message.
 
-A deletion looks for the turns that follow a turn. So a row can also be read by ``created_at_us``,
+A deletion looks for the memories that name an origin, so each origin has a row. It also looks for
+the turns that follow a turn. So a row can also be read by ``created_at_us``,
 in an order that the first such query builds.
 """
 
@@ -30,7 +31,15 @@ from crdtmem.crdt.moves import MOVING, first_position
 from crdtmem.crdt.slices import sliced, sorted_in_slices
 from crdtmem.crdt.table import Table
 from crdtmem.crdt.text.spelling import composed
-from crdtmem.crdt.turns import MESSAGE, NO_TURNS, SPEAKERS
+from crdtmem.crdt.turns import (
+    ASKED,
+    ASKED_FIELD,
+    MESSAGE,
+    NO_TURNS,
+    ORIGINS,
+    ORIGINS_FIELD,
+    SPEAKERS,
+)
 from crdtmem.crdt.verdicts import may_conflict
 from crdtmem.replica import lazy_order
 from crdtmem.replica.filters import Choices, required_choices
@@ -58,6 +67,7 @@ EARLIEST: Final = "$earliest"
 _NO_TURN_OF: Final = "no turn of"
 _OF_KIND: Final = "kind:"
 _CITING: Final = "citing"
+_NAMING: Final = "naming"
 _KIND_NAME: Final = f"metadata.{KIND}"
 _MESSAGE_NAME: Final = f"metadata.{MESSAGE}"
 _SORTED_AT_EACH_READ: Final = 48
@@ -81,6 +91,8 @@ def _rows_for_prompts(place: Mapping[Any, Slot]) -> list[Row]:
     """Return the further rows of a turn, or of a user's other fact."""
     marks = as_siblings(place.get(MESSAGE_FIELD) if CLAIM in place else None)
     rows: list[Row] = [(_MESSAGE_NAME, mark) for _, mark, _ in marks if type(mark) is str]
+    if ASKED_FIELD in place or ORIGINS_FIELD in place:
+        rows += _naming_rows(place)
     claims, kinds = as_siblings(place.get(CLAIM)), as_siblings(place.get(KIND_FIELD))
     for _, claim, stamp in claims:
         if type(user := claim.get("user")) is not str or claim.get("source") in SPEAKERS:
@@ -97,6 +109,22 @@ def _rows_for_prompts(place: Mapping[Any, Slot]) -> list[Row]:
         elif stamp.expires_at_us is not None:
             rows.append(EXPIRING)
     return rows
+
+
+def _naming_rows(place: Mapping[Any, Slot]) -> list[Row]:
+    """Return the rows of a memory's origins; that of no id if ``contains`` may find any."""
+    ids = [one for _, one, _ in as_siblings(place.get(ASKED_FIELD))]
+    for _, origins, _ in as_siblings(place.get(ORIGINS_FIELD)):
+        ids += origins if type(origins) is dict else [""]
+    return [(_NAMING, one) for one in ids if type(one) is str and CLAIM in place]
+
+
+def _named_origin(where: Mapping[str, Any]) -> str | None:
+    """Return the id that a filter demands among the origins of a memory."""
+    match where.get(f"metadata.{ASKED}"), where.get(f"metadata.{ORIGINS}"):
+        case (str(origin), _) | (_, {"contains": str(origin)}):
+            return origin
+    return None
 
 
 def _excludes_turns(where: Mapping[str, Any]) -> bool:
@@ -216,6 +244,8 @@ class FactRows:
                 options.append(citing)
         if has_labels and type(mark := where.get(_MESSAGE_NAME)) is str:
             options.append([(_MESSAGE_NAME, composed(mark))])
+        if has_labels and (origin := _named_origin(where)):
+            options.append([(_NAMING, ""), (_NAMING, composed(origin))])
         if where and (choices := required_choices(where, INDEXED, self._cost)) is not None:
             options.append(_rows_of(choices))
         rows = min(options, key=self.size, default=[ALL])

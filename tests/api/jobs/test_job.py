@@ -15,7 +15,6 @@ from crdtmem.api.facts.judging import Judging
 from crdtmem.api.jobs import job
 from crdtmem.api.jobs.problems import problems_of, spaces_with_problems, summaries_of
 from crdtmem.crdt.own_records import COMPARING
-from crdtmem.learning import sweeping
 from crdtmem.learning.concurrent_facts import ConcurrentFacts
 from crdtmem.learning.turn_comparer import TurnComparer
 from crdtmem.learning.turn_facts import TurnFacts
@@ -57,12 +56,6 @@ async def compare(memory: AgentMemory, region: Any, town: str) -> str:
     return name
 
 
-async def delete(memory: AgentMemory, region: Any, town: str) -> str:
-    name = await tell(memory, region, town)
-    await region.space("memories").facts.of(user=town).delete(name)
-    return name
-
-
 class Kind(NamedTuple):
     """A job, the method that works on one of its items, and a way to give it an item."""
 
@@ -88,7 +81,6 @@ JOBS = {
     "learner": Kind(LEARNS, TurnFacts, "learn", lambda name, *_: name, tell),
     "finder": Kind(LEARNS, ConcurrentFacts, "_check", lambda fact, _: fact.id, learn),
     "comparer": Kind(LEARNS, TurnComparer, "compare", lambda name, *_: name, compare),
-    "sweeper": Kind(LEARNS, sweeping._Sweeper, "_sweep", lambda item: item.id, delete),
 }  # fmt: skip
 
 
@@ -204,8 +196,7 @@ def test_work_goes_on_after_a_gap_in_the_feed(fleet, monkeypatch):
         await fleet.regions.advance(ms=1_000)
         is_whole.set()
         await fleet.regions.advance(ms=1_000)
-        # Only the history tells the sweeper of a deletion.
-        names = await fleet.add(*TOWNS) + ([] if fleet.kind is JOBS["sweeper"] else missed)
+        names = await fleet.add(*TOWNS) + missed
         await fleet.regions.advance(ms=2 * MINUTE)
         assert broken
         assert ({*names} <= fleet.done, await fleet.reports()) == (True, [])

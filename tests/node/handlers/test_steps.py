@@ -248,7 +248,7 @@ def test_erasure_within_a_step_applies_to_the_whole_turn(tmp_path, monkeypatch):
                 await node.memory.erase("alice", reason="asked")
                 return False
 
-            monkeypatch.setattr(steps, "is_in_history", erase)
+            monkeypatch.setattr(steps, "was_stored", erase)
             chat = AgentMemory(client).of("alice", "may")
             await chat.aafter("In Rome.", await chat.abefore([QUESTION]))
             assert await texts_at(node) == []

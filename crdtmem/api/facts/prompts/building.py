@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
 
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.holds import about_to_go
-from crdtmem.api.facts.orphans import Orphan, orphans_among, without_orphans
+from crdtmem.api.facts.orphans import Going
 from crdtmem.api.facts.prompt import Assembled
 from crdtmem.api.facts.prompts.candidates import Candidates
 from crdtmem.api.facts.prompts.requests import CandidateRequests
@@ -19,9 +18,8 @@ from crdtmem.api.facts.turn_step import PromptRequest
 
 async def built_prompt(facts: FactsRead, wanted: PromptRequest) -> Assembled:
     """Return the prompt for a request to some facts, without those that are about to go."""
-    local, checked = facts._backend._local_prompts, set[str]()
-    orphans = await about_to_go(facts, wanted.without)
-    choose = partial(_chosen_without, orphans, wanted.budget_tokens)
+    local, going = facts._backend._local_prompts, await about_to_go(facts, wanted.without)
+    choose = partial(_chosen_without, going, wanted.budget_tokens)
     requested: Candidates | None = None
     while True:
         prompt = None
@@ -30,17 +28,12 @@ async def built_prompt(facts: FactsRead, wanted: PromptRequest) -> Assembled:
         if prompt is None:
             requested = requested or await CandidateRequests(facts, wanted).candidates()
             prompt = choose(requested)
-        checked.update([one.id for one in (*prompt.facts, *prompt.quoted)])
-        if not (found := await orphans_among(facts, (*prompt.facts, *prompt.quoted), checked)):
+        if not await going.check((*prompt.facts, *prompt.quoted)):
             return prompt
-        orphans |= found
 
 
-def _chosen_without(
-    orphans: Mapping[str, Orphan], budget_tokens: int, found: Candidates
-) -> Assembled:
+def _chosen_without(going: Going, budget_tokens: int, found: Candidates) -> Assembled:
     def find(name: str) -> Fact | None:
-        fact = found.find(name)
-        return next(iter(without_orphans([fact], orphans)), None) if fact else None
+        return going.as_left(fact) if (fact := found.find(name)) else None
 
-    return chosen(replace(found, find=find) if orphans else found, budget_tokens)
+    return chosen(replace(found, find=find) if going else found, budget_tokens)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crdtmem import InvalidValue, Memory, SyncMemory
-from crdtmem.api.facts import orphans, sections
+from crdtmem.api.facts import sections
 from crdtmem.api.facts.prompt import reworded
 from crdtmem.api.facts.prompts import requests
 from crdtmem.api.facts.prompts.phrases import has_cue
@@ -338,23 +338,3 @@ def test_matching_turn_brings_its_fact_in_other_words(memory):
     for n in range(40):
         alice(memory).add(f"The user bought vegetables and bread at shop {n}.")
     assert "Amex" in prompt_of(memory, "Order the groceries.").text
-
-
-def test_fact_that_is_swept_while_its_prompt_is_built_stays_out(monkeypatch):
-    async def body():
-        async with Memory.open("memory:", tune_gc=False) as memory:
-            facts = alice(memory)
-            turn = await facts.add("My details.", source=USER_TURN)
-            cited = [f"fact:{turn.id}"]
-            swept, _ = [await facts.add(one, evidence=cited) for one in (ALLERGY, FLYER)]
-            await facts.delete(turn.id, linked=False)
-
-            async def sweep(*_):
-                await facts.delete(swept.id, linked=False)
-                monkeypatch.undo()
-                return []
-
-            monkeypatch.setattr(orphans, "orphans_of", sweep)
-            assert [*map(str, (await facts.prompt(REQUEST)).facts)] == [FLYER]
-
-    run(body)

@@ -1,0 +1,86 @@
+"""Finds the memories that still tell of a matter once its facts and turns are forgotten.
+
+One search of the recall index serves each forgotten text, so a ``forget`` does not read the user's
+other turns. An answer that was made from the matter and repeats it is cut. Any other memory with
+its words is only reported, since the words may be chance.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.cuts import Cut
+from crdtmem.api.facts.linked import cited_ids, forgotten_among
+from crdtmem.api.facts.nearest import BY_LIKENESS, question_for
+from crdtmem.api.facts.replies import place_of
+from crdtmem.api.facts.search_query import WITHOUT_FLOOR
+from crdtmem.crdt.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN, repeated_in, text_digest
+from crdtmem.learning.echoes import repeating
+from crdtmem.learning.matters import words_of
+
+_HITS: Final = 40
+_MOST_HITS: Final = 500
+_BY_WORDS: Final = {**BY_LIKENESS, "semantic": 0, "recency": 0, "date": 0}
+
+
+async def aftermath(
+    facts: Facts, going: Sequence[Fact], told: Sequence[Fact]
+) -> tuple[list[Fact], list[Cut]]:
+    """Return the memories that will still mention the facts ``told``, and the cuts of answers."""
+    turns = [one for one in going if one.source == USER_TURN]
+    stated = [one for one in going if one.source not in SPEAKERS]
+    # A turn stands for the matter only if no fact was learned from it.
+    matter = stated or [one for one in forgotten_among(turns) if one in turns]
+    wanted = [_words_of_matter(one, turns) for one in told or matter]
+    near: dict[str, Fact] = {}
+    for fact in {str(one): one for one in (*told, *matter)}.values():
+        near |= {one.id: one for one in await _search(facts, fact, _words_of_matter(fact, turns))}
+    ids = {one.id for one in going}
+    others = [one for one in near.values() if one.id not in ids]
+    staying = [one for one in others if one.source not in SPEAKERS]
+    found = [
+        Cut(answer, sentences)
+        for answer in others
+        if _is_made_from(answer, going) and (sentences := repeating(str(answer), matter, staying))
+    ]
+    cuts = await facts._deleter().cuts_for(going, found)
+    left = {one.id: one for one in others} | {one.answer.id: one.applied() for one in cuts}
+    said = {name: words_of(str(one)) for name, one in left.items()}
+    return [left[name] for name in left if any(w and w <= said[name] for w in wanted)], cuts
+
+
+def _words_of_matter(fact: Fact, turns: Sequence[Fact]) -> set[str]:
+    """Return the words that a fact shares with its turn, or else has itself."""
+    said = {word for turn in turns if turn.id in cited_ids(fact) for word in words_of(str(turn))}
+    return words_of(str(fact)) & said or words_of(str(fact))
+
+
+async def _search(facts: Facts, fact: Fact, words: set[str]) -> list[Fact]:
+    """Return the memories of a fact's owner that share the most words with it."""
+    owner = facts._reader_of({"user": fact.user} if fact.user else fact.scopes)
+    hits: list[Fact] = []
+    for count in (_HITS, _MOST_HITS) if words else ():
+        found = await owner.recall(
+            question_for(fact), count=count, min_score=WITHOUT_FLOOR, weights=_BY_WORDS,
+            at_least=fact.context, everybody=not owner.scopes, fold_turns=False,
+        )  # fmt: skip
+        hits = [one.fact for one in found if one.fact.user == fact.user]
+        if sum([words <= words_of(str(one)) for one in hits]) < count // 2:
+            break
+    return hits
+
+
+def _is_made_from(answer: Fact, going: Sequence[Fact]) -> bool:
+    """Return whether the model had some memories for an answer, in its prompt or its history."""
+    if answer.source != ASSISTANT_TURN:
+        return False
+    repeats = repeated_in(answer.metadata)
+    texts = {one.text for one in repeats.values()}
+    return any(
+        one.id in repeats
+        or text_digest(str(one)) in texts
+        or (one.session and one.scopes == answer.scopes and place_of(one) < place_of(answer))
+        for one in going
+    )

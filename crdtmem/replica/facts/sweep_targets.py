@@ -1,0 +1,94 @@
+"""Tells from published segments, and from the state, which memories the sweeper has to visit.
+
+A visit concerns one id: its markers, and the memories that name it as their origin. It is due
+whichever of the two arrives last, the deletion or the write that the deletion could not see.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from crdtmem.crdt.batch import Segment, SpaceName
+from crdtmem.crdt.datatypes.codes import FACT, SET
+from crdtmem.crdt.datatypes.fact import CLAIM, DECISION
+from crdtmem.crdt.entries import EVIDENCE, RESCUED, UNDOES, as_siblings, is_moved
+from crdtmem.crdt.fact_ids import cited_facts
+from crdtmem.crdt.slices import sliced
+from crdtmem.crdt.table import State
+from crdtmem.crdt.turns import (
+    ASKED_FIELD,
+    CUT_FIELD,
+    MARKER,
+    ORIGINS_FIELD,
+    SPEAKERS,
+)
+from crdtmem.crdt.user_spaces import main_space_of
+from crdtmem.replica.facts.users import Place, UserSpaces, keys_in
+
+Target = tuple[SpaceName, str]
+"""A main space, and the id of a memory."""
+
+_FIELDS: Final = frozenset({CLAIM, DECISION, ASKED_FIELD, ORIGINS_FIELD, CUT_FIELD})
+
+
+def targets_of(segment: Segment, state: State, users: UserSpaces, own: int) -> list[Target]:
+    """Return the visits that a published segment makes due; ``own`` is this replica's id."""
+    keys = [segment.keys] * segment.count if type(segment.keys) is str else segment.keys
+    if segment.datatype == SET and segment.values is not None:
+        return [(segment.space, key[len(MARKER) :]) for key in keys if key.startswith(MARKER)]
+    if segment.datatype != FACT or is_moved(metadata := segment.stamp.metadata):
+        return []
+    space, is_own = main_space_of(segment.space), segment.stamp.replica == own
+    if segment.values is None:
+        # An undo leaves no marker. That of this replica has seen all that is here.
+        is_undo = UNDOES in metadata and not is_own
+        return [(space, key) for key in keys] if is_undo else []
+    due, origins = list[str](), list[str]()
+    evidence = metadata.get(EVIDENCE)
+    if type(evidence) is tuple:
+        origins += cited_facts([one for one in evidence if type(one) is str])
+    notes = state.find(space, SET)
+    for key, field, value in zip(keys, segment.fields, segment.values, strict=True):
+        if field not in _FIELDS:
+            continue
+        if field == CLAIM:
+            due += [key] if notes is not None and MARKER + key in notes.slots else []
+        elif field == ASKED_FIELD:
+            origins += [value] if type(value) is str else []
+        elif field == ORIGINS_FIELD:
+            origins += [*value] if type(value) is dict else []
+        elif not is_own and (field == CUT_FIELD or _is_deletion(value)):
+            due.append(key)
+    if origins:
+        find = users.finder_of_writes(segment.space)
+        due += [one for one in origins if one and CLAIM not in (find(one) or ())]
+    return [(space, one) for one in due]
+
+
+def marked(state: State) -> Iterator[list[Target]]:
+    """Yield all memories that have a marker, in slices that may be empty; unpacks no table."""
+    for tables in sliced(list(state.tables.values())):
+        for table in [one for one in tables if one.datatype == SET]:
+            for keys in sliced(keys_in(table)):
+                yield [(table.space, key[len(MARKER) :]) for key in keys if key.startswith(MARKER)]
+        yield []
+
+
+def is_revenant(place: Place) -> bool:
+    """Return whether a turn is stored by a write that had not seen its deletion.
+
+    A claim that follows a deletion removes the deletion's record, so a record beside a claim shows
+    that both were concurrent. A rescue writes a claim later, but its author had not seen more.
+    """
+    claims = as_siblings(place.get(CLAIM))
+    if not claims or any(claim.get("source") not in SPEAKERS for _, claim, _ in claims):
+        return False
+    if any(UNDOES in stamp.metadata for _, _, stamp in claims):
+        return False
+    is_concurrent = any(_is_deletion(one[1]) for one in as_siblings(place.get(DECISION)))
+    return is_concurrent or all(RESCUED in stamp.metadata for _, _, stamp in claims)
+
+
+def _is_deletion(record: Any) -> bool:
+    return type(record) is dict and record.get("action") == "delete"
