@@ -98,7 +98,7 @@ async def store_turns(
     commit_if_new: Callable[[Transaction], Awaitable[Committed | None]] | None = None,
     slot: FreeSlot | None = None,
     note_turn: Callable[[str], object] = lambda _: None,
-    origins: Callable[[str], Mapping[str, Any]] | None = None,
+    origins: Callable[[str], Mapping[str, Any]] = lambda _: {},
     **said: Any,
 ) -> list[StoredTurn]:
     """Store the ``parts_of`` a message, with tasks if it is the user's and ``learn`` is set.
@@ -121,17 +121,14 @@ async def store_turns(
         return committed
 
     with suppress(_StoredBefore):
-        transaction = session.options.transaction()
-        async with OpenTransaction(session._backend, transaction, commit) as together:
+        opened = OpenTransaction(session._backend, session.options.transaction(), commit)
+        async with opened as together:
             place = together.space(*space, about=about)
             turns = place.facts.of(**scopes)
             if len(parts) > 1:
                 said["metadata"] = {**said.get("metadata", {}), PART: turn_id(turns, parts[0][0])}
             for key, turn in parts:
-                said = _fields_of(turn, said, session._backend.now_us())
-                if origins is not None:
-                    labels = {**said.get("metadata", {}), ORIGINS: origins(turn.text)}
-                    said["metadata"] = {name: one for name, one in labels.items() if one}
+                said = _fields_of(turn, said, session._backend.now_us(), origins(turn.text))
                 if commit_if_new is not None:
                     name = await turns._add_absent(key, **said)
                 elif turn.id and basis is None and not stored:
@@ -154,20 +151,22 @@ async def store_turns(
                 await turns._apply(step)
             if basis is not None and stored:
                 # The text stays in the fact alone, so that deleting the conversation removes it.
-                place.stream(ANSWERS).publish(
-                    {"turn": stored[0].id}, kind=ANSWER, key=scopes.get("session", ""), basis=basis
-                )
+                event, talk = {"turn": stored[0].id}, scopes.get("session", "")
+                place.stream(ANSWERS).publish(event, kind=ANSWER, key=talk, basis=basis)
         return stored
     return []
 
 
-def _fields_of(turn: Message, said: Mapping[str, Any], now_us: int) -> dict[str, Any]:
+def _fields_of(
+    turn: Message, said: Mapping[str, Any], now_us: int, origins: Mapping[str, Any]
+) -> dict[str, Any]:
     """Return the fields of a turn's fact: its own, and the others of ``said``."""
     source = USER_TURN if turn.role == USER else ASSISTANT_TURN
     fields = {**said, **dated(turn.at_us, now_us), "text": turn.text, "source": source}
-    if turn.offset_minutes:
-        fields["metadata"] = {**said.get("metadata", {}), OFFSET: turn.offset_minutes}
-    return fields
+    own = {OFFSET: turn.offset_minutes, ORIGINS: origins}
+    labels = {name: one for name, one in said.get("metadata", {}).items() if name != ORIGINS}
+    labels |= {name: one for name, one in own.items() if one}
+    return fields | {"metadata": labels} if labels or "metadata" in said else fields
 
 
 async def _add_task(queue: Tasks[Any], value: Any, slot: FreeSlot | None) -> Task:

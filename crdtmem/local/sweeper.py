@@ -19,7 +19,7 @@ from crdtmem.crdt.datatypes.codes import FACT, SET
 from crdtmem.crdt.entries import SEQUENCE_BITS
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import CrdtmemError
-from crdtmem.replica.facts.sweep_targets import Target, is_revenant, marked, targets_of
+from crdtmem.replica.facts.sweep_targets import Target, marked, targets_of
 from crdtmem.replica.group_commit import Flight
 from crdtmem.runtime.asyncio_runtime import Runtime
 
@@ -95,7 +95,7 @@ class Sweeper:
 
     async def _visit(self, target: Target, *, may_expire: bool) -> None:
         # Imported here, so that programs without facts start faster.
-        from crdtmem.api.facts.sweep import Sweep
+        from crdtmem.local.sweep import Sweep
 
         await asyncio.sleep(0)
         (space, memory_id), replica = target, self._runtime.engine.replica
@@ -103,7 +103,7 @@ class Sweeper:
         self._waiting.pop(target, None)
         try:
             sweep = Sweep(self._session.made_from(replica.context), space, memory_id)
-            await sweep.run(lambda: is_revenant(replica.facts.users.place(space, memory_id) or {}))
+            await sweep.run(lambda: replica.facts.users.place(space, memory_id) or {})
             if may_expire:
                 days = min(replica.policy(space).history_days or MARKER_DAYS, MARKER_DAYS)
                 await sweep.let_expire(days * _DAY_US, lambda dot: self._is_ripe(dot, stable))

@@ -190,7 +190,7 @@ def test_tools_reach_only_the_users_memories_and_forget_takes_the_turn(agent, sh
     )
     assert texts(shared) == ["The user likes tea."]
     assert [[*one["function"]["parameters"]["properties"]] for one in mine.tools] == [
-        ["text"], ["question"], ["memory_id"],
+        ["text"], ["question"], ["memory_id", "request"],
     ]  # fmt: skip
 
 

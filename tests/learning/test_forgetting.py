@@ -19,6 +19,7 @@ from crdtmem.integrations.mcp.graph import KnowledgeGraph
 from crdtmem.learning import forgetting
 from crdtmem.learning.learner import Learner
 from crdtmem.learning.turns import store_turn
+from crdtmem.local.sweeper import Sweeper
 from crdtmem.replica.transaction import Operation, Transaction
 from crdtmem.testing import Regions
 from tests.support import serving
@@ -435,7 +436,13 @@ def test_forget_says_that_a_more_trusted_claim_of_the_named_fact_stays():
     play(scene, "eu", "us")
 
 
-def test_prompt_leaves_out_the_orphan_of_a_turn_with_a_long_history():
+@pytest.fixture
+def no_sweeper(monkeypatch):
+    """Keeps the state that a prompt sees between the arrival of an orphan and its deletion."""
+    monkeypatch.setattr(Sweeper, "note", lambda *_: None)
+
+
+def test_prompt_leaves_out_the_orphan_of_a_turn_with_a_long_history(no_sweeper):
     async def scene(regions, eu, us):
         turn = await say(eu, TURN)
         await facts_of(eu).update(turn.id, tags=[f"tag{number}" for number in range(60)])
@@ -482,7 +489,7 @@ def test_forget_without_a_scope_takes_the_repetitions_of_the_facts_user_only():
     play(scene)
 
 
-def test_prompt_revives_no_fact_that_the_orphan_of_a_deleted_turn_has_replaced():
+def test_prompt_revives_no_fact_that_the_orphan_of_a_deleted_turn_has_replaced(no_sweeper):
     async def scene(regions, eu, us):
         await learn(eu, await say(eu, "I live in Oslo."))
         turn = await say(eu, "I moved to Lima.")

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 from crdtmem.api.facts.cuts import Cut, cut_of
 from crdtmem.api.facts.fact import Claim, Fact, Verdict
 from crdtmem.api.facts.linked import (
+    BLOCKED,
     CUTS,
     SPARED,
     SPARED_REPLIES,
@@ -52,8 +53,10 @@ class Deletion(NamedTuple):
         marker = self.marker
         if highest_trust(fact) > self.trust or marker.spares(fact.id):
             return False
-        if self.origin in asked_ids(fact):
-            return marker.has(SPARED_REPLIES)
+        if self.origin in (asked := asked_ids(fact)):
+            # A blocked message that another turn has carried does not take that turn's answer.
+            is_carried = marker.has(BLOCKED) and self.origin != asked[-1]
+            return marker.has(SPARED_REPLIES) and not is_carried
         if is_told_by(fact, self.origin):
             return marker.has(WITHDRAWN)
         return marker.has(SPARED) and self.origin in cited_ids(fact) and is_learned(fact)

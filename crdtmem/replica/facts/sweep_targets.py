@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from crdtmem.crdt.batch import Segment, SpaceName
 from crdtmem.crdt.datatypes.codes import FACT, SET
-from crdtmem.crdt.datatypes.fact import CLAIM, DECISION
+from crdtmem.crdt.datatypes.fact import CLAIM, DECISION, user_of
 from crdtmem.crdt.entries import EVIDENCE, RESCUED, UNDOES, as_siblings, is_moved
 from crdtmem.crdt.fact_ids import cited_facts
 from crdtmem.crdt.slices import sliced
@@ -53,7 +53,8 @@ def targets_of(segment: Segment, state: State, users: UserSpaces, own: int) -> l
         if field not in _FIELDS:
             continue
         if field == CLAIM:
-            due += [key] if notes is not None and MARKER + key in notes.slots else []
+            is_marked = notes is not None and MARKER + key in notes.slots
+            due += [key] if is_marked or (RESCUED in metadata and user_of(value)) else []
         elif field == ASKED_FIELD:
             origins += [value] if type(value) is str else []
         elif field == ORIGINS_FIELD:
@@ -75,6 +76,12 @@ def marked(state: State) -> Iterator[list[Target]]:
         yield []
 
 
+def is_rescued(place: Place) -> bool:
+    """Return whether a rescue has written all claims of a memory."""
+    claims = as_siblings(place.get(CLAIM))
+    return bool(claims) and all(RESCUED in stamp.metadata for _, _, stamp in claims)
+
+
 def is_revenant(place: Place) -> bool:
     """Return whether a turn is stored by a write that had not seen its deletion.
 
@@ -86,8 +93,9 @@ def is_revenant(place: Place) -> bool:
         return False
     if any(UNDOES in stamp.metadata for _, _, stamp in claims):
         return False
-    is_concurrent = any(_is_deletion(one[1]) for one in as_siblings(place.get(DECISION)))
-    return is_concurrent or all(RESCUED in stamp.metadata for _, _, stamp in claims)
+    return is_rescued(place) or any(
+        _is_deletion(one[1]) for one in as_siblings(place.get(DECISION))
+    )
 
 
 def _is_deletion(record: Any) -> bool:

@@ -19,9 +19,11 @@ from crdtmem.api.versions import KeyHistory
 from crdtmem.crdt import slices
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.limits import Limits
+from crdtmem.crdt.slices import finish as run_to_end
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import HistoryGap
 from crdtmem.replica.facts.index import FactPage, FactQuery
+from crdtmem.replica.member_reading import check_member
 from crdtmem.replica.read_results import Conflict, Reading
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
 from tests.support.kernel_node import SPACE, KernelNode
@@ -111,8 +113,11 @@ class KernelMemory:
     async def spaces(self, *, system: bool = False) -> list[SpaceName]:
         return sorted({space for space, _ in self.node.replica.state.tables})
 
-    async def read_member(self, space: SpaceName, datatype: int, *asked: Any, **at: Any) -> Reading:
-        raise AssertionError("facts are read whole")
+    async def read_member(self, space: SpaceName, datatype: int, key: str, member: Any) -> Reading:
+        element = check_member(datatype, member)
+        return run_to_end(
+            self.node.replica.read_member(space, datatype, key, element, self.node.now_us)
+        )
 
     async def read_updates(self, space: SpaceName, key: str, **asked: Any) -> Reading:
         raise AssertionError("facts are no documents")

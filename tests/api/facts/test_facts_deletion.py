@@ -107,7 +107,7 @@ def test_delete_all_counts_no_fact_that_is_gone_or_more_trusted_meanwhile() -> N
         listed = (await agent.get_all()).facts
         await boss.add("Ada stayed away.", key="Ada")
         await boss.delete(required(await boss.get(key="Cy")).id)
-        assert [one.text for one in await agent._deleter().delete(listed, [])] == ["Bo came."]
+        assert [one.text for one in await agent._deleter().purge(listed, [])] == ["Bo came."]
         assert [one.text for one in await agent.get_all()] == ["Ada stayed away."]
 
     with_memory(fresh_url(), body)

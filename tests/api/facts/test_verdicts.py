@@ -413,7 +413,8 @@ async def test_verdict_ends_with_either_claim_and_does_not_return_with_equal_wor
     for changed in (0, 1):
         pair = await added(facts, f"{ROME} {changed}", f"{OSLO} {changed}")
         text = str(await facts.get(pair[changed]))
-        await facts.relate(pair[1], "replaces", pair[0])
+        # A replacement outlasts the correction of the newer fact: see ``test_verdicts_endings``.
+        await facts.relate(pair[1], "same" if changed else "replaces", pair[0])
         await facts.update(pair[changed], confidence=0.5, tags=["checked"])
         assert await facts.verdict(*pair) is not None
         for written in ("Something else.", text):

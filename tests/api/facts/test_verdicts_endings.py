@@ -80,11 +80,23 @@ async def test_undo_of_the_newer_fact_revives_the_older_one_that_it_restores(mem
 
 
 @in_both_layouts
-async def test_deletion_of_a_reworded_replacement_ends_nothing(memory):
+async def test_corrected_replacement_keeps_the_old_fact_outdated_until_it_is_compared(memory):
     facts, rome, oslo = await moved(memory)
     assert rome in (await facts.update(oslo, text="Her son lives in Oslo.")).reason
-    await facts.delete(oslo)
+    assert str((await facts.get(rome)).replaced_by[oslo]) == "Her son lives in Oslo."
+    assert (await facts.judge(lambda *_: "compatible")).calls == 1
     assert await is_current(facts, rome)
+    assert (await facts.judge(lambda *_: "replaces")).calls == 0
+
+
+@in_both_layouts
+async def test_replacement_that_a_transaction_corrects_outlasts_its_deletion(memory):
+    facts, rome, oslo = await moved(memory)
+    async with memory.transaction() as together:
+        await together.space(*facts._space).facts.update(oslo, text="Alice lives in Bergen.")
+    assert not await is_current(facts, rome)
+    await facts.delete(oslo)
+    assert not await is_current(facts, rome)
 
 
 @in_both_layouts

@@ -9,17 +9,20 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from crdtmem.api.facts.cuts import merged_cut
+from crdtmem.api.facts.cuts import merged_cut, united
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.facts import Facts
 from crdtmem.api.facts.linked import SPARED_REPLIES, WITHDRAWN, highest_trust
 from crdtmem.api.facts.markers import marker_notes, markers_of
 from crdtmem.api.facts.orphans import deletions_of
 from crdtmem.api.facts.replies import replies_to
+from crdtmem.api.facts.rescued import judge_rescued
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.turns import USER_TURN
+from crdtmem.replica.facts.sweep_targets import is_rescued, is_revenant
+from crdtmem.replica.facts.users import Place
 
 SWEEPER: Final = "sweeper"
 """The author of the sweeper's writes."""
@@ -36,21 +39,32 @@ class Sweep:
     def _as(self, trust: int) -> Facts:
         return self._session.session(author=SWEEPER, trust=trust).space(*self._space).facts
 
-    async def run(self, is_revenant: Callable[[], bool]) -> None:
+    async def run(self, place_of: Callable[[], Place]) -> None:
         """Delete the orphans of an absent memory, or else settle its markers and cuts."""
         # Read first, so that the marker of a deletion during this visit is not taken for stale.
         markers = await markers_of(self._facts, self._id)
         if (fact := await self._facts._without_verdicts(self._id)) is not None:
-            if not (markers and is_revenant() and await self._delete_again(fact)):
+            if not (markers and is_revenant(place_of()) and await self._delete_again(fact)):
                 for marker in markers:
                     writer = self._as(max(await self._notes.trust_of(marker), 0))
                     await writer._apply_all(self._notes.removing([marker]))
-                if cut := merged_cut(fact):
-                    await self._as(highest_trust(fact))._deleter().cut([cut])
+                await self._settle(fact, is_rescued(place_of()) and not markers)
                 return
         if deletions := await deletions_of(self._facts, self._id):
             trust = max([one.trust for one in deletions])
             await self._as(trust)._deleter().delete_missed(deletions)
+
+    async def _settle(self, fact: Fact, was_lost: bool) -> None:
+        """Unite the concurrent cuts of a stored memory, and judge it if a rescue has written it."""
+        deleter = self._as(highest_trust(fact))._deleter()
+        goes, cut = await judge_rescued(self._facts, fact) if was_lost else (False, None)
+        if goes and fact.source == USER_TURN:
+            # A new marker would take the facts that the turn's deletion has spared.
+            await deleter.purge([fact], None)
+        elif goes:
+            await deleter.delete([], [fact])
+        else:
+            await deleter.cut(united(filter(None, [cut, merged_cut(fact)])))
 
     async def _delete_again(self, turn: Fact) -> bool:
         """Delete a forgotten turn that a region has stored unawares; return whether it was one."""
@@ -60,7 +74,6 @@ class Sweep:
                 replies = await replies_to(self._facts, [turn]) if takes_replies else []
                 deleter = self._as(trust)._deleter()
                 await deleter.delete([], [one for one in replies if not marker.spares(one.id)])
-                await deleter.leave_holes([turn])
                 await deleter.purge([turn], None)
                 return True
         return False
