@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -12,6 +12,8 @@ from aiohttp import web
 from pydantic import Field
 
 from crdtmem.api.facts import Fact, Facts, Found
+from crdtmem.api.facts.long_messages import first_part_of
+from crdtmem.api.facts.origins import asked_ids
 from crdtmem.api.streams.audit import events_at
 from crdtmem.api.streams.prompts import RebuiltPrompt, rebuilt_prompt
 from crdtmem.crdt.fact_ids import citation, cited_facts
@@ -32,6 +34,7 @@ SEARCHED: Final = 100
 """The facts among which one page looks for conversations, which no index lists."""
 
 _TURNS_BEHIND: Final = 10
+_QUESTIONS: Final = 5
 _LEARNED: Final = 200
 _QUESTION_LETTERS: Final = 400
 
@@ -92,6 +95,34 @@ async def turns_behind(visit: Visit, fact: Fact) -> list[Fact | None]:
     facts = visit.opened().facts
     found = await asyncio.gather(*[_held(facts, one) for one in _cited(fact)[-_TURNS_BEHIND:]])
     return [one for one in found if one is None or is_turn(one)]
+
+
+async def _named_questions(visit: Visit, answer: Fact) -> list[Fact | None]:
+    """Return the last messages that an answer names; ``None`` for what is not held."""
+    facts = visit.opened().facts
+    found = await asyncio.gather(*[_held(facts, one) for one in asked_ids(answer)[-_QUESTIONS:]])
+    # Any client may have written the id, and named the message of another user.
+    return [
+        one if one and (one.source, one.user) == (USER_TURN, answer.user) else None for one in found
+    ]
+
+
+def _messages(turns: Iterable[Fact | None]) -> set[str | None]:
+    """Return the ids of the messages that some turns are, or are parts of."""
+    return {one and (first_part_of(one) or one.id) for one in turns}
+
+
+async def _distant_questions(visit: Visit, turns: Sequence[Fact]) -> dict[str, list[Fact | None]]:
+    """Return by id the questions of the answers whose place among some turns does not tell them."""
+    named = await asyncio.gather(*[_named_questions(visit, one) for one in turns])
+    distant, before, is_answered = {}, list[Fact](), False
+    for turn, questions in zip(turns, named, strict=True):
+        if turn.source == USER_TURN:
+            before = [turn] if is_answered else [*before, turn]
+        elif questions and _messages(questions) != _messages(before):
+            distant[turn.id] = questions
+        is_answered = turn.source != USER_TURN
+    return distant
 
 
 async def _conversations(visit: Visit) -> web.StreamResponse:
@@ -157,6 +188,7 @@ async def _conversation(visit: Visit, query: ConversationsQuery) -> web.StreamRe
     return await visit.reply(
         "conversation", tab="conversations", query=query,
         turns=[(turn, [one for one in learned if turn.id in _cited(one)]) for turn in turns],
+        questions=await _distant_questions(visit, turns),
         more=cursor and visit.path_with(cursor=cursor),
         latest=(query.cursor or (turns and turns[-1] not in found.facts))
         and visit.path_with(cursor=None, turn=None if query.session else "latest"),
@@ -175,7 +207,9 @@ async def _answer(visit: Visit, query: PromptQuery) -> _Answer:
     event, question = next(own, None), None
     if event and not turn and type(event.value) is dict and type(event.value.get("turn")) is str:
         turn = await _held(space.facts, event.value["turn"])
-    if turn is not None and turn.user:
+    if turn is not None and (named := await _named_questions(visit, turn)):
+        question = named[-1]
+    elif turn is not None and turn.user:
         facts, where = _in_conversation(visit, turn.user, turn.session)
         after = await facts._cursor_after(turn)
         before = await facts.get_all(where=where | {"source": USER_TURN}, after=after, limit=1)

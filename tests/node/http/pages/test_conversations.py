@@ -10,12 +10,14 @@ import pytest
 
 from crdtmem import AgentMemory, ModelExtractor, Policy
 from crdtmem.client.client import connect
+from crdtmem.crdt.turns import ASKED
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import HistoryGap
 from crdtmem.node.http.pages.parts import path_to
 from crdtmem.node.http.pages.visit import Visit
 from simulations.desk.checkpoints import message, put_checkpoint
 from tests.node.http.pages.page_reader import Page, finished, look
+from tests.node.http.pages.told import by_text
 from tests.support import inside
 from tests.support.keyed import bearer, make_key
 from tests.support.owner import owner_session
@@ -223,5 +225,59 @@ def test_earlier_turns_are_shown_while_a_peers_clock_is_ahead(tmp_path: Path) ->
         for name, scopes in (("prompts", {}), ("conversations", facts.scopes)):
             page = await look(served, path_to(name, ("s",), turn=turns[2].id, **scopes))
             assert "Turn 1." in page.text
+
+    run(tmp_path, scene)
+
+
+def test_late_answer_is_paired_with_the_message_that_it_names(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        memory, path = served.node.memory, "/conversations/memories?user=ada&session=may"
+        async with AgentMemory(memory) as agent:
+            chat = agent.of("ada", "may")
+            slow = await chat.abefore("Write the report.")
+            await chat.aafter("It is noon.", await chat.abefore("What time is it?"))
+            await chat.aafter("Sales are up.", slow)
+            await chat.aafter("You are welcome.", await chat.abefore("Thanks."))
+        facts = memory.space("memories").facts.of(user="ada")
+        turns, text = await by_text(facts), (await look(served, path)).text
+        assert "In answer to Write the report. Sales are up." in text
+        assert "In answer to What time is it? It is noon." in text
+        assert "In answer to Thanks." not in text
+        prompt = f"/prompts/memories?turn={turns['Sales are up.'].id}"
+        shown = await look(served, prompt)
+        assert ("Write the report." in shown.text, "What time" in shown.text) == (True, False)
+        asked = await _follow(served, shown, "Ask as of that moment")
+        assert asked.fields["words"] == "Write the report."
+        await facts.delete(turns["Write the report."].id, linked=False)
+        assert "no longer here Sales are up." in (await look(served, path)).text
+        assert "What time" not in (await look(served, prompt)).text
+
+    run(tmp_path, scene)
+
+
+def test_answer_that_names_no_message_is_paired_by_its_place(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        facts = served.node.memory.space("s").facts.of(user="ada", session="may")
+        for text in ("Write the report.", "What time is it?"):
+            await facts.add(text, source="turn:user")
+        answer = await facts.add("It is noon.", source="turn:assistant")
+        talk = await look(served, "/conversations/s?user=ada&session=may")
+        assert "In answer to" not in talk.text
+        text = (await look(served, f"/prompts/s?turn={answer.id}")).text
+        assert ("What time is it?" in text, "report" in text) == (True, False)
+
+    run(tmp_path, scene)
+
+
+def test_answer_is_not_paired_with_the_message_of_another_user(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        facts = served.node.memory.space("s").facts
+        foreign = await facts.add("Bob's secret.", user="bob", session="may", source="turn:user")
+        answer = await facts.of(user="ada", session="may").add(
+            "Noted.", source="turn:assistant", metadata={ASKED: foreign.id}
+        )
+        for path in ("/conversations/s?user=ada&session=may", f"/prompts/s?turn={answer.id}"):
+            text = (await look(served, path)).text
+            assert ("Noted." in text, "secret" in text) == (True, False)
 
     run(tmp_path, scene)
