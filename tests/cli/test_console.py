@@ -20,6 +20,7 @@ from crdtmem.node.http.console_server import serving_console
 from simulations.desk.checkpoints import message, put_checkpoint
 from tests.node.http.pages.crawler import crawl, searches
 from tests.node.http.pages.furnished import furnish
+from tests.node.http.pages.page_reader import Page
 from tests.support.serving import Served, run
 from tests.support.waiting import eventually
 
@@ -97,6 +98,28 @@ def test_console_changes_a_store_that_another_program_hosts(short_folder: Path) 
             async with _console(short_folder, "agents.db") as browser:
                 await _retry_failed_task(browser, memory)
                 assert "This store has no node" in await (await browser.get("/access")).text()
+
+    asyncio.run(scene())
+
+
+@pytest.mark.slow
+def test_console_without_a_node_corrects_and_deletes_a_fact(short_folder: Path) -> None:
+    async def scene() -> None:
+        async with attach(short_folder / "agents.db") as memory:
+            facts = memory.space("team").facts.of(user="ann")
+            name = (await facts.add("Ann is in Rome")).id
+            async with _console(short_folder, "agents.db") as browser:
+
+                async def send(action: str, **typed: str) -> str:
+                    path = f"/facts/team/{name}/{action}"
+                    while "Refresh" in (preview := await browser.get(path)).headers:
+                        await preview.read()
+                    fields = Page(await preview.read()).fields | typed
+                    return await (await browser.post(path, data=fields)).text()
+
+                assert "Ann is in Oslo" in await send("correct", text="Ann is in Oslo")
+                assert "was deleted on" in await send("delete")
+            assert await facts.get(name) is None
 
     asyncio.run(scene())
 

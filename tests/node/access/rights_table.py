@@ -80,6 +80,7 @@ _BODIES: Final[dict[str, Any]] = {
     "exclude": {"replica": "0" * 16},
     "erase_on_page": {"name": "alice", "repeated": "alice", "previewed": "0", "reason": "asked"},
     "settle_on_page": {"text": "The office is open", "observed": str(Observed()), "once": "1"},
+    "correct_on_page": {"text": "The office is open", "observed": str(Observed()), "once": "1"},
     "accept_fork_on_page": {"observed": str(Observed()), "once": "1"},
     "settle_value_on_page": {"written": "1", "observed": str(Observed()), "once": "1"},
 }

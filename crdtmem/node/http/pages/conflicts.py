@@ -68,11 +68,25 @@ class SettledQuery(QueryModel):
     unsettled: bool = Field(False, description="Say that the form has left the conflict open.")
 
 
-class SettlingForm(QueryModel):
+class AuthoredForm(QueryModel):
+    """The fields of a form that writes with an author and a trust."""
+
+    author: str = Field("", description="The author of the change.")
+    trust: int = Field(0, ge=-(1 << 31), lt=1 << 31, description="The trust in the author.")
+
+    def trust_of(self, visit: Visit) -> int:
+        """Return the trust that counts."""
+        return visit.capped(self.trust)
+
+    def options(self, visit: Visit) -> WriteOptions:
+        """Return the options of the form's writes."""
+        author = self.author or visit.exchange.author
+        return WriteOptions(author, self.trust_of(visit), about=visit.exchange.about())
+
+
+class SettlingForm(AuthoredForm):
     """The fields of all forms that settle a conflict."""
 
-    author: str = Field("", description="The author of the settlement.")
-    trust: int = Field(0, ge=-(1 << 31), lt=1 << 31, description="The trust in the author.")
     observed: str = Field(description="The observed token of the page.")
     once: str = Field(
         min_length=1,
@@ -80,15 +94,9 @@ class SettlingForm(QueryModel):
         description="A random id of the form: sent twice, it counts once.",
     )
 
-    def trust_of(self, visit: Visit) -> int:
-        """Return the trust that counts: an API key lowers it to its own."""
-        grant = visit.exchange.grant
-        return self.trust if grant is None else min(self.trust, grant.trust)
-
     def options(self, visit: Visit) -> WriteOptions:
         """Return the options of the write that settles."""
-        author, once = self.author or visit.exchange.author, self.once.encode()
-        return WriteOptions(author, self.trust, operation_id=once, about=visit.exchange.about())
+        return replace(super().options(visit), operation_id=self.once.encode())
 
 
 class ConflictPageQuery(SettledQuery):

@@ -11,6 +11,7 @@ from crdtmem.api.export import from_text
 from crdtmem.api.facts import Claim, Facts, Remembered, Said, Verdict, missing
 from crdtmem.api.facts.claim_order import by_support
 from crdtmem.api.facts.kinds import of_kind, without_kind
+from crdtmem.api.facts.markers import markers_of
 from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS, REASONS, assembled, places_in
 from crdtmem.api.facts.reader import IN_CONFLICT
 from crdtmem.api.facts.search_query import PARTS_EXPLAINED
@@ -131,11 +132,21 @@ async def _compatible(visit: Visit) -> list[Verdict]:
     return [one for one in rulings if one is not None and one.relation == COMPATIBLE]
 
 
+async def _deleted(visit: Visit) -> web.StreamResponse:
+    """Return the page of a deleted fact, which has no text; raises ``UnknownName`` for others."""
+    if not (markers := await markers_of(visit.opened().facts, visit.key)):
+        error = missing(visit.key)
+        error.hint = "it may have expired, or have been purged, erased or deleted long ago"
+        raise error
+    deleted_us = max(one.at_us for one in markers)
+    return await visit.reply("deleted", tab="facts", id=visit.key, deleted_us=deleted_us)
+
+
 async def _fact(visit: Visit) -> web.StreamResponse:
     """Return the page of a fact: its claims by content, and its verdicts."""
     held = await visit.opened().facts.get(visit.key)
     if held is None:
-        raise missing(visit.key)
+        return await _deleted(visit)
     fact, groups = held.as_conflict(), dict[bytes, list[Claim]]()
     claims: list[Claim] = by_support(fact.claims) or [fact]
     verdicts = *fact.verdicts, *await _compatible(visit)

@@ -92,6 +92,7 @@ def _environment() -> Environment:
     )  # fmt: skip
     environment.globals["path_to"] = path_to
     environment.globals["CITATION_PREFIX"] = CITATION_PREFIX
+    environment.globals["SPEAKERS"] = SPEAKERS
     environment.globals["static"] = lambda name: Markup(_static(name))  # noqa: S704 - own files
     environment.filters |= {
         "counted": counted, "cut": cut, "duration": duration_text, "exact": as_text,

@@ -11,6 +11,8 @@ from crdtmem.node.http.pages import (
     cluster,
     conflicts,
     conversations,
+    correction,
+    deletion,
     facts,
     spaces,
     streams,
@@ -23,7 +25,7 @@ from crdtmem.node.http.pages import (
 
 _TOPICS: Final = (
     cluster, spaces, facts, values, streams, tasks, budgets, conflicts, activity, access, subjects,
-    conversations, threads, users,
+    conversations, threads, users, correction, deletion,
 )  # fmt: skip
 
 PAGE_ROUTES: Final = tuple([route for topic in _TOPICS for route in topic.ROUTES])

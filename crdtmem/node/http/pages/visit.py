@@ -39,7 +39,7 @@ from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.parts import Viewer, page_headers, path_to, render
 from crdtmem.node.http.pages.slow_reads import Unfinished
 from crdtmem.node.http.routing import Route, space_of
-from crdtmem.replica.transaction import WriteOptions
+from crdtmem.replica.transaction import Transaction, WriteOptions
 
 if TYPE_CHECKING:
     from crdtmem.client.client import Client
@@ -187,6 +187,16 @@ class Visit:
         exchange = self.exchange
         is_of_shard = self.has_node and exchange.face.node.shards.shard is not None
         return is_of_shard and not self.is_forwarded
+
+    def require_write(self) -> None:
+        """Raise ``Forbidden`` unless the visitor may change the space in the path."""
+        self.exchange.require("keys", (self.space,))
+        self.exchange.require("commit", (None, Transaction()))
+
+    def capped(self, trust: int) -> int:
+        """Return the trust that counts: an API key lowers it to its own."""
+        grant = self.exchange.grant
+        return trust if grant is None else min(trust, grant.trust)
 
     def require_whole_memory(self) -> None:
         """Raise ``ConditionFailed`` unless a change would reach all shards."""

@@ -48,6 +48,9 @@ class Page(html.parser.HTMLParser):
             self.hrefs.append(self._href)
         if tag == "button":
             self._action = given.get("formaction") or ""
+        if tag == "textarea":
+            self._area = str(given["name"])
+            self.fields[self._area] = ""
         if tag == "input" and given.get("type") == "radio":
             self.radios.append(str(given["value"]))
         elif tag == "input" and given.get("type") != "checkbox":
@@ -63,6 +66,8 @@ class Page(html.parser.HTMLParser):
             self.text += data
         if "i" in self.open:
             self.italic += data
+        if "textarea" in self.open:
+            self.fields[self._area] += data
         if "a" in self.open:
             self.links[data] = self._href
         if "button" in self.open:
