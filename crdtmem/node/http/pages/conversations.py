@@ -14,6 +14,7 @@ from pydantic import Field
 from crdtmem.api.facts import Fact, Facts, Found
 from crdtmem.api.facts.long_messages import first_part_of
 from crdtmem.api.facts.origins import asked_ids
+from crdtmem.api.facts.outdated_turns import with_changes
 from crdtmem.api.streams.audit import events_at
 from crdtmem.api.streams.prompts import RebuiltPrompt, rebuilt_prompt
 from crdtmem.crdt.fact_ids import citation, cited_facts
@@ -109,7 +110,7 @@ async def _named_questions(visit: Visit, answer: Fact) -> list[Fact | None]:
 
 def _messages(turns: Iterable[Fact | None]) -> set[str | None]:
     """Return the ids of the messages that some turns are, or are parts of."""
-    return {one and (first_part_of(one) or one.id) for one in turns}
+    return {None if one is None else first_part_of(one) or one.id for one in turns}
 
 
 async def _distant_questions(visit: Visit, turns: Sequence[Fact]) -> dict[str, list[Fact | None]]:
@@ -184,11 +185,13 @@ async def _conversation(visit: Visit, query: ConversationsQuery) -> web.StreamRe
         back = path_to("conversations", visit.space)
         return await visit.reply_unfinished(read, "Conversation", "Reading the facts", back)
     turns, found, learned = read
+    ruled = await visit.opened().facts._stored().ruled(partial(with_changes, turns))
     cursor = cursor_after(found)
     return await visit.reply(
         "conversation", tab="conversations", query=query,
         turns=[(turn, [one for one in learned if turn.id in _cited(one)]) for turn in turns],
         questions=await _distant_questions(visit, turns),
+        outdated={one.id for one in ruled if one.replaced_by},
         more=cursor and visit.path_with(cursor=cursor),
         latest=(query.cursor or (turns and turns[-1] not in found.facts))
         and visit.path_with(cursor=None, turn=None if query.session else "latest"),

@@ -48,10 +48,12 @@ class DeletionForm(AuthoredForm):
 
 
 def _losses(plan: Forgotten) -> set[str]:
-    """Return a token for each memory that a plan changes, with the claims that it has now."""
+    """Return a token for each memory and sentence that a plan takes, with its present claims."""
     named = [f"gone {one.id} {one.observed}" for one in plan.gone]
     # A memory of higher trust stays, but loses its other claims.
     named += [f"stays {one.id} {one.observed}" for one in plan.trusted]
+    for cut in plan.cuts:
+        named += [f"cut {cut.answer.id} {cut.answer.observed} {one}" for one in cut.sentences]
     return {sha256(one.encode()).hexdigest()[:_TOKEN_LETTERS] for one in named}
 
 
@@ -74,7 +76,7 @@ async def _preview(visit: Visit) -> web.StreamResponse:
     visit.require_write()
     back, trust = path_to("facts", visit.space, visit.key), visit.capped(query.trust)
     options = WriteOptions(visit.exchange.author, trust)
-    # The search for mentions reads all memories of the user.
+    # The search for mentions may have to build an index first.
     asked = "deletion", visit.space, visit.key, trust, query.text_only
     plan = await visit.slow_read(asked, partial(_plan, visit, options, text_only=query.text_only))
     if isinstance(plan, Unfinished):

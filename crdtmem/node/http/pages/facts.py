@@ -8,10 +8,9 @@ from aiohttp import web
 from pydantic import Field
 
 from crdtmem.api.export import from_text
-from crdtmem.api.facts import Claim, Facts, Remembered, Said, Verdict, missing
+from crdtmem.api.facts import Claim, Facts, Remembered, Said, Verdict
 from crdtmem.api.facts.claim_order import by_support
 from crdtmem.api.facts.kinds import of_kind, without_kind
-from crdtmem.api.facts.markers import markers_of
 from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS, REASONS, assembled, places_in
 from crdtmem.api.facts.reader import IN_CONFLICT
 from crdtmem.api.facts.search_query import PARTS_EXPLAINED
@@ -24,6 +23,7 @@ from crdtmem.errors import ConditionFailed, InvalidValue
 from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.conflicts import STILL_OPEN, SettledQuery, SettlingForm
 from crdtmem.node.http.pages.conversations import is_turn, turns_behind
+from crdtmem.node.http.pages.deleted import page_of_deleted
 from crdtmem.node.http.pages.parts import path_to
 from crdtmem.node.http.pages.visit import ROWS, Visit, form, page, redirect
 from crdtmem.node.http.routes.facts import cursor_after, position_after, remember
@@ -132,21 +132,11 @@ async def _compatible(visit: Visit) -> list[Verdict]:
     return [one for one in rulings if one is not None and one.relation == COMPATIBLE]
 
 
-async def _deleted(visit: Visit) -> web.StreamResponse:
-    """Return the page of a deleted fact, which has no text; raises ``UnknownName`` for others."""
-    if not (markers := await markers_of(visit.opened().facts, visit.key)):
-        error = missing(visit.key)
-        error.hint = "it may have expired, or have been purged, erased or deleted long ago"
-        raise error
-    deleted_us = max(one.at_us for one in markers)
-    return await visit.reply("deleted", tab="facts", id=visit.key, deleted_us=deleted_us)
-
-
 async def _fact(visit: Visit) -> web.StreamResponse:
     """Return the page of a fact: its claims by content, and its verdicts."""
     held = await visit.opened().facts.get(visit.key)
     if held is None:
-        return await _deleted(visit)
+        return await page_of_deleted(visit)
     fact, groups = held.as_conflict(), dict[bytes, list[Claim]]()
     claims: list[Claim] = by_support(fact.claims) or [fact]
     verdicts = *fact.verdicts, *await _compatible(visit)

@@ -40,7 +40,7 @@ def test_correction_outdates_the_memories_that_its_preview_lists(tmp_path: Path)
         now = await by_text(facts)
         right = now["The user lives in Oslo."]
         assert (right.id, right.author, right.contested) == (wrong.id, "eve", False)
-        assert now["The user lives in Rome."].replaced_by
+        assert [*now["The user lives in Rome."].replaced_by] == [wrong.id]
         talk = await look(served, "/conversations/memories?user=ada&session=monday")
         assert "outdated I moved to Olso." in talk.text
 

@@ -8,8 +8,10 @@ from typing import Any
 import pytest
 
 from crdtmem import Policy
+from crdtmem.api.facts import Facts
 from crdtmem.client.client import connect
 from crdtmem.crdt.text.timestamps import as_text
+from crdtmem.errors import HistoryGap
 from crdtmem.node.http.pages.parts import path_to
 from tests.node.http.pages.crawler import fetcher
 from tests.node.http.pages.page_reader import Page, look, press
@@ -88,6 +90,24 @@ def test_deletion_that_would_take_more_leads_to_a_new_preview(tmp_path: Path) ->
     run(tmp_path, scene)
 
 
+def test_later_answers_lose_only_the_sentences_of_the_preview(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        memory, repeated = served.node.memory, "You keep a parrot, so stay at home."
+        facts = memory.space("memories").facts.of(user="ada")
+        await tell(memory, "I keep a parrot.", "How nice.", "Plans?", f"It rains. {repeated}")
+        path = f"/facts/memories/{(await by_text(facts))[_PARROT].id}/delete"
+        preview = await look(served, path)
+        assert f"repeat it. {repeated} What stays: It rains." in preview.text
+        await tell(memory, "My pet?", "You keep a parrot.")
+        again = await look(served, await _confirm(served, path, preview))
+        assert "You keep a parrot. Nothing stays, so the answer is deleted." in again.text
+        assert "and cut 2 answers" in again.text
+        await _confirm(served, path, again)
+        assert (await by_text(facts)).keys() == {"Plans?", "It rains.", "My pet?"}
+
+    run(tmp_path, scene)
+
+
 def test_fact_that_changed_after_the_preview_is_not_deleted(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         facts = served.node.memory.space("team").facts
@@ -160,13 +180,22 @@ def test_linked_message_of_higher_trust_stays_as_previewed(tmp_path: Path) -> No
     run(tmp_path, scene)
 
 
-def test_link_to_a_deleted_fact_says_when_it_was_deleted(tmp_path: Path) -> None:
+@pytest.mark.parametrize("known_by", ["marker", "history", "history of a purge"])
+def test_link_to_a_deleted_fact_says_when_it_was_deleted(
+    known_by: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def without_history(*_: Any, **__: Any) -> None:
+        raise HistoryGap("the history begins later")
+
     async def scene(served: Served) -> None:
         memory = served.node.memory
-        facts = memory.space("team").facts.of(user="ada")
-        path = f"/facts/team/{(await facts.add(_PARROT)).id}"
-        preview, before = await look(served, f"{path}/delete"), memory.now_us()
-        await _confirm(served, f"{path}/delete", preview)
+        facts = memory.session(about="ada").space("team").facts
+        facts = facts if known_by == "history" else facts.of(user="ada")
+        name, before = (await facts.add(_PARROT)).id, memory.now_us()
+        path = f"/facts/team/{name}"
+        await (facts.delete_all() if "purge" in known_by else facts.delete(name))
+        if known_by == "marker":
+            monkeypatch.setattr(Facts, "history", without_history)
         minutes = {as_text(one)[:16].replace("T", " ") for one in (before, memory.now_us())}
         for address in (path, f"{path}/delete", f"{path}/correct"):
             text = (await look(served, address)).text
