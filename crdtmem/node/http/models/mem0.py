@@ -125,7 +125,7 @@ class FindMemories(_Entities, Selecting):
     model_config = ConfigDict(extra="forbid")
 
     metadata: dict[str, Any] = Field(default_factory=dict)
-    latest_only: bool = Field(False, description="Leave out the memories that were replaced.")
+    latest_only: bool = Field(True, description="Leave out the memories that were replaced.")
     categories: list[str] = Field(default_factory=list)
     show_expired: bool = False
     start_date: str | None = None

@@ -29,6 +29,7 @@ from crdtmem.api.facts.messages import ASSISTANT, USER, Message, dated, time_us
 from crdtmem.api.facts.other_layout import note_on_other_layout
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.facts.spread import SpreadFacts
+from crdtmem.api.facts.unreplaced import unreplaced_hits, unreplaced_page
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.common.wall_clock import now_us
@@ -201,9 +202,9 @@ async def _facts_and_filter(
 
 
 def _memory_of(exchange: HttpExchange, fact: Fact) -> dict[str, Any]:
-    """Return a fact as mem0 shows a memory."""
+    """Return a fact as mem0 shows a memory, without crdtmem's own metadata, such as ``_kind``."""
     created_us = fact.created_at_us if fact.valid_at_us is None else fact.valid_at_us
-    metadata = dict(fact.metadata)
+    metadata = {name: one for name, one in fact.metadata.items() if not name.startswith("_")}
     last_day = metadata.pop(EXPIRATION, None)
     if last_day is None and fact.expires_at_us is not None:
         # A fact with an expiry ends just after the midnight that ends its last day.
@@ -258,12 +259,10 @@ async def _find(exchange: HttpExchange) -> web.StreamResponse:
     asked = body.model_copy(update=query.model_dump(exclude_unset=True))
     facts, wanted = await _facts_and_filter(exchange, body.conditions())
     first = (asked.page - 1) * asked.page_size
-    count = await facts.count(**wanted)
     if body.latest_only:
-        # No filter tells replaced memories from others, so all matches are read.
-        latest = [one for one in await _page(facts, wanted, 0, count) if not one.replaced_by]
-        found, count = latest[first : first + asked.page_size], len(latest)
+        found, count = await unreplaced_page(facts, wanted["where"], first, first + asked.page_size)
     else:
+        count = await facts.count(**wanted)
         found = await _page(facts, wanted, first, first + asked.page_size)
 
     def url_of(page: int) -> str:
@@ -301,15 +300,15 @@ async def _search(exchange: HttpExchange) -> web.StreamResponse:
     # The client expects to find what it has just added.
     with concerning(_spaces_of(facts, wanted["where"])):
         now = Context.parse(await exchange.wait_for_context())
-    recalled = await facts.recall(
+    recall = partial(unreplaced_hits, facts) if body.latest_only else facts.recall
+    recalled = await recall(
         body.query,
         at_least=now,
         count=body.limit or body.top_k,
         min_score=body.threshold or WITHOUT_FLOOR,
         **wanted,
     )
-    hits = [hit for hit in recalled.hits if not (body.latest_only and hit.fact.replaced_by)]
-    rows = [{**_memory_of(exchange, hit.fact), "score": hit.score} for hit in hits]
+    rows = [{**_memory_of(exchange, hit.fact), "score": hit.score} for hit in recalled.hits]
     degraded = {"degraded": recalled.degraded} if recalled.degraded else {}
     note = {} if rows else await _layout_note(exchange, body.conditions())
     return exchange.reply({"results": rows, **degraded, **note})

@@ -479,15 +479,33 @@ def test_condition_is_applied_or_refused(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
-def test_latest_only_leaves_out_replaced_memories(tmp_path: Path) -> None:
+@pytest.mark.parametrize("host", ["/mem0", "/mem0-spread"])
+def test_replaced_memory_is_reached_only_by_id_or_on_request(host: str, tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         async with await connect(served.node.readiness()["control"]) as owner:
-            facts = owner.space("mem0").facts.of(user="ada")
-            old, new = await facts.add("I live in Rome"), await facts.add("I live in Oslo")
+            space = owner.space("mem0")
+            facts = (space.facts if host == "/mem0" else space.spread_facts).of(user="ada")
+            new = await facts.add("Home is now Oslo", kind="always", metadata={"_cut": 1, "a": 2})
+            old = await facts.add("I lived in Rome")
             await facts.relate(new.id, "replaces", old.id)
-        asked = {"filters": {"user_id": "ada"}, "latest_only": True}
-        for path, more in ("", {}), ("search/", {"query": "Do I live in Rome?"}):
-            found = await served.ask("POST", f"/mem0/v3/memories/{path}", {**asked, **more})
-            assert [one["memory"] for one in found.value["results"]] == ["I live in Oslo"]
+            ada = {"filters": {"user_id": "ada"}}
+
+            async def listed(path: str, **more: Any) -> Any:
+                return (await served.ask("POST", f"{host}/v3/memories/{path}", ada | more)).value
+
+            page = await listed("", page_size=1)
+            assert (page["count"], page["next"]) == (1, None)
+            best = await listed("search/", query="When did I live in Rome?", top_k=1)
+            for (one,) in page["results"], best["results"]:
+                assert (one["memory"], one["metadata"]) == ("Home is now Oslo", {"a": 2})
+            rome, oslo = (await listed("", latest_only=False))["results"]
+            assert rome["outdated_by"] == [oslo["id"]]
+            both = await listed("search/", query="Rome", latest_only=False)
+            assert {one["id"] for one in both["results"]} == {rome["id"], oslo["id"]}
+            for path in "", "history/":
+                found = await served.ask("GET", f"{host}/v1/memories/{rome['id']}/{path}")
+                assert "I lived in Rome" in str(found.value)
+            await served.ask("DELETE", f"{host}/v1/memories/?user_id=ada")
+            assert await facts.count() == 0
 
     run(tmp_path, scene)
