@@ -27,12 +27,14 @@ from crdtmem.api.facts.graph_keys import (
     relation_key,
 )
 from crdtmem.api.facts.linked import highest_trust
+from crdtmem.api.facts.unforgotten import CONTINUED
 from crdtmem.api.session import OpenTransaction, Session
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.verdicts import SAME
 from crdtmem.errors import InvalidValue, LimitExceeded, UnknownName
 from crdtmem.learning.forgetting import TEXT_ONLY, forget, is_from_conversation
+from crdtmem.replica.transaction import Options
 
 _KINDS: Final = (ENTITY, OBSERVATION, RELATION)
 _UNKNOWN: Final = "unknown"
@@ -217,9 +219,11 @@ class KnowledgeGraph:
             return Remembered(fact.id, "noop", "it is already so")
         async with self._session.transaction() as transaction:
             facts = transaction.space(*self._space).facts
-            await facts.delete(fact.id)
             own = facts.of(**fact.scopes) if fact.scopes else facts
             added = await _add_observation(own, fact.subject or "", text)
+            if added.id != fact.id:
+                record = {"action": "delete", CONTINUED: added.id}
+                await facts._apply(facts._operation(fact.id, "delete", record, options=Options()))
         return Remembered(added.id, "update")
 
     async def forget(self, fact_id: str) -> Remembered:

@@ -3,6 +3,8 @@
 A ``ToolSpec`` describes one tool; ``TOOLS`` lists them all. First come the memory's own tools: for
 facts with their authors, conflicts and past, for events, and for tasks. The others are those of
 MCP's reference memory server. This module does not import the SDK.
+
+A tool that reads the past does so through ``UnforgottenPast``, which withholds forgotten texts.
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ from crdtmem.api.facts.outdated_turns import changes_of, with_changes
 from crdtmem.api.facts.reader import note_on_gaps
 from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.api.facts.turn_step import PromptRequest
+from crdtmem.api.facts.unforgotten import UnforgottenPast
 from crdtmem.api.moments import parse_as_of, parse_moment
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning
@@ -46,6 +49,8 @@ _RECALL_TOKENS: Final = 12_000
 _NEAREST: Final = 3
 """The number of earlier memories that ``remember`` returns."""
 
+_PAST_HITS: Final = 10
+"""The number of memories with which ``as_of`` answers a question."""
 
 _CUT_LETTERS: Final = 300
 """The letters that remain of a text that would exceed the limit of an answer."""
@@ -432,6 +437,7 @@ async def _history(caller: ToolContext, given: Any) -> Any:
         hint = "take an id from recall" + (note and f"; or it was deleted, and is {note}")
         raise UnknownName(f"there is no memory {given.id!r:.60}", hint=hint)
     is_observation = any(version.field == f"tag:{OBSERVATION}" for version in page.versions)
+    versions = await UnforgottenPast(caller.facts).versions(given.id)
     return {
         "versions": [
             {
@@ -440,9 +446,9 @@ async def _history(caller: ToolContext, given: Any) -> Any:
                 else _claim_text(Claim.of(version.value), is_observation=is_observation),
                 **_author_and_time(version),
             }
-            for version in page.versions
-            if version.field == "claim"
+            for version in versions[-_MOST_LISTED:]
         ],
+        **({"more": True} if len(versions) > _MOST_LISTED else {}),
         **({"incomplete": note} if note else {}),
     }
 
@@ -458,13 +464,14 @@ async def _as_of(caller: ToolContext, given: Any) -> Any:
     if not isinstance(moment, Context):
         with concerning([caller.facts._space]):
             moment = await caller.memory.moment(**asked._asdict())  # type: ignore[union-attr]
+    past = UnforgottenPast(caller.facts)
     if given.question is not None:
-        found = await caller.facts.recall(given.question, as_of=moment)
+        found = await past.recall(given.question, moment, _PAST_HITS)
         return {
             **_listed("memories", [hit.fact for hit in found], more=False),
             **_degradation(found),
         }
-    facts = await caller.facts.as_of(moment)
+    facts = await past.as_of(moment, _MOST_LISTED + 1)
     return _listed("memories", facts[:_MOST_LISTED], more=len(facts) > _MOST_LISTED)
 
 
@@ -610,8 +617,8 @@ TOOLS: Final[Mapping[str, ToolSpec]] = {
         ),
         ToolSpec(
             "forget",
-            "Delete a memory and the messages that it came from, for all agents; history still "
-            "shows it. Use remember with replaces for what has changed",
+            "Delete a memory and the messages that it came from, for all agents; no tool shows it "
+            "again. Use remember with replaces for what has changed",
             _Id, _forget, destroys=True,
         ),
         ToolSpec(

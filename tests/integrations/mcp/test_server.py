@@ -434,7 +434,7 @@ def test_memory_is_corrected_and_forgotten_by_its_id(tmp_path: Path) -> None:
             assert (await result_of(client, "forget", id=made["id"]))["action"] == "delete"
             assert (await result_of(client, "recall"))["memories"] == []
             versions = (await result_of(client, "history", id=made["id"]))["versions"]
-            assert [one["text"] for one in versions][1:] == ["Alice lives in Oslo.", None]
+            assert [one["text"] for one in versions] == [None]
             again = await client.call_tool("forget", {"id": made["id"]})
             assert again.is_error
             assert "recall" in text_of(again)

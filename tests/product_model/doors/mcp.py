@@ -11,6 +11,7 @@ from typing import Any
 from mcp import Client
 
 from crdtmem import connect
+from crdtmem.api.facts.unforgotten import UnforgottenPast
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.integrations.mcp.server import MemoryServer, ServedSpace
 from tests.product_model.calls import Call, NotOffered, Refusal
@@ -101,7 +102,7 @@ def _recall(door, parts, question, count=10, as_of=None):
     if as_of is None:
         found = door.call(parts, "recall", question=question, count=count)["memories"]
         return in_json(found, lambda hits: [_memory(hit.fact, weak=hit.weak) for hit in hits])
-    if count != 10:
+    if count != 10 or _has_forgotten(door, parts, as_of):
         raise NotOffered
     found = door.call(parts, "as_of", question=question, moment=str(as_of))["memories"]
     return in_json(found, lambda hits: [_memory(hit.fact) for hit in hits])
@@ -124,7 +125,31 @@ def _conflicts(door, parts):
 
 @TOOLS.of("facts.as_of")
 def _as_of(door, parts, moment):
-    return in_json(door.call(parts, "as_of", moment=str(moment))["memories"], _memories)
+    async def unforgotten(past, facts):
+        return filter(None, [await past.shown(fact) for fact in facts])
+
+    found = door.call(parts, "as_of", moment=str(moment))["memories"]
+    return in_json(found, lambda facts: _memories(_in_past(door, parts, unforgotten, facts)))
+
+
+def _in_past(door, parts, read, *arguments):
+    """Return the result of a function of the past that a model may read."""
+
+    async def called():
+        async with await connect(door.socket, timeout_ms=PATIENCE_MS) as memory:
+            facts = memory.space(*parts.space).facts._reaching(everybody=True)
+            return await read(UnforgottenPast(facts), *arguments)
+
+    return door.cluster.run(called)
+
+
+def _has_forgotten(door, parts, moment) -> bool:
+    """Return whether a search of a moment may have other hits for a model than for a program."""
+
+    async def differs(past):
+        return any([await past.shown(fact) != fact for fact in await past._facts.as_of(moment)])
+
+    return _in_past(door, parts, differs)
 
 
 def _memories(facts: Any) -> list[dict[str, Any]]:
@@ -134,7 +159,8 @@ def _memories(facts: Any) -> list[dict[str, Any]]:
 @TOOLS.of("facts.history")
 def _history(door, parts, fact_id):
     def shown(history):
-        claims = [version for version in history.versions if version.field == "claim"]
+        kept = {one.dot for one in _in_past(door, parts, UnforgottenPast.versions, fact_id)}
+        claims = [version for version in history.versions if version.dot in kept]
         return [(version.removed, as_text(version.physical_us)) for version in claims]
 
     versions = door.call(parts, "history", id=fact_id)["versions"]
