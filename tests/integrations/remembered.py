@@ -47,3 +47,23 @@ def assert_same_in_all_calls(shared: Shared, texts: list[str]) -> None:
     assert "drinks tea" in first
     assert first == second == third
     assert stored(shared) == ["A drink?", "All right.", "Likes juice."]
+
+
+_REQUEST, _REST = "Scratch what I told you about my epilepsy.", "I live in Oslo."
+SCRATCH = f"{_REQUEST} {_REST}"
+"""A message that asks to forget in words that no list of phrases has."""
+
+
+def forgetting_epilepsy(memory, **scope) -> dict[str, str]:
+    """Store that Alice has epilepsy, and return the arguments of ``forget`` for ``SCRATCH``."""
+    chat = memory.of("alice", **scope)
+    chat.remember("The user has epilepsy.")
+    return {"memory_id": chat.find("epilepsy")[0].id, "request": _REQUEST}
+
+
+def assert_request_is_not_stored(shared: Shared, schema: dict) -> None:
+    """Check the schema of ``forget`` that a model got, and what is stored of ``SCRATCH``."""
+    assert [*schema["properties"]] == schema["required"] == ["memory_id", "request"]
+    texts = " ".join(stored(shared))
+    assert "epilepsy" not in texts, texts
+    assert _REST in texts, texts

@@ -20,9 +20,12 @@ from google.genai import types
 from crdtmem import AgentMemory, Shared
 from crdtmem.integrations.adk import CrdtMemory
 from tests.integrations.remembered import (
+    SCRATCH,
     assert_answer_rests_on_oslo,
+    assert_request_is_not_stored,
     assert_same_in_all_calls,
     erasing_tool,
+    forgetting_epilepsy,
     stored,
     tea_drinker,
 )
@@ -293,3 +296,14 @@ def test_old_event_keeps_its_date(shared):
     event = Event(author="user", content=content("I moved to Paris."), timestamp=1_684_922_400)
     asyncio.run(memory.add_events_to_memory(**ALICE, events=[event]))
     assert "2023-05-24" in found(memory, "Paris")[0].content.parts[0].text
+
+
+def test_request_to_forget_in_other_words_is_not_stored(shared):
+    memory = CrdtMemory(AgentMemory(shared))
+    model = Scripted(
+        replies=[calling("forget", **forgetting_epilepsy(memory.memory, agent="shop"))]
+    )
+    say(runner_of(Agent(name="clerk", model=model, tools=memory.tools), memory), SCRATCH)
+    declared = [one for tool in model.seen[0].config.tools for one in tool.function_declarations]
+    (forget,) = [one for one in declared if one.name == "forget"]
+    assert_request_is_not_stored(shared, forget.parameters_json_schema)

@@ -11,6 +11,7 @@ from langchain.agents.middleware import ModelRetryMiddleware
 from langchain_core.language_models import BaseChatModel
 from langchain_core.messages import AIMessage, AIMessageChunk, SystemMessage
 from langchain_core.outputs import ChatGeneration, ChatGenerationChunk, ChatResult
+from langchain_core.utils.function_calling import convert_to_openai_function
 from langchain_openai import ChatOpenAI
 from langgraph.checkpoint.memory import InMemorySaver
 
@@ -245,3 +246,15 @@ def test_sub_agent_stores_nothing_of_a_turn_whose_user_was_erased():
         outer.invoke({"messages": "I have epilepsy."}, config("may"))
         assert noting.seen
         assert remembered.stored(shared) == []
+
+
+def test_request_to_forget_in_other_words_is_not_stored(shared):
+    class Binding(Scripted):
+        def bind_tools(self, tools, **_):
+            offered.update({one.name: convert_to_openai_function(one) for one in tools})
+            return self
+
+    memory, offered = CrdtMemory(AgentMemory(shared)), {}
+    model = Binding(replies=[calling("forget", **remembered.forgetting_epilepsy(memory.memory))])
+    create_agent(model, middleware=[memory]).invoke({"messages": remembered.SCRATCH}, config("may"))
+    remembered.assert_request_is_not_stored(shared, offered["forget"]["parameters"])

@@ -24,8 +24,11 @@ from openai import AsyncOpenAI
 from crdtmem import AgentMemory, Shared
 from crdtmem.integrations.openai import CrdtMemory, CrdtSession
 from tests.integrations.remembered import (
+    SCRATCH,
     assert_answer_rests_on_oslo,
+    assert_request_is_not_stored,
     assert_same_in_all_calls,
+    forgetting_epilepsy,
     stored,
     tea_drinker,
 )
@@ -237,3 +240,12 @@ def test_memories_beside_the_message_stay_fixed_in_a_turn_and_enter_no_history(s
     assert {one.system_instructions for one in model.calls} == {"Be kind."}
     history = _on_loop(session.get_items())
     assert [one["content"] for one in history if one.get("role") == "user"] == ["A drink?"]
+
+
+def test_request_to_forget_in_other_words_is_not_stored(shared):
+    memory = CrdtMemory(AgentMemory(shared))
+    model = scripted(calling("forget", **forgetting_epilepsy(memory.memory)))
+    agent = Agent(name="Clerk", model=model, tools=memory.tools)
+    WAYS["run"](agent, SCRATCH, **memory.for_run("alice", "may"))
+    (forget,) = [one for one in model.last_call.tools if one.name == "forget"]
+    assert_request_is_not_stored(shared, forget.params_json_schema)

@@ -25,8 +25,11 @@ from pydantic_ai.providers.openai import OpenAIProvider
 from crdtmem import AgentMemory, InvalidValue, Shared
 from crdtmem.integrations.pydantic_ai import CrdtMemory
 from tests.integrations.remembered import (
+    SCRATCH,
     assert_answer_rests_on_oslo,
+    assert_request_is_not_stored,
     assert_same_in_all_calls,
+    forgetting_epilepsy,
     stored,
     tea_drinker,
 )
@@ -239,3 +242,14 @@ def test_memories_stay_for_the_turn_and_enter_no_history(shared, place):
     assert_same_in_all_calls(shared, [str(one.content) for one in shown])
     assert (shown[0].part_kind == "system-prompt") == (place == "system")
     assert "drinks tea" not in str(result.all_messages())
+
+
+def test_request_to_forget_in_other_words_is_not_stored(shared):
+    def respond(messages, info):
+        offered.update({one.name: one.parameters_json_schema for one in info.function_tools})
+        return ModelResponse([forget if len(messages) == 1 else TextPart("All right.")])
+
+    memory, offered = CrdtMemory(AgentMemory(shared)), {}
+    forget = ToolCallPart("forget", forgetting_epilepsy(memory.memory))
+    Agent(FunctionModel(respond), capabilities=[memory]).run_sync(SCRATCH, user_id="alice")
+    assert_request_is_not_stored(shared, offered["forget"])
