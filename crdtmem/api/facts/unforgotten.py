@@ -6,7 +6,7 @@ The history keeps deleted texts for operators and for an undo. A model must not 
   So an id that is used again shows only the new texts.
 - An assistant's turn has only its latest text, since forgetting cuts sentences from it.
 - A deletion also hides what it would have taken, had that still existed: an expired turn of the
-  fact, an expired reply, and the fact that it corrected under another id.
+  fact, an expired answer, and the fact that it corrected under another id.
 - A hidden text is also hidden where another fact's verdict quotes it.
 
 An update, a replacement or an expiry alone hides nothing. A claim that went during a gap in the
@@ -26,14 +26,21 @@ from crdtmem.api.facts.search_query import HITS_AT_MOST
 from crdtmem.api.versions import Version
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM, DECISION
-from crdtmem.crdt.turns import ASKED, ASSISTANT_TURN, LEARNED_FIELD, listed_in
+from crdtmem.crdt.turns import (
+    ASKED_FIELD,
+    ASSISTANT_TURN,
+    LEARNED_FIELD,
+    ORIGINS,
+    ORIGINS_FIELD,
+    listed_in,
+    origins_in,
+)
 from crdtmem.crdt.verdicts import REPLACED_BY
 from crdtmem.crdt.version_vector import AnyContext
 
 CONTINUED: Final = "continued"
 """The name, in the record of a deletion that only corrects a fact, of the fact's new id."""
 
-_ASKED_FIELD: Final = f"metadata:{ASKED}"
 _PAGE: Final = 1_000
 _WIDER: Final = 4
 
@@ -221,12 +228,14 @@ def _claims_of(fact: Fact | None) -> Sequence[Claim]:
 
 
 def _links_in(version: Version) -> list[str]:
-    """Return the ids that a version names: of a correction, of learned facts, or of a question."""
+    """Return the ids that a version names: of a correction, of learned facts, or of origins."""
     value = version.value
     if version.field == LEARNED_FIELD:
         return listed_in(value, "facts")
+    if version.field == ORIGINS_FIELD:
+        return [*origins_in({ORIGINS: value})]
     if version.field == DECISION and type(value) is dict:
         value = value.get(CONTINUED)
-    elif version.field != _ASKED_FIELD:
+    elif version.field != ASKED_FIELD:
         return []
     return [value] if type(value) is str else []

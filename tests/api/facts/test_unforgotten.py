@@ -7,10 +7,10 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from crdtmem import Memory, testing
+from crdtmem import AgentMemory, Memory, testing
 from crdtmem.api.facts import Facts, unforgotten
 from crdtmem.api.facts.unforgotten import UnforgottenPast
-from crdtmem.crdt.turns import ASKED, ASSISTANT_TURN, LEARNED, USER_TURN
+from crdtmem.crdt.turns import ASKED, ASSISTANT_TURN, LEARNED, ORIGINS, USER_TURN
 from crdtmem.crdt.version_vector import Context
 from tests.support.away import send_batches, send_snapshot, two_memories
 from tests.support.fact_samples import facts_of, in_both_layouts
@@ -126,6 +126,7 @@ def test_expired_turns_stay_until_their_fact_is_deleted(forgets: bool) -> None:
         await facts.add("Epilepsy, I see", source=ASSISTANT_TURN, metadata={ASKED: turn.id}, **ttl)
         then = await memory.joined()
         fact = await facts.add("Has epilepsy")
+        echo = await facts.add("Mind your epilepsy", metadata={ORIGINS: {fact.id: []}}, **ttl)
         await facts.update(turn.id, metadata={LEARNED: {"facts": [fact.id]}})
         await advance(30_000)
         assert (await _versions(facts, turn.id))[-1] is None
@@ -133,6 +134,7 @@ def test_expired_turns_stay_until_their_fact_is_deleted(forgets: bool) -> None:
             await facts.delete(fact.id)
         turns = [] if forgets else ["Epilepsy, I see", "I have epilepsy"]
         assert await _texts_at(facts, then) == ["At the gym", *turns]
+        assert ("Mind your epilepsy" in await _versions(facts, echo.id)) != forgets
 
     with testing.Regions("eu") as regions:
         regions.run(body(regions["eu"], regions.advance))
@@ -168,3 +170,27 @@ def test_deletion_that_arrives_in_a_snapshot_hides_the_text() -> None:
             assert await _versions(facts_of(away), home.id) == ["In Rome", "In Oslo"]
 
     asyncio.run(body())
+
+
+def test_no_moment_of_a_chat_shows_what_its_agent_has_forgotten() -> None:
+    async def body(memory: Memory) -> None:
+        facts, moments = memory.space("memories").facts.of(user="alice"), []
+        request = "Scratch what I told you about my epilepsy."
+        async with AgentMemory(memory) as agents:
+            chat = agents.of("alice", "may")
+            await chat.aremember("The user has epilepsy.", kind="always")
+            known = await chat.abefore("Any sport, with my condition?")
+            await chat.aafter("You have epilepsy. Try hiking.", known)
+            known = await chat.abefore(f"{request} I live in Oslo.")
+            moments.append(await memory.joined())
+            assert "You have epilepsy. Try hiking." in await _texts_at(facts, moments[0])
+            (fact,) = await facts.get_all(where={"text": "The user has epilepsy."})
+            await chat.acall_tool("forget", {"memory_id": fact.id, "request": request})
+            await chat.aafter("Done.", known)
+            moments.append(await memory.joined())
+        for moment in moments:
+            texts = await _texts_at(facts, moment)
+            assert "Try hiking." in texts
+            assert "epilepsy" not in str(texts)
+
+    with_memory(fresh_url(), body)
