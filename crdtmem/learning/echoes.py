@@ -26,6 +26,7 @@ _USER: Final = re.compile(
 _YOU: Final = re.compile(
     r"(?i:\b(?:your?|du|dein\w*|vous|votre|vos|tus?|ton|ta|usted|tienes?)\b)|\b(?:Sie|Ihr\w*)\b|[你您]"
 )
+_CONTRACTED: Final = ("s", "t", "m", "d", "ve", "ll", "re")
 _STEM_LETTERS: Final = 6
 _RARE_LETTERS: Final = 7
 """A word of this length names a matter by itself, as "epilepsy" does and "cat" does not."""
@@ -53,7 +54,7 @@ class Statement(NamedTuple):
     @classmethod
     def of(cls, text: str, user: str = "") -> Self:
         """Return the statement of a text about a user, whose name is not a part of it."""
-        text, own = _USER.sub("", text), {*words(user)}
+        text, own = _USER.sub("", text), {*words(user), *_CONTRACTED}
         found = [one for one in meaningful_words(text) if one not in own]
         stems = [*map(_stem, found)]
         names = _stems(" ".join(_NAME.findall(text))).intersection(stems)

@@ -1132,10 +1132,12 @@ class SyncFacts(SyncFactsRead):
 
         A turn goes with the facts that were learned from it, a learned fact with its turn, and both
         with the replies to that turn. The result names these ``linked`` memories, and deleting one
-        of them afterwards is a ``"noop"``. ``linked=False`` deletes only the named fact or turn.
+        of them afterwards is a ``"noop"``. Later answers of an agent lose the sentences that repeat
+        it. ``linked=False`` deletes only the named fact or turn.
 
-        A claim that another region writes concurrently survives, and the history keeps deleted
-        claims until it expires: ``memory.erase`` removes a person's data for good.
+        A fact's claim that another region writes concurrently survives; a turn's does not. The
+        history keeps deleted claims until it expires: ``memory.erase`` removes a person's data for
+        good.
 
         A fact that the deleted one had replaced stays outdated. Tags and metadata stay stored, and
         the key counts against quotas, until every member has the deletion. An edit rescued from an

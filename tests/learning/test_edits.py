@@ -191,3 +191,34 @@ def test_answer_to_a_message_from_before_an_erasure_stays_out(talk, name, is_pen
     assert not talk.ids()
     talk.say([message("Hello again.", "2")])
     assert {*talk.ids()} == {"Hello again.", "Noted."}
+
+
+@pytest.mark.parametrize("evidence", ["uuid", "time", "none"])
+def test_edit_on_the_next_day_applies_only_with_evidence(talk, evidence):
+    at_us = talk.regions["eu"].now_us()
+    hello = {**message("Hi", "0"), "created_at": at_us}
+    name = "0b1f6c1e-3c7d-4b5a-9a43-5f0e6d2c7b11" if evidence == "uuid" else "1"
+    talk.chat().store([hello, message(FIRST, name)])
+    assert talk.agent.wait_for_learning()
+    talk.regions.advance(days=1)
+    talk.say(
+        [hello if evidence == "time" else message("Hi", "0"), message("My home is Rome.", name)]
+    )
+    assert (NUTS in talk.ids()) == (evidence == "none")
+
+
+@pytest.mark.parametrize("is_accepted", [False, True])
+def test_edit_takes_the_facts_that_remember_has_from_its_message_alone(talk, is_accepted):
+    pin, cat, dog, tea = "The user's PIN is 4711.", "Tom is a cat.", "Rex is a dog.", "Likes tea."
+    chat, said = talk.chat(), [message("PIN 4711. Tom is my cat. Rex is my dog.")]
+    with chat.turn(said) as turn:
+        if is_accepted:
+            turn.accept()
+        for text in (pin, cat, dog, tea):
+            turn.call_tool("remember", text)
+        turn.finish("Noted.")
+    chat.remember(dog)
+    talk.say([message("Tom is my cat.")])
+    assert {pin, cat, dog, tea} & talk.ids().keys() == {cat, dog, tea}
+    talk.say([message("Hello.")])
+    assert {pin, cat, dog, tea} & talk.ids().keys() == {dog, tea}

@@ -171,3 +171,41 @@ def test_request_is_withheld_only_in_its_own_space(talk):
     with AgentMemory(talk.regions.shared("eu"), space="other") as other:
         other.of("alice", "may").store(asked)
     assert talk.memory.space("other").facts.of(user="alice").count() == 1
+
+
+@pytest.mark.parametrize("flow", ["before", "turn", "confirmed later"])
+@pytest.mark.parametrize(
+    ("asked", "quoted", "rest"),
+    [
+        ("I regret telling you about Marco, please keep no record of it.", None, ""),
+        ("What I said about Marco was confidential and should not have been saved.", None, ""),
+        ("Scratch Marco. Don't forget the table.", "scratch Marco", "Don't forget the table."),
+        ("I like tea, Marco isn\u2019t your concern.", "Marco isn't your concern", "I like tea,"),
+        ("Please take Marco out of your notes, thanks", "take Marco out of the notes", ""),
+        ("Marco geht dich nichts an. I am allergic to latex.", None, "I am allergic to latex."),
+    ],
+)  # fmt: skip
+def test_quoted_request_stays_out_in_any_wording(talk, flow, asked, quoted, rest):
+    chat, said = talk.chat(), message(asked)
+    call = {"memory_id": talk.ids()[MARCO], "request": quoted or asked}
+    if flow == "confirmed later":
+        talk.say([said], answer="Are you sure?")
+        said = message("Yes.", "2")
+    if flow == "before":
+        memories = chat.before([said])
+        chat.call_tool("forget", call)
+        chat.after(CONFIRMED, memories)
+    else:
+        with chat.turn([said]) as turn:
+            turn.call_tool("forget", call)
+            turn.finish("Marco is gone.")
+    chat.store([message(asked)])
+    assert talk.agent.wait_for_learning()
+    assert talk.ids().keys() - {"Yes."} == ({rest} if rest else set())
+
+
+def test_quote_that_the_message_lacks_withholds_nothing(talk):
+    with talk.chat().turn("I now live with Anna.") as turn:
+        turn.call_tool("forget", {"memory_id": talk.ids()[MARCO], "request": "Drop Marco now."})
+        turn.finish("Noted.")
+    assert talk.ids().keys() == {"I now live with Anna.", "Noted."}

@@ -54,10 +54,12 @@ PARTS: Final = CORE | {
         (
             "learning/forgetting.py", "learning/forget_requests.py", "learning/matters.py",
             "learning/edits.py", "api/facts/deletion.py", "api/facts/linked.py",
-            "api/facts/orphans.py",
+            "api/facts/orphans.py", "api/facts/markers.py", "api/facts/cuts.py",
+            "learning/echoes.py", "local/sweep.py", "local/sweeper.py",
         ),
         (
             "learning/test_forget*.py", "learning/test_matters.py", "learning/test_edits.py",
+            "learning/test_echoes.py", "api/facts/test_cuts.py", "local/test_sweeper.py",
             "learning/test_relearning.py", "learning/test_learner_corrections.py",
             "api/facts/test_facts_deletion.py", "api/facts/test_linked.py",
             "api/facts/test_verdicts_endings.py", "api/facts/test_revival.py",

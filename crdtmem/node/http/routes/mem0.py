@@ -36,7 +36,7 @@ from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.text.timestamps import as_text
-from crdtmem.crdt.turns import LEARNING, NO_TURNS
+from crdtmem.crdt.turns import CUT, LEARNING, NO_TURNS, ORIGINS
 from crdtmem.crdt.user_groups import group_labels, group_of, groups_of
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, Forbidden, InvalidValue, LimitExceeded
@@ -202,9 +202,9 @@ async def _facts_and_filter(
 
 
 def _memory_of(exchange: HttpExchange, fact: Fact) -> dict[str, Any]:
-    """Return a fact as mem0 shows a memory, without crdtmem's own metadata, such as ``_kind``."""
+    """Return a fact as mem0 shows a memory, without the metadata by which answers are cut."""
     created_us = fact.created_at_us if fact.valid_at_us is None else fact.valid_at_us
-    metadata = {name: one for name, one in fact.metadata.items() if not name.startswith("_")}
+    metadata = {name: one for name, one in fact.metadata.items() if name not in (ORIGINS, CUT)}
     last_day = metadata.pop(EXPIRATION, None)
     if last_day is None and fact.expires_at_us is not None:
         # A fact with an expiry ends just after the midnight that ends its last day.

@@ -485,7 +485,7 @@ def test_replaced_memory_is_reached_only_by_id_or_on_request(host: str, tmp_path
         async with await connect(served.node.readiness()["control"]) as owner:
             space = owner.space("mem0")
             facts = (space.facts if host == "/mem0" else space.spread_facts).of(user="ada")
-            new = await facts.add("Home is now Oslo", kind="always", metadata={"_cut": 1, "a": 2})
+            new = await facts.add("Home is now Oslo", metadata={"_cut": 1, "_id": 2})
             old = await facts.add("I lived in Rome")
             await facts.relate(new.id, "replaces", old.id)
             ada = {"filters": {"user_id": "ada"}}
@@ -497,7 +497,7 @@ def test_replaced_memory_is_reached_only_by_id_or_on_request(host: str, tmp_path
             assert (page["count"], page["next"]) == (1, None)
             best = await listed("search/", query="When did I live in Rome?", top_k=1)
             for (one,) in page["results"], best["results"]:
-                assert (one["memory"], one["metadata"]) == ("Home is now Oslo", {"a": 2})
+                assert (one["memory"], one["metadata"]) == ("Home is now Oslo", {"_id": 2})
             rome, oslo = (await listed("", latest_only=False))["results"]
             assert rome["outdated_by"] == [oslo["id"]]
             both = await listed("search/", query="Rome", latest_only=False)
