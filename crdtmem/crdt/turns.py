@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
@@ -48,6 +49,8 @@ ASKED_FIELD, ORIGINS_FIELD, CUT_FIELD = (f"metadata:{name}" for name in (ASKED, 
 MARKER: Final = "gone "
 """Precedes the id of a deleted memory in the key of the set with its markers."""
 
+_MARKER_KEY: Final = re.compile(MARKER + "[a-z2-7]{26}")
+
 CARRIED: Final = "_carried"
 """The metadata of a user's turn that was stored with a later message, with its place."""
 
@@ -79,6 +82,11 @@ LEARNED_FIELD: Final = "metadata:" + LEARNED
 """The field of that mark among a turn's versions."""
 
 MOST_LISTED: Final = 256
+
+
+def is_marker_key(key: str) -> bool:
+    """Return whether the key of a set is that of a memory's markers, and not a program's own."""
+    return key.startswith(MARKER) and _MARKER_KEY.fullmatch(key) is not None
 
 
 def learned_key(turn_id: str, number: int) -> str:

@@ -61,7 +61,8 @@ async def change(memory, ids, draw):
         source, ttl_ms = draw.choice([None, USER_TURN, ASSISTANT_TURN]), draw.choice([None, DAY_MS])
         ids.append((await own.add(text, key=repr(draw.random()), source=source, ttl_ms=ttl_ms)).id)
     elif lot == 0:
-        await facts.delete(ids.pop(draw.randrange(len(ids))))
+        deleted = await facts.delete(ids.pop(draw.randrange(len(ids))))
+        ids[:] = [one for one in ids if one not in deleted.linked]
     elif lot == 1:
         await facts.update(draw.choice(ids), text=text)
     elif lot == 2:

@@ -15,6 +15,7 @@ from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.entries import MOVED, SUBJECTS
 from crdtmem.crdt.moves import MOVING, OF_MOVE
+from crdtmem.crdt.turns import MARKER
 from crdtmem.crdt.user_spaces import is_user_space, user_space
 from crdtmem.replica import fact_move
 from crdtmem.replica.changes import Part
@@ -75,6 +76,11 @@ async def _fill(memory: Memory) -> list[str]:
     return [one.id for one in written]
 
 
+def _of_facts(found: list[Any]) -> list[str]:
+    """Leave out the marker of the deleted fact, which gets its expiry at a restart."""
+    return sorted([text for text in map(repr, found) if f"'{MARKER}" not in text])
+
+
 async def _answers(memory: Memory, ids: list[str], moments: list[Any]) -> dict[str, Any]:
     """Return what all kinds of reads say, without their contexts."""
     # Regions meet by snapshots, and a history with such a gap cannot be exported.
@@ -89,8 +95,8 @@ async def _answers(memory: Memory, ids: list[str], moments: list[Any]) -> dict[s
         "export": sorted(
             [repr(record) async for record in memory.export() if record["type"] == "fact"]
         ),
-        "person": sorted([repr(one) async for one in memory.export(about="alice", history=alone)]),
-        "mentions": sorted(map(repr, await memory.mentions(author="ada"))),
+        "person": _of_facts([one async for one in memory.export(about="alice", history=alone)]),
+        "mentions": _of_facts(await memory.mentions(author="ada")),
     }
     for key in ids:
         reading = await memory.read(APP, "fact", key)

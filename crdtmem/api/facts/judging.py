@@ -232,7 +232,10 @@ class Judging:
             if await facts.get(fact_id) is not None:
                 raise
             return
-        for other_id in [other.id for other in others]:
+        # A replaced fact is never among the nearest.
+        verdicts = own.verdicts if (own := await facts.get(fact_id)) else ()
+        carried = [one.fact_id for one in verdicts if one.judge == CARRIED_OVER and not one.gone]
+        for other_id in dict.fromkeys([*[other.id for other in others], *carried]):
             # Read just before the call, so that no deleted or erased text goes to a judge.
             fact, other = await facts.get(fact_id), await facts.get(other_id)
             if not (fact and other) or {fact.dot, other.dot} in self._unanswered:

@@ -39,7 +39,7 @@ from crdtmem.api.undo.writes import AuthorWrites, NotUndone, UndoPlan, UndoStep,
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, pack
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
-from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.datatypes.codes import REGISTER, SET
 from crdtmem.crdt.entries import UNDOES
 from crdtmem.crdt.file_keys import file_of, is_file_key
 from crdtmem.crdt.own_records import BRIDGES
@@ -50,6 +50,7 @@ from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.table_index import REQUEST_PREFIX, TASK_PREFIX
 from crdtmem.crdt.text.counted import counted
 from crdtmem.crdt.text.timestamps import Moment
+from crdtmem.crdt.turns import is_marker_key
 from crdtmem.errors import (
     ConditionFailed,
     Forbidden,
@@ -305,6 +306,8 @@ class _Run:
         return plans
 
     async def _plan_key(self, space: SpaceName, key: str, datatype: int) -> UndoPlan:
+        if datatype == SET and is_marker_key(key):
+            return new_plan()  # The sweeper removes the marker of a memory that is restored.
         memory, past = self._memory, KeyPlanner(space, datatype, key, self.writes)
         if BRIDGES in space[-2:] and await self._is_of_bridge(space, key, datatype):
             return replace(new_plan(), left=[NotUndone(None, _BRIDGE_REASON)])

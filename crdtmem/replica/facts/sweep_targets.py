@@ -22,6 +22,7 @@ from crdtmem.crdt.turns import (
     MARKER,
     ORIGINS_FIELD,
     SPEAKERS,
+    is_marker_key,
 )
 from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.replica.facts.users import Place, UserSpaces, keys_in
@@ -36,7 +37,7 @@ def targets_of(segment: Segment, state: State, users: UserSpaces, own: int) -> l
     """Return the visits that a published segment makes due; ``own`` is this replica's id."""
     keys = [segment.keys] * segment.count if type(segment.keys) is str else segment.keys
     if segment.datatype == SET and segment.values is not None:
-        return [(segment.space, key[len(MARKER) :]) for key in keys if key.startswith(MARKER)]
+        return [(segment.space, key[len(MARKER) :]) for key in keys if is_marker_key(key)]
     if segment.datatype != FACT or is_moved(metadata := segment.stamp.metadata):
         return []
     space, is_own = main_space_of(segment.space), segment.stamp.replica == own
@@ -72,7 +73,7 @@ def marked(state: State) -> Iterator[list[Target]]:
     for tables in sliced(list(state.tables.values())):
         for table in [one for one in tables if one.datatype == SET]:
             for keys in sliced(keys_in(table)):
-                yield [(table.space, key[len(MARKER) :]) for key in keys if key.startswith(MARKER)]
+                yield [(table.space, key[len(MARKER) :]) for key in keys if is_marker_key(key)]
         yield []
 
 
