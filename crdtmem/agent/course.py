@@ -20,6 +20,8 @@ _log = logging.getLogger("crdtmem.agent")
 
 NEVER_ENDED: Final = "its run has ended without an answer"
 
+_MOST_KEPT: Final = 16
+
 
 @dataclass(slots=True)
 class Course:
@@ -56,10 +58,10 @@ class Course:
     state: Literal["open", "finished", "rejected", "abandoned"] = "open"
 
     @property
-    def question(self) -> str:
-        """The text of the user's last message; empty if this process has not seen it."""
-        asked = [one.text for one in self.said if one.role == USER]
-        return asked[-1] if asked else next((o._question for o in self.memories.values()), "")
+    def history(self) -> Sequence[Message]:
+        """The user's last messages that the model has had, as far as this process knows."""
+        asked = [one for one in self.said if one.role == USER][-_MOST_KEPT:]
+        return asked or next((one._history for one in self.memories.values()), ())
 
     def drop_pending(self, level: int, reason: str) -> None:
         """Give the pending messages up, and log that."""

@@ -23,7 +23,7 @@ from crdtmem.agent.message_content import (
 )
 from crdtmem.agent.thinking import without_stale_thinking
 from crdtmem.api.facts import Assembled
-from crdtmem.api.facts.messages import USER, message_of
+from crdtmem.api.facts.messages import USER, Message, message_of
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
 from crdtmem.teams.paragraph import RULES_HEADING, TEAM_HEADING
@@ -68,7 +68,7 @@ class Memories:
     keeps_thinking: bool = field(default=False, compare=False)
     """Whether the model's thinking in this turn was made with these memories, and may be sent."""
     _asked: tuple[str, ...] = field(default=(), compare=False, repr=False)
-    _question: str = field(default="", compare=False, repr=False)
+    _history: tuple[Message, ...] = field(default=(), compare=False, repr=False)
 
     def __str__(self) -> str:
         return self.text

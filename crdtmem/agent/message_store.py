@@ -11,48 +11,42 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
+from crdtmem.agent.answer_origins import AnswerOrigins, turns_of_parts
 from crdtmem.agent.blocked_messages import BlockedMessages
 from crdtmem.agent.course import Course
 from crdtmem.agent.open_turns import OpenTurn, Stored, mark_of
 from crdtmem.agent.participant import Participant
-from crdtmem.api.facts import Fact
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
 from crdtmem.api.facts.turn_step import Step
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import concerning
-from crdtmem.crdt.turns import ALSO_ASKED, ASKED, CARRIED, MESSAGE
+from crdtmem.crdt.turns import ASKED, CARRIED, MESSAGE
 from crdtmem.errors import ConditionFailed, LimitExceeded, UnknownName
 from crdtmem.learning.dated_writes import unless_erased
 from crdtmem.learning.deleted_messages import deleted_among
-from crdtmem.learning.echoes import repeated_by
 from crdtmem.learning.edits import Edits, identified, is_held, may_return, was_blocked_once_stored
 from crdtmem.learning.forget_requests import ForgetRequests, is_request
 from crdtmem.learning.holding import carrying
 from crdtmem.learning.message_steps import MessageSteps
 from crdtmem.learning.overlap import stored_in_transcript, stored_questions
 from crdtmem.learning.own_turns import FreeSlot
-from crdtmem.learning.turns import StoredTurn, parts_of, store_turns, turn_id
+from crdtmem.learning.turns import StoredTurn, parts_of, store_turns
 from crdtmem.replica.transaction import Operation
 
 _log = logging.getLogger("crdtmem.agent")
-
-_MOST_ASKED: Final = 64
 
 
 class MessageStore:
     """Stores messages as turns. All messages have passed ``Participant.storable``.
 
-    An answer names the user's messages before it, and the memories of ``known`` that it repeats.
+    An answer names the user's messages before it, and the memories that it repeats: see
+    ``origins``.
     """
 
     def __init__(self, speaker: Participant, asked: Sequence[str] = ()) -> None:
-        self.asked = [*asked]
-        """The ids of the last parts of the user's messages that the next answer answers."""
-        self.known: Sequence[Fact] = ()
-        """The memories that the model has had for the next answer."""
-        self.question = ""
+        self.origins = AnswerOrigins(asked)
         self._speaker = speaker
         self._scopes = speaker.scopes
         self._turns = speaker.parts.turns
@@ -65,7 +59,7 @@ class MessageStore:
 
     def note_turn(self, turn: OpenTurn, said: Sequence[Message]) -> None:
         """Let the later calls of a turn know under which ids its messages are stored."""
-        self._turns.note_asked(self._scopes, turn, self.asked)
+        self._turns.note_asked(self._scopes, turn, self.origins.asked)
         if self._new:
             asked = BlockedMessages(self._speaker, said).last_questions().values()
             places = [one._replace(message=Message(USER, "")) for one in asked]
@@ -94,7 +88,7 @@ class MessageStore:
         if len(new := [one for one in new if one.text.strip()]) > 1:
             stored = await stored_questions(speaker.own_facts(session), new)
             stored = stored if course.may_be_retry else stored[: len(new) - 1]
-            self.asked += stored
+            self.origins.asked += stored
             return new[len(stored) :]
         # A program that stores a message only with its answer leaves none unanswered.
         is_early = not any(one.text for one in answer)
@@ -165,7 +159,7 @@ class MessageStore:
             is_erased = is_users and steps.is_erased
             if steps.outcome is not None and not steps.outcome.is_new:
                 if retried and (stored := await stored_questions(facts, retried)):
-                    self.asked[-1:] = stored
+                    self.origins.asked[-1:] = stored
                     continue
                 if is_users:
                     again = bool(retried) or message.id in self._edited
@@ -194,11 +188,10 @@ class MessageStore:
             return
         metadata = {MESSAGE: mark} if mark and speaker.conversation else {}
         if message.role == USER:
-            self._note_question(message, turn_id(speaker.own_facts(session), parts[-1][0]))
+            self.origins.note_question(turns_of_parts(speaker, session, parts))
         else:
-            metadata |= {ASKED: self.asked[-1]} if self.asked else {}
-            if self.known or len(self.asked) > 1:
-                options["origins"] = self._origins
+            metadata |= {ASKED: self.origins.asked[-1]} if self.origins.asked else {}
+            options["origins"] = self.origins.of
         dormant: list[Operation] = []
         if place := self._carried.get(given) if message.role == USER else "":
             metadata[CARRIED], dormant = place, await carrying(speaker.facts(session), place)
@@ -231,16 +224,6 @@ class MessageStore:
             self._turns.note_deleted(self._scopes, mark, False)
         for task in [one.task for one in stored if one.task is not None]:
             agent.tasks.append((speaker.space, task.id))
-
-    def _note_question(self, message: Message, last_part: str) -> None:
-        self.asked = [*[one for one in self.asked if one != last_part], last_part][-_MOST_ASKED:]
-        self.question = message.text
-
-    def _origins(self, answer: str) -> dict[str, Any]:
-        """Return the ``ORIGINS`` of a part of an answer."""
-        known = [one for one in self.known if one.id not in self.asked]
-        repeated = repeated_by(answer, self.question, known) if known else {}
-        return repeated | dict.fromkeys(self.asked[:-1], ALSO_ASKED)
 
     async def _with_edits(
         self,
@@ -284,10 +267,11 @@ class MessageStore:
             nonlocal turn, is_begun
             if turn is None or (is_begun and index >= own.stop):
                 turn, is_begun = await self.begin_turn(session, ()), False
-            if await is_held(facts := speaker.own_facts(session), message := said[index]):
+            if await is_held(speaker.own_facts(session), message := said[index]):
                 self._turns.note_deleted(self._scopes, mark_of([message]), False)
                 if message.role == USER:
-                    self._note_question(message, turn_id(facts, [*parts_of(message, 0)][-1][0]))
+                    parts = [*parts_of(message, 0)]
+                    self.origins.note_question(turns_of_parts(speaker, session, parts))
             else:
                 writer = speaker.fenced(session, turn.began)
                 asked = next((one for one in said[index::-1] if one.role == USER and one.id), None)
@@ -297,12 +281,12 @@ class MessageStore:
         known, asked = self._turns.calls_of(turn).basis(), self._turns.asked(self._scopes, turn)
         for index, message in enumerate(said):
             if message.role == USER and (index == 0 or said[index - 1].role != USER):
-                self.asked = []
+                self.origins.asked = []
             if message.role == USER and not message.text.strip():
                 # Only the running turn knows the id of a message that was stored without one.
-                self.asked = [*asked] if index in running else []
-                self.question = given[index].text
-            self.known = known if index in running else ()
+                self.origins.asked = [*asked] if index in running else []
+                self.origins.question = given[index].text
+            self.origins.known = known if index in running else ()
             if message.text.strip():
                 await speaker.ask(partial(store, index), None)
         if self._edits is not None and self._edits.outdated:
@@ -335,13 +319,6 @@ class MessageStore:
         edits = Edits(self._speaker.own_facts(session), ())
         await edits.rewind([Message(USER, "", name) for name in ids])
         return edits
-
-
-def heard(speaker: Participant, session: Session, said: Sequence[Message]) -> list[tuple[str, str]]:
-    """Return the ids and texts that the turns of the user's last message have, if it has an id."""
-    last = [one for one in said if one.role == USER][-1:]
-    parts = [part for one in speaker.as_stored(last) if one.id for part in parts_of(one, 0)]
-    return [(turn_id(speaker.own_facts(session), key), part.text) for key, part in parts]
 
 
 def _without(said: Sequence[Message], indexes: Container[int]) -> list[Message]:

@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
+from crdtmem.agent.answer_origins import AnswerOrigins, turns_of
 from crdtmem.agent.blocked_messages import BlockedMessages
 from crdtmem.agent.course import Course
 from crdtmem.agent.message_lists import unanswered
-from crdtmem.agent.message_store import MessageStore, heard
+from crdtmem.agent.message_store import MessageStore
 from crdtmem.agent.participant import Participant
 from crdtmem.agent.pauses import question_of, resumed_context, store_pause
 from crdtmem.agent.tool_writes import TentativeWrite
@@ -57,9 +58,6 @@ class Outcome:
             messages = MessageStore(speaker, turns.asked(speaker.scopes, course.opened))
             if course.opened is None and course.said:
                 course.opened = await messages.begin_turn(session, course.said)
-            if not (messages.asked or course.pending):
-                # The turn has begun in another process.
-                messages.asked = [name for name, _ in heard(speaker, session, course.said)[-1:]]
             number, mark = (course.opened.number, course.opened.mark) if course.opened else (-1, "")
             if course.opened and course.pending:
                 turns.note_wording(speaker.scopes, course.pending[-1], course.opened)
@@ -69,8 +67,7 @@ class Outcome:
             writer = speaker.in_turn(session, course.opened)
             if turns.forgetting(speaker.scopes, number).matters:
                 said = await messages.without_requests(writer, said, number, range(len(said)))
-            messages.known = turns.calls_of(course.opened).basis(basis)
-            messages.question = course.question
+            self._note_origins(session, messages.origins, basis)
             await messages.store(writer, said, basis, mark)
             await messages.finish_edits(session)
             if course.rewound:
@@ -92,6 +89,18 @@ class Outcome:
             # The history keeps the original of a redacted message, which is not to be stored later.
             self._note_blocked(changed)
             await course.writes.try_to_end()
+
+    def _note_origins(
+        self, session: Session, origins: AnswerOrigins, basis: Assembled | None
+    ) -> None:
+        course = self._course
+        asked = course.history[-1:]
+        origins.known = self._turns.calls_of(course.opened).basis(basis)
+        origins.heard = turns_of(self._speaker, session, course.history)
+        origins.question = asked[0].text if asked else ""
+        if not (origins.asked or course.pending) and asked and asked[0].id:
+            # The turn has begun in another process.
+            origins.asked = [one.id for one in turns_of(self._speaker, session, asked)[-1:]]
 
     async def carry_out_left_over(self, session: Session) -> None:
         """Delete what crashed turns have left on hold, and the messages of late rejections."""

@@ -83,7 +83,7 @@ class Recall:
             return memories
         return replace(
             memories, began=turn.began, _mark=turn.mark, _number=turn.number,
-            _asked=self._turns.asked(speaker.scopes, turn), _question=course.question,
+            _asked=self._turns.asked(speaker.scopes, turn), _history=(*course.history,),
         )  # fmt: skip
 
     async def _recall_and_store(

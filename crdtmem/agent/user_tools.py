@@ -11,6 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from crdtmem.agent.answer_origins import turns_of
 from crdtmem.agent.memory_tools import (
     FILTERED,
     TOOLS,
@@ -20,7 +21,7 @@ from crdtmem.agent.memory_tools import (
     find,
     recall_answer,
 )
-from crdtmem.agent.message_store import MessageStore, heard
+from crdtmem.agent.message_store import MessageStore
 from crdtmem.agent.open_turns import OpenTurn
 from crdtmem.agent.participant import Participant
 from crdtmem.agent.tool_writes import TentativeWrite, ToolWrites, uncancelled
@@ -128,12 +129,12 @@ class UserTools:
                 self._at_end(self._changing(fact.confirm), self._changing(fact.take_back))
 
     async def _heard(self, session: Session) -> Heard:
-        """Return the turns of the user's message, if an edit can name it."""
-        speaker = self._speaker
-        if self._said or not (self._turn and self._turn.mark and speaker.conversation):
-            return heard(speaker, session, self._said) if speaker.conversation else ()
-        asked = speaker.parts.turns.asked(speaker.scopes, self._turn)
-        return [(one.id, str(one)) for one in await held(speaker.facts(session), asked[-1:])]
+        """Return the turns of the user's message, if their ids are known yet."""
+        speaker, last = self._speaker, [one for one in self._said if one.role == USER][-1:]
+        if not (turns := turns_of(speaker, session, last)):
+            asked = speaker.parts.turns.asked(speaker.scopes, self._turn)
+            turns = await held(speaker.facts(session), asked[-1:])
+        return [(one.id, str(one)) for one in turns]
 
     async def _recall(self, session: Session, question: str) -> str:
         found = await self.find(session, question)

@@ -442,7 +442,7 @@ def _delete(
 ) -> None:
     """Delete the fact ID of SPACE, or the one with --key.
 
-    A concurrent claim that has not reached this node yet survives the deletion.
+    A concurrent claim survives the deletion, unless it is of a turn or was learned from one.
     """
     _require_one(fact_id, key)
     observed = None if expect is None else Observed.parse(expect)

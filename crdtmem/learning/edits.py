@@ -21,6 +21,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.cuts import cuts_for
 from crdtmem.api.facts.deletion import steps_of
 from crdtmem.api.facts.fact import began_us
 from crdtmem.api.facts.linked import (
@@ -32,8 +33,9 @@ from crdtmem.api.facts.linked import (
     linked_to,
 )
 from crdtmem.api.facts.messages import USER, Message
-from crdtmem.api.facts.origins import is_told_by, naming
+from crdtmem.api.facts.origins import is_told_by, naming, origin_ids
 from crdtmem.api.facts.orphans import was_deleted_as
+from crdtmem.api.facts.outdated_turns import BY_EVIDENCE
 from crdtmem.api.facts.replies import place_of
 from crdtmem.api.facts.verdicts import ending, withdrawal
 from crdtmem.crdt.datatypes.fact import SCOPES
@@ -48,7 +50,7 @@ from crdtmem.crdt.turns import (
     text_digest,
 )
 from crdtmem.errors import ConditionFailed, UnknownName
-from crdtmem.learning.echoes import tells
+from crdtmem.learning.echoes import repeating, tells
 from crdtmem.learning.turns import parts_of, turn_id, was_stored
 from crdtmem.replica.transaction import Operation, Options
 
@@ -134,6 +136,7 @@ class Edits:
         self._withdrawals: list[_Withdrawal] = []
         self._revivals: list[Operation] = []
         self._endings: dict[str, Operation] = {}
+        self._outdating: dict[str, Operation] = {}
 
     @property
     def deleted(self) -> list[Fact]:
@@ -146,9 +149,12 @@ class Edits:
         """The ids of the memories that the plan deletes, or takes out of prompts."""
         return [*(one.id for one in self.deleted), *self._endings]
 
+    def _labels(self) -> list[Operation]:
+        return [*self._revivals, *self._endings.values(), *self._outdating.values()]
+
     async def steps(self) -> list[Operation]:
         """Return the writes of the plan, for the transaction of the new message."""
-        deleter, steps = self._facts._deleter(), [*self._revivals, *self._endings.values()]
+        deleter, steps = self._facts._deleter(), self._labels()
         for turns, linked, spared in self._withdrawals:
             steps += await deleter.revivals(linked)
             steps += steps_of(deleter.removals(turns, linked, spared, **{WITHDRAWN: True}))
@@ -156,7 +162,7 @@ class Edits:
 
     async def apply(self, facts: Facts) -> None:
         """Carry the plan out in transactions of its own, which skip what has changed since."""
-        for step in (*self._revivals, *self._endings.values()):
+        for step in self._labels():
             try:
                 await facts._apply(step)
             except (ConditionFailed, UnknownName) as error:
@@ -289,7 +295,18 @@ class Edits:
                 spared.append(fact.id)
                 told = {"metadata": {ORIGINS: {turn_id(facts, telling[0]): TOLD}}}
                 self._revivals.append(facts._operation(fact.id, "write", told, options=Options()))
+        await self._outdate_answers([*named, *linked], edited)
         self._withdrawals.append(_Withdrawal(named, linked, spared))
+
+    async def _outdate_answers(self, going: Sequence[Fact], edited: Message | None) -> None:
+        """Plan endings for the later answers that repeat what an edit no longer says."""
+        facts, ids = self._facts, {one.id for one in going}
+        new = Fact(id="", text=edited.text if edited else "", source=USER_TURN)
+        for answer, sentences in await cuts_for(facts, going):
+            is_own = answer.id not in ids and highest_trust(answer) <= facts._trust
+            if is_own and not {*sentences} <= {*repeating(str(answer), [new])}:
+                gone_id = min(ids & origin_ids(answer))
+                self._outdating[answer.id] = ending(facts._space, answer, gone_id, BY_EVIDENCE)
 
     async def _set_aside(self, old: _Exchange, *, with_facts: bool) -> None:
         """End an exchange, and perhaps its facts that have neither a mark nor a verdict."""

@@ -5,7 +5,8 @@ address. I am allergic to nuts." A model may also call ``forget`` unasked, so a 
 asks for that nor repeats the matter is stored whole.
 
 A program may pass its whole transcript later, from any process. So a set for each conversation has
-the digests of the withheld messages; it is erased with the user.
+the digests of the withheld messages; it is erased with the user. A request with an id also gets a
+marker, for a region that stores the transcript before that set has reached it.
 """
 
 from __future__ import annotations
@@ -13,7 +14,15 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from crdtmem.api.facts import Fact
-from crdtmem.api.facts.linked import learned_facts, learned_ids, telling
+from crdtmem.api.facts.linked import (
+    SPARED,
+    SPARED_REPLIES,
+    WITHHELD,
+    learned_facts,
+    learned_ids,
+    telling,
+)
+from crdtmem.api.facts.markers import marking
 from crdtmem.api.facts.messages import USER, Message
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
@@ -32,6 +41,8 @@ from crdtmem.learning.matters import (
     is_about,
     without_request,
 )
+from crdtmem.learning.turns import parts_of, turn_id
+from crdtmem.replica.transaction import Operation
 
 
 def is_request(text: str, matters: Sequence[Matter], *, has_begun_turn: bool) -> bool:
@@ -108,6 +119,7 @@ class ForgetRequests:
         ``follows_request`` says that this turn's request is known, and is not among them.
         """
         known, new, kept = {*await self._withheld.get()}, list[str](), list[Message]()
+        markers: list[Operation] = []
         for at, message in enumerate(said):
             digest, text = _digest_of(message), message.text
             if message.role == USER:
@@ -116,6 +128,7 @@ class ForgetRequests:
                 if is_request(text, matters, has_begun_turn=at in own):
                     follows_request, text = True, without_request(text, matters)
                     new.append(digest)
+                    markers += self._marking(message)
             elif follows_request or digest in known:
                 text = ""
             elif at in own and is_about(text, matters):
@@ -123,13 +136,21 @@ class ForgetRequests:
                 new.append(digest)
             # With its id, the rest of a request would count as an edit.
             kept.append(message if text == message.text else message._replace(text=text, id=""))
-        await self._note(new)
+        await self._note(new, markers)
         return kept
 
-    async def _note(self, digests: Sequence[str]) -> None:
+    def _marking(self, request: Message) -> list[Operation]:
+        facts, record = self._facts, {SPARED: [], SPARED_REPLIES: [], WITHHELD: True}
+        ids = [turn_id(facts, key) for key, _ in parts_of(request, 0) if request.id]
+        turns = [Fact.of({"id": one, **facts.scopes}) for one in ids]
+        return [step for turn in turns for step in marking(facts, turn, record)]
+
+    async def _note(self, digests: Sequence[str], markers: Sequence[Operation] = ()) -> None:
         try:
             if digests:
                 await self._withheld.update(digests)
+            if markers:
+                await self._facts._apply_all(markers)
         except ConditionFailed as error:
             if not is_refused_as_erased(error):
                 raise

@@ -23,9 +23,11 @@ from crdtmem.api.facts.linked import (
     repetitions_of,
     telling,
 )
+from crdtmem.api.facts.long_messages import first_part_in
+from crdtmem.api.facts.origins import is_told_by, origin_ids
 from crdtmem.api.facts.prompt import shortened
 from crdtmem.crdt.text.counted import counted
-from crdtmem.crdt.turns import LEARNED, SPEAKERS, USER_TURN
+from crdtmem.crdt.turns import LEARNED, PART, SPEAKERS, USER_TURN
 from crdtmem.learning.matters import says_more, tells_several_things
 from crdtmem.learning.mentions import aftermath
 
@@ -145,7 +147,7 @@ async def delete_forgotten(
     Later answers are cut first, so that a second call after a crash still finds them.
     """
     deleter = facts._deleter()
-    await deleter.cut(await deleter.cuts_for([*linked, *named], cuts))
+    await deleter.cut(await deleter.cuts_for(named, linked, cuts))
     return await deleter.delete(named, linked)
 
 
@@ -159,14 +161,31 @@ async def plan_forgetting(facts: Facts, named: Fact, *, text_only: bool = False)
         if len(told) > 1 or (told and says_more(str(named), str(told[0]))):
             return Forgotten(named, choices=told)
     equal, stored = await repetitions_of(facts, told[0]) if told else ([], [])
-    turns = await telling(facts, [named, *equal])
+    turns = await telling(facts, [named, *equal, *await _only_telling(facts, equal)])
     # A large deletion takes several transactions. In this order, a second call finds the rest.
     going = {one.id: one for one in (*turns, *equal[::-1]) if one.id != named.id}
     going[named.id] = named
     gone = [one for one in going.values() if highest_trust(one) <= facts._trust]
     trusted = [one for one in going.values() if highest_trust(one) > facts._trust]
-    mentions, cuts = await aftermath(facts, gone, told)
-    left = {one.id: one for one in (*stored, *mentions) if one.id not in going}
-    return Forgotten(
-        named, gone[::-1], trusted, [*left.values()], spares_facts=text_only, cuts=cuts
-    )
+    last = [] if text_only and learned_ids(named) else [named]
+    mentions, cuts = await aftermath(facts, last, [o for o in gone if o not in last], told)
+    left = {
+        one.id: one
+        for one in (*stored, *mentions, *await _other_parts(facts, named))
+        if one.id not in going
+    }
+    return Forgotten(named, gone[::-1], trusted, [*left.values()], spares_facts=not last, cuts=cuts)
+
+
+async def _only_telling(facts: Facts, remembered: Sequence[Fact]) -> list[Fact]:
+    """Return the messages that some remembered facts name, unless they tell further things."""
+    named = [name for one in remembered for name in origin_ids(one) if is_told_by(one, name)]
+    return [one for one in await held(facts, named) if not tells_several_things(str(one))]
+
+
+async def _other_parts(facts: Facts, named: Fact) -> list[Fact]:
+    """Return all parts of a long message, each of which is a memory of its own."""
+    if named.source not in SPEAKERS or not (first := first_part_in(named.metadata)):
+        return []
+    where = {f"metadata.{PART}": first}
+    return [one async for one in facts._reader_of(named.scopes).every(where=where)]

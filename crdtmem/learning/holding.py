@@ -69,7 +69,7 @@ async def carry_out(facts: Facts, hidden: Sequence[Hidden]) -> None:
         going.get(hold.reason, going[ALONG]).update({one.id: one for one in memories})
     named, blocked = going[NAMED], [*going[DORMANT].values()]
     along = [one for one in going[ALONG].values() if one.id not in named]
-    _, cuts = await aftermath(facts, [*along, *named.values()], ())
+    _, cuts = await aftermath(facts, [*named.values()], along, ())
     await delete_forgotten(facts, [*named.values()], along, cuts)
     await withdraw_blocked(facts, blocked)
     await _commit(facts, await _removing(facts, [one.hold for one in hidden]))

@@ -62,10 +62,15 @@ def says_more(message: str, fact: str) -> bool:
     return len(further) > _FEW_WORDS or not further.isdisjoint(_names(message))
 
 
+def clauses_of(sentence: str) -> list[str]:
+    """Return the clauses of a sentence."""
+    return [*filter(None, _CLAUSE_END.split(sentence))]
+
+
 def tells_several_things(message: str) -> bool:
     """Return whether more than one sentence or clause of a message is a statement."""
     sentences = sentences_of(message)
-    clauses = [one for sentence in sentences for one in _CLAUSE_END.split(sentence)]
+    clauses = [one for sentence in sentences for one in clauses_of(sentence)]
     return len(sentences) > 1 or sum(map(_stands_alone, clauses)) > 1
 
 
@@ -177,7 +182,7 @@ def _without_quotes(message: str, matters: Sequence[Matter]) -> str:
                 continue
             for side in (message[start : span.start], message[span.stop : end]):
                 side = side.lstrip(_MARKS)
-                kept += [side] if _stands_alone(side) else []
+                kept += [side] if _is_news(side, matters) else []
         message = "".join(kept).strip()
     return message
 
@@ -185,7 +190,7 @@ def _without_quotes(message: str, matters: Sequence[Matter]) -> str:
 def without_request(message: str, matters: Sequence[Matter]) -> str:
     """Return a message without the clauses that ask to forget some matters, or repeat them."""
     whole, message = message, _without_quotes(message, matters)
-    sentences = [[*filter(None, _CLAUSE_END.split(one))] for one in sentences_of(message)]
+    sentences = [*map(clauses_of, sentences_of(message))]
     cued = [one for clauses in sentences for one in clauses if _is_request(one, matters)]
     # Beside "Forget Tom", "Forget the table" is another request.
     asking = [one for one in cued if is_about(one, matters)] or cued[: message == whole]
@@ -201,8 +206,13 @@ def without_request(message: str, matters: Sequence[Matter]) -> str:
             and not any(one.is_repeated_by(clause, " ".join(asking)) for one in matters)
         ]
         is_whole &= rest == clauses
-        kept += rest if rest == clauses else filter(_stands_alone, rest)
+        kept += rest if rest == clauses else [one for one in rest if _is_news(one, matters)]
     return message if is_whole else " ".join(kept)
+
+
+def _is_news(clause: str, matters: Sequence[Matter]) -> bool:
+    """Return whether the rest of a request is a statement, or has a new name or number."""
+    return _stands_alone(clause) or bool(_names(clause).difference(*[it.terms for it in matters]))
 
 
 def _stands_alone(clause: str) -> bool:

@@ -1,7 +1,8 @@
 """Finds the memories that still tell of a matter once its facts and turns are forgotten.
 
 One search of the recall index serves each forgotten text, so a ``forget`` does not read the user's
-other turns. An answer that was made from the matter and repeats it is cut. Any other memory with
+other turns. An answer that repeats the matter after it was told is cut, also
+if it names no origin, as an imported answer does not. Any other memory with
 its words is only reported, since the words may be chance.
 """
 
@@ -12,11 +13,11 @@ from typing import Final
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.cuts import Cut
-from crdtmem.api.facts.linked import cited_ids, forgotten_among
+from crdtmem.api.facts.fact import began_us
+from crdtmem.api.facts.linked import cited_ids, learned_ids
 from crdtmem.api.facts.nearest import BY_LIKENESS, question_for
-from crdtmem.api.facts.replies import place_of
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
-from crdtmem.crdt.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN, repeated_in, text_digest
+from crdtmem.crdt.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN
 from crdtmem.learning.echoes import repeating
 from crdtmem.learning.matters import words_of
 
@@ -26,13 +27,14 @@ _BY_WORDS: Final = {**BY_LIKENESS, "semantic": 0, "recency": 0, "date": 0}
 
 
 async def aftermath(
-    facts: Facts, going: Sequence[Fact], told: Sequence[Fact]
+    facts: Facts, named: Sequence[Fact], linked: Sequence[Fact], told: Sequence[Fact]
 ) -> tuple[list[Fact], list[Cut]]:
     """Return the memories that will still mention the facts ``told``, and the cuts of answers."""
+    going = [*linked, *named]
     turns = [one for one in going if one.source == USER_TURN]
     stated = [one for one in going if one.source not in SPEAKERS]
     # A turn stands for the matter only if no fact was learned from it.
-    matter = stated or [one for one in forgotten_among(turns) if one in turns]
+    matter = stated or [one for one in turns if not learned_ids(one)]
     wanted = [_words_of_matter(one, turns) for one in told or matter]
     near: dict[str, Fact] = {}
     for fact in {str(one): one for one in (*told, *matter)}.values():
@@ -43,9 +45,10 @@ async def aftermath(
     found = [
         Cut(answer, sentences)
         for answer in others
-        if _is_made_from(answer, going) and (sentences := repeating(str(answer), matter, staying))
+        if _is_later_answer(answer, going)
+        and (sentences := repeating(str(answer), matter, staying))
     ]
-    cuts = await facts._deleter().cuts_for(going, found)
+    cuts = await facts._deleter().cuts_for(named, linked, found)
     left = {one.id: one for one in others} | {one.answer.id: one.applied() for one in cuts}
     said = {name: words_of(str(one)) for name, one in left.items()}
     return [left[name] for name in left if any(w and w <= said[name] for w in wanted)], cuts
@@ -72,15 +75,6 @@ async def _search(facts: Facts, fact: Fact, words: set[str]) -> list[Fact]:
     return hits
 
 
-def _is_made_from(answer: Fact, going: Sequence[Fact]) -> bool:
-    """Return whether the model had some memories for an answer, in its prompt or its history."""
-    if answer.source != ASSISTANT_TURN:
-        return False
-    repeats = repeated_in(answer.metadata)
-    texts = {one.text for one in repeats.values()}
-    return any(
-        one.id in repeats
-        or text_digest(str(one)) in texts
-        or (one.session and one.scopes == answer.scopes and place_of(one) < place_of(answer))
-        for one in going
-    )
+def _is_later_answer(memory: Fact, going: Sequence[Fact]) -> bool:
+    is_later = any(began_us(one) <= began_us(memory) for one in going)
+    return is_later and memory.source == ASSISTANT_TURN

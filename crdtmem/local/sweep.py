@@ -12,7 +12,7 @@ from typing import Final
 from crdtmem.api.facts.cuts import merged_cut, united
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.facts import Facts
-from crdtmem.api.facts.linked import SPARED_REPLIES, WITHDRAWN, highest_trust
+from crdtmem.api.facts.linked import SPARED_REPLIES, WITHDRAWN, WITHHELD, highest_trust
 from crdtmem.api.facts.markers import marker_notes, markers_of
 from crdtmem.api.facts.orphans import deletions_of
 from crdtmem.api.facts.replies import replies_to
@@ -20,7 +20,7 @@ from crdtmem.api.facts.rescued import judge_rescued
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.subjects import persons_of
-from crdtmem.crdt.turns import USER_TURN
+from crdtmem.crdt.turns import CUT, USER_TURN
 from crdtmem.replica.facts.sweep_targets import is_rescued, is_revenant
 from crdtmem.replica.facts.users import Place
 
@@ -44,7 +44,8 @@ class Sweep:
         # Read first, so that the marker of a deletion during this visit is not taken for stale.
         markers = await markers_of(self._facts, self._id)
         if (fact := await self._facts._without_verdicts(self._id)) is not None:
-            if not (markers and is_revenant(place_of()) and await self._delete_again(fact)):
+            is_unwanted = is_revenant(place_of()) or any(one.has(WITHHELD) for one in markers)
+            if not (markers and is_unwanted and await self._delete_again(fact)):
                 for marker in markers:
                     writer = self._as(max(await self._notes.trust_of(marker), 0))
                     await writer._apply_all(self._notes.removing([marker]))
@@ -68,8 +69,9 @@ class Sweep:
 
     async def _delete_again(self, turn: Fact) -> bool:
         """Delete a forgotten turn that a region has stored unawares; return whether it was one."""
-        for _, marker, trust in await deletions_of(self._facts, self._id):
-            if highest_trust(turn) <= trust and not marker.has(WITHDRAWN):
+        for _, marker, trust, _ in await deletions_of(self._facts, self._id):
+            # The user may have sent a withdrawn message again, but a cut restores nothing.
+            if highest_trust(turn) <= trust and (CUT in turn.metadata or not marker.has(WITHDRAWN)):
                 takes_replies = turn.source == USER_TURN and marker.has(SPARED_REPLIES)
                 replies = await replies_to(self._facts, [turn]) if takes_replies else []
                 deleter = self._as(trust)._deleter()

@@ -8,7 +8,7 @@ import pytest
 
 from crdtmem import AgentMemory, NewFact
 from crdtmem.testing import Regions
-from tests.support.talking import fact_text, message, talking
+from tests.support.talking import Talk, fact_text, message, talking
 
 pytestmark = pytest.mark.slow
 
@@ -182,6 +182,7 @@ def test_request_is_withheld_only_in_its_own_space(talk):
         ("Scratch Marco. Don't forget the table.", "scratch Marco", "Don't forget the table."),
         ("I like tea, Marco isn\u2019t your concern.", "Marco isn't your concern", "I like tea,"),
         ("Please take Marco out of your notes, thanks", "take Marco out of the notes", ""),
+        ("Scratch Marco, it is Anna now.", "Scratch Marco", "it is Anna now."),
         ("Marco geht dich nichts an. I am allergic to latex.", None, "I am allergic to latex."),
     ],
 )  # fmt: skip
@@ -209,3 +210,36 @@ def test_quote_that_the_message_lacks_withholds_nothing(talk):
         turn.call_tool("forget", {"memory_id": talk.ids()[MARCO], "request": "Drop Marco now."})
         turn.finish("Noted.")
     assert talk.ids().keys() == {"I now live with Anna.", "Noted."}
+
+
+def test_request_that_a_cut_off_region_has_stored_goes_with_its_confirmation():
+    with Regions("eu", "us", model="hashed") as regions:
+        here, there, asked = Talk(regions), Talk(regions, "us"), message("Scratch Marco.")
+        with here.agent, there.agent:
+            here.say("My partner is Marco.", "april")
+            regions.converge()
+            regions.cut("eu")
+            with here.chat().turn([asked]) as turn:
+                call = {"memory_id": here.ids()[MARCO], "request": asked["content"]}
+                turn.call_tool("forget", call)
+                turn.finish(CONFIRMED)
+            there.chat().store([asked, CONFIRMED, message("Bye.", "2")])
+            regions.heal()
+            regions.advance(5_000)
+            assert here.ids().keys() == there.ids().keys() == {"Bye."}
+
+
+def test_forgetting_a_remembered_fact_takes_only_a_message_that_tells_nothing_else(talk):
+    for name, text in (("1", "My PIN is 4711."), ("2", "My PUK is 9922. Book a table.")):
+        with talk.chat().turn([message(text, name)]) as turn:
+            turn.call_tool("remember", fact := f"Has the {text[3:14]}")
+            turn.finish("Fine.")
+        talk.chat().forget(talk.ids()[fact])
+        assert (text in talk.ids()) == (name == "2")
+
+
+def test_forgetting_a_part_of_a_long_message_lists_the_other_parts(talk):
+    talk.say("Summarise this. " + "The budget has grown. " * 200 + "That was all.")
+    first, last = sorted([one for one in talk.ids() if "budget" in one], key=len, reverse=True)
+    answer = talk.chat().call_tool("forget", talk.ids()[first] + "_text")
+    assert talk.ids()[last] in answer

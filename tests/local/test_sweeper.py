@@ -145,3 +145,33 @@ def test_hole_keeps_a_message_out_but_not_a_later_one_with_its_id(regions, agent
     assert texts(regions) == []
     chat.store([{**PIN, "content": "My PIN is safe.", "created_at": regions["eu"].now_us()}])
     assert texts(regions) == ["My PIN is safe."]
+
+
+def test_cut_does_not_restore_an_answer_that_another_region_has_regenerated(regions, agent):
+    chat = agent.of("alice", "may")
+    chat.remember("The user has epilepsy.", kind="always")
+    asked = [{**PIN, "content": "Swim?"}]
+    chat.after("It opens at 9. Mind your epilepsy.", chat.before(asked))
+    regions.converge()
+    regions.cut("eu")
+    chat.forget(next(one.id for one in facts(regions).every() if one.kind))
+    with AgentMemory(regions.shared("us")) as other:
+        other.of("alice", "may").after("It is closed.", other.of("alice", "may").before(asked))
+    regions.heal()
+    regions.advance(5_000)
+    assert texts(regions) == texts(regions, "us") == ["It is closed.", "Swim?"]
+
+
+def test_undo_that_has_not_seen_a_deletion_does_not_restore_its_answer(regions, agent):
+    agent.of("alice", "may").store([PIN, NOTED])
+    answer, turn = facts(regions).every()
+    facts(regions, author="rash").delete(answer.id)
+    regions.converge()
+    regions.cut("eu")
+    facts(regions, "us").delete(turn.id)
+    regions.advance(60_000)
+    regions.sync("eu").undo(author="rash", since=0)
+    assert NOTED["content"] in texts(regions)
+    regions.heal()
+    regions.advance(5_000)
+    assert texts(regions) == []

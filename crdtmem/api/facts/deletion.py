@@ -136,7 +136,8 @@ class Deleter:
         """
         going = {one.id: one for one in (*(linked or ()), *named)}
         takes = linked is not None
-        cutting = forgotten_among(going.values()) if takes and WITHDRAWN not in noted else ()
+        ids, is_forgetting = [one.id for one in named], takes and WITHDRAWN not in noted
+        cutting = forgotten_among(going.values(), ids) if is_forgetting else ()
         forgotten, found = {one.id for one in cutting}, list[Removal]()
         for at, fact in enumerate((*(linked or ()), *named)):
             is_linked, record = at < len(linked or ()), dict[str, Any]()
@@ -220,10 +221,14 @@ class Deleter:
             _log.warning("a deletion leaves no marker, so only the history has it: %s", error)
             return committed
 
-    async def cuts_for(self, going: Sequence[Fact], found: Iterable[Cut] = ()) -> list[Cut]:
+    async def cuts_for(
+        self, named: Sequence[Fact], linked: Sequence[Fact], found: Iterable[Cut] = ()
+    ) -> list[Cut]:
         """Return the cuts that go with the deletion of some memories, and the ``found`` ones."""
+        going = [*linked, *named]
         ids, own = {one.id for one in going}, [o for o in going if highest_trust(o) <= self._trust]
-        cuts = united([*found, *await cuts_for(self._facts, forgotten_among(own))])
+        forgotten = forgotten_among(own, [one.id for one in named])
+        cuts = united([*found, *await cuts_for(self._facts, forgotten)])
         return [
             c for c in cuts if c.answer.id not in ids and highest_trust(c.answer) <= self._trust
         ]

@@ -853,7 +853,7 @@ class Facts(FactsRead):
             removals[-1] = removals[-1]._replace(step=step)
         reason = f"linked memories of higher trust stay: {', '.join(staying)}" if staying else ""
         # The sweeper makes the same cuts once the deletion is there, but as another author.
-        cuts = await deleter.cuts_for([*along, fact]) if linked and not self._in_transaction else []
+        cuts = await deleter.cuts_for([fact], along) if linked and not self._in_transaction else []
         if expect is None:
             await deleter.cut(cuts)
         committed = await deleter.commit_with_outdated_turns(

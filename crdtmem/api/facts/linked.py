@@ -28,6 +28,7 @@ from crdtmem.api.facts.fact import Claim, Fact
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.facts.replies import replies_to
 from crdtmem.crdt.fact_ids import cited_facts, fact_id
+from crdtmem.crdt.text.sentences import sentences_of
 from crdtmem.crdt.turns import (
     ASSISTANT_TURN,
     LEARNED,
@@ -55,6 +56,9 @@ WITHDRAWN: Final = "withdrawn"
 BLOCKED: Final = "blocked"
 """The name that marks the record of a message which a guard has blocked after it was stored."""
 
+
+WITHHELD: Final = "withheld"
+"""The name that marks the marker of a request to forget, which was never stored here."""
 
 CUTS: Final = "cuts"
 """The name that marks the record of a memory whose repetitions are cut from later answers."""
@@ -157,10 +161,16 @@ def deletion_record(
     return record
 
 
-def forgotten_among(going: Iterable[Fact]) -> list[Fact]:
+def forgotten_among(going: Iterable[Fact], named: Collection[str]) -> list[Fact]:
     """Return those of a deletion's memories whose repetitions are cut from later answers.
 
-    A turn whose other facts stay is not among them, since an answer may repeat it for those.
+    A turn that goes for one of its facts is not among them if it has other facts or sentences,
+    since an answer may repeat it for those.
     """
     own = {one.id: one for one in going if one.user and one.source != ASSISTANT_TURN}
-    return [one for one in own.values() if own.keys() >= {*learned_ids(one)}]
+
+    def says_more(turn: Fact) -> bool:
+        is_along = turn.source == USER_TURN and turn.id not in named
+        return is_along and bool({*learned_ids(turn)} - own.keys() or sentences_of(str(turn))[1:])
+
+    return [one for one in own.values() if not says_more(one)]

@@ -11,6 +11,7 @@ The node's sweeper deletes orphans as they arrive. Prompts do not wait for that,
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -32,13 +33,15 @@ from crdtmem.api.facts.origins import answers_to, asked_ids, is_told_by, naming,
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.versions import Version
 from crdtmem.crdt.datatypes.fact import CLAIM, DECISION, FactType, scopes_in
-from crdtmem.crdt.entries import UNDOES
+from crdtmem.crdt.entries import UNDOES, Entry, parse_dot
 from crdtmem.crdt.fact_ids import citation
 from crdtmem.crdt.turns import LEARNED_FIELD, NO_TURNS, ORIGINS, listed_in, origins_in
 from crdtmem.crdt.verdicts import REPLACED_BY
-from crdtmem.errors import HistoryGap, UnknownName
+from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import HistoryGap, InvalidToken, UnknownName
 
 _MOST_VERSIONS: Final = 1_000
+_NO_TRUST: Final = -(1 << 32)
 
 
 class Deletion(NamedTuple):
@@ -47,6 +50,8 @@ class Deletion(NamedTuple):
     origin: str
     marker: Marker
     trust: int
+    dots: Sequence[int]
+    """The dots of its record; none once all concurrent writes have arrived."""
 
     def takes(self, fact: Fact) -> bool:
         """Return whether a memory that names the origin goes with it."""
@@ -90,11 +95,17 @@ def marked_ids(versions: Sequence[Version]) -> list[str]:
     return [name for one in marks if one.dot not in older for name in listed_in(one.value, "facts")]
 
 
+def _marked(memory_id: str, marker: Marker, entries: Sequence[Entry]) -> Deletion:
+    trust = max([stamp.trust for _, _, stamp in entries], default=_NO_TRUST)
+    dots = [dot for dot, _, stamp in entries if stamp.expires_at_us is None]
+    return Deletion(memory_id, marker, trust, dots)
+
+
 async def deletions_of(facts: FactsRead, memory_id: str) -> list[Deletion]:
     """Return the last deletions of a memory that is absent: by its markers, or else its history."""
     notes = marker_notes(facts, memory_id)
     if markers := await markers_of(facts, memory_id):
-        return [Deletion(memory_id, one, await notes.trust_of(one)) for one in markers]
+        return [_marked(memory_id, one, await notes.entries(one)) for one in markers]
     versions = await versions_of(facts, memory_id)
     claims = [at for at, one in enumerate(versions) if one.field == CLAIM and not one.removed]
     found: list[Deletion] = []
@@ -107,7 +118,7 @@ async def deletions_of(facts: FactsRead, memory_id: str) -> list[Deletion]:
         else:
             continue
         marker = Marker.of(record, scopes_in(versions[claims[-1]].value), version.physical_us)
-        found.append(Deletion(memory_id, marker, version.trust))
+        found.append(Deletion(memory_id, marker, version.trust, [parse_dot(version.dot) or 0]))
     return found
 
 
@@ -117,10 +128,13 @@ async def was_deleted_as(reason: str, facts: FactsRead, memory_id: str) -> bool:
 
 
 async def _is_restored(facts: FactsRead, fact: Fact, deletion: Deletion) -> bool:
-    """Return whether an undo has written a memory again since a deletion."""
-    reading = await facts._backend.read(facts._space, FactType.code, fact.id)
-    stamps = [stamp for _, _, stamp in reading.entries if UNDOES in stamp.metadata]
-    return any(one.recorded_us >= deletion.marker.at_us for one in stamps)
+    """Return whether an undo that had seen a deletion has written a memory again."""
+    for _, _, stamp in (await facts._backend.read(facts._space, FactType.code, fact.id)).entries:
+        match stamp.metadata.get(UNDOES):
+            case (_, _, str(seen)) if stamp.recorded_us >= deletion.marker.at_us:
+                with suppress(InvalidToken):  # Any client may have written the mark.
+                    return all(map(Context.parse(seen).vector.covers, deletion.dots))
+    return False
 
 
 async def _as_orphan(facts: FactsRead, fact: Fact, deletions: Iterable[Deletion]) -> Orphan | None:

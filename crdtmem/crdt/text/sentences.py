@@ -10,7 +10,8 @@ from itertools import pairwise
 from typing import Final
 
 _END: Final = re.compile(
-    r"(?<=[.!?])(?<!\b[DM][rs]\.)(?<!^\d\.)(?<!^\d\d\.)\s+|(?<=[\n\u3002\uff01\uff1f])\s*",
+    r"(?<=[.!?])(?<!\b[DM][rs]\.)(?<!\bSt\.)(?<!\bMrs\.)(?<!\bProf\.)(?<!\be\.g\.)(?<!\bi\.e\.)"
+    r"(?<!^\d\.)(?<!^\d\d\.)\s+|(?<=[\n\u3002\uff01\uff1f])\s*",
     re.MULTILINE,
 )
 

@@ -10,6 +10,7 @@ from crdtmem import AgentMemory, Shared
 from crdtmem.api.facts import Fact
 from crdtmem.api.facts.cuts import Cut
 from crdtmem.replica.facts.views import FactViews
+from crdtmem.testing import Regions
 from tests.integrations.remembered import stored
 
 ILL, BOOKED = "The user has epilepsy.", "Your code is KX41."
@@ -167,3 +168,46 @@ def test_forget_reads_no_more_facts_for_a_user_with_more_turns(shared, agent, mo
         agent.of("alice").forget(name)
         counts.append(len(views))
     assert 0 < counts[1] < 1.5 * counts[0]
+
+
+HISTORY = [
+    {"role": ("user", "assistant")[at % 2], "content": text, "id": f"m{at}"}
+    for at, text in enumerate(["I have epilepsy.", "I see.", "Book the hotel.", TOLD])
+]
+
+
+def test_deletion_cuts_an_answer_of_a_transcript(shared, agent):
+    agent.of("alice", "may").store(HISTORY)
+    name = named(shared, "I have epilepsy.").id
+    on_facts(shared, lambda facts: facts.delete(name))
+    assert stored(shared) == ["Book the hotel.", BOOKED]
+
+
+def test_transcript_does_not_restore_a_cut_answer_under_a_new_id(shared, agent):
+    chat = agent.of("alice", "may")
+    chat.remember(ILL, kind="always")
+    chat.after(TOLD, chat.before(HISTORY[2:3]))
+    chat.forget(named(shared, ILL).id)
+    chat.store(HISTORY[2:])
+    assert stored(shared) == ["Book the hotel.", BOOKED]
+
+
+@pytest.mark.parametrize("is_told_again", [False, True])
+def test_answer_from_a_forgotten_message_in_the_history_is_cut_as_it_arrives(is_told_again):
+    with Regions("eu", model="hashed") as regions, AgentMemory(regions.shared("eu")) as agent:
+        chat = agent.of("alice", "may")
+        chat.store(HISTORY[:2])
+        chat.forget(named(regions.shared("eu"), "I have epilepsy.").id)
+        asked = "Book the hotel." + " I have epilepsy." * is_told_again
+        chat.after(TOLD, chat.before([*HISTORY[:2], {**HISTORY[2], "content": asked}]))
+        regions.advance(1_000)
+        assert stored(regions.shared("eu")) == [asked, TOLD if is_told_again else BOOKED]
+
+
+@pytest.mark.parametrize("edited", ["I have migraine.", "Sadly, I have epilepsy."])
+def test_edit_outdates_the_later_answers_that_its_new_text_does_not_support(shared, agent, edited):
+    chat = agent.of("alice", "april")
+    chat.store(HISTORY[:2])
+    say(agent, "may", "Book the hotel, and mention epilepsy.", TOLD)
+    chat.before([{**HISTORY[0], "content": edited}])
+    assert bool(named(shared, TOLD).replaced_by) == ("migraine" in edited)

@@ -55,7 +55,8 @@ PARTS: Final = CORE | {
             "learning/forgetting.py", "learning/forget_requests.py", "learning/matters.py",
             "learning/edits.py", "api/facts/deletion.py", "api/facts/linked.py",
             "api/facts/orphans.py", "api/facts/markers.py", "api/facts/cuts.py",
-            "learning/echoes.py", "local/sweep.py", "local/sweeper.py",
+            "learning/echoes.py", "learning/repetition.py",
+            "local/sweep.py", "local/sweeper.py",
         ),
         (
             "learning/test_forget*.py", "learning/test_matters.py", "learning/test_edits.py",

@@ -1,0 +1,171 @@
+"""Tells whether one sentence of an answer literally repeats one statement.
+
+The result may delete (``api.facts.cuts``), so the rule prefers to miss. Shared words alone prove
+nothing: "Dostoevsky had epilepsy" and "700,000 people live in Oslo" say nothing of the user. A
+sentence needs both the statement's *substance* and its *subject*:
+
+- Substance: two of its words, among them its code, or else one of its names, or else half of all
+  words. The words of the question count too. Another number in the place of its own rules it out.
+- Subject: "you" or "your" leads to one of those words, or the sentence is the short answer to a
+  question of the user about that. A long code, such as a card's number, needs no subject.
+
+Paraphrases are not found, and the words for the subject are known best in English.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple, Self
+
+from crdtmem.recall.query_terms import meaningful_words, words
+
+_NAME: Final = re.compile(r"(?<=[\w,] )[A-Z]\w+")
+_YEAR: Final = re.compile(r"(?:19|20)\d\d")
+_WITHIN_NUMBER: Final = re.compile(r"(?<=\d)[ ,.'\u2019-](?=\d{3,4}\b)")
+_ENDING: Final = re.compile(r"(?<=[a-z]{3})(?:ing|ed|es|e|s)$")
+_CLAUSE: Final = re.compile(r"[^,;:()\u2013\u2014\uff0c]+")
+_USER: Final = re.compile(
+    r"\b(?:user|(?:be)?nutzer(?:in)?|utilisat(?:eur|rice)|usuari[oa])s?\b|用户|ユーザー",
+    re.IGNORECASE,
+)
+_ME: Final = re.compile(
+    r"\b(?:i|my|we|our|ich|mein\w*|je|mon|ma|mes|mis?|yo)\b|[我私]", re.IGNORECASE
+)
+_ADDRESSES: Final = re.compile(r"\byour?\b", re.IGNORECASE)
+_YOU: Final = frozenset({"you", "user", "du", "sie", "vous", "tu", "usted", "tienes"})
+_YOUR: Final = re.compile(r"your|dein\w*|ihr\w*|votre|vos|ton|ta|tes|tus?")
+_UNSPACED_YOU: Final = re.compile("[你您]|あなた")
+_GIVEN: Final = frozenset({"with", "given", "despite"})
+_ADVICE: Final = frozenset({"can", "could", "may", "might", "must", "should", "would", "will"})
+_CONTRACTED: Final = frozenset({"s", "t", "m", "d", "ve", "ll", "re"})
+
+_STEM_LETTERS: Final = 6
+_CODE_LETTERS: Final = 3
+_LONG_CODE_LETTERS: Final = 6
+_FEW_WORDS: Final = 2
+
+
+def _stem(word: str) -> str:
+    return _ENDING.sub("", word)[:_STEM_LETTERS] if word.isalpha() else word
+
+
+def _meaningful(text: str) -> list[str]:
+    return [one for one in meaningful_words(_WITHIN_NUMBER.sub("", text)) if one not in _CONTRACTED]
+
+
+def stems_of(text: str) -> set[str]:
+    """Return the stems of a text's meaningful words, and its numbers without their separators."""
+    return {*map(_stem, _meaningful(text))}
+
+
+def _numbers(stems: set[str] | frozenset[str]) -> set[str]:
+    return {one for one in stems if any(map(str.isdigit, one)) and not _YEAR.fullmatch(one)}
+
+
+class Sentence(NamedTuple):
+    """A sentence of an answer, or the question before it."""
+
+    text: str
+    stems: set[str]
+
+    @classmethod
+    def of(cls, text: str) -> Self:
+        """Return a text with its stems."""
+        return cls(text, stems_of(text))
+
+
+class Statement(NamedTuple):
+    """A fact, or one clause of a user's message."""
+
+    stems: frozenset[str]
+    values: frozenset[str]
+    """Its codes, or else its names."""
+    user: frozenset[str]
+    """The words of its user's id, which an answer may use in place of "you"."""
+    is_personal: bool
+    is_chat: bool = False
+    """Whether it is from a message, whose short words, as in "I feel good", are common talk."""
+
+    @classmethod
+    def of(cls, text: str, user: str = "") -> Self:
+        """Return the statement of a text about a user, whose name is not a part of it."""
+        own, (rest, named) = frozenset(words(user)), _USER.subn("", text)
+        stems = frozenset([_stem(one) for one in _meaningful(rest) if one not in own])
+        codes = {one for one in _numbers(stems) if len(one) >= _CODE_LETTERS}
+        values = codes or stems & stems_of(" ".join(_NAME.findall(rest)))
+        is_personal = bool(named or _ME.search(text)) or not own.isdisjoint(words(text))
+        return cls(stems, frozenset(values), own, is_personal)
+
+    @classmethod
+    def in_message(cls, clause: str, user: str) -> Self | None:
+        """Return the statement of a clause, unless it has no code and is not about the user."""
+        is_about_user = _ME.search(clause) and not _ADDRESSES.search(clause)
+        if not (is_about_user or any(map(str.isdigit, clause))):
+            return None
+        own = cls.of(clause, user)._replace(is_chat=True)
+        if len(own.stems) == 1 and _stem(words(clause)[-1]) not in own.stems:
+            return None  # As in "I loved it", the matter is not named.
+        return own if is_about_user or own.has_code else None
+
+    @property
+    def has_code(self) -> bool:
+        """Whether the statement has a number of several digits, or a word with digits."""
+        return bool(_numbers(self.values))
+
+    def is_told_by(self, said: set[str], asked: set[str]) -> bool:
+        """Return whether some stems have the substance, with those of their question."""
+        own, numbers, other = self.stems & said, _numbers(self.stems), _numbers(said)
+        shared = own | (self.stems & asked)
+        if not own or len(shared) < min(len(self.stems), _FEW_WORDS):
+            return False
+        if numbers and other - numbers and numbers.isdisjoint(other):
+            return False
+        if self.values:
+            return not self.values.isdisjoint(own)
+        is_telling = not self.is_chat or own == self.stems or _STEM_LETTERS in map(len, own)
+        return is_telling and 2 * len(own) >= len(self.stems)
+
+    def is_repeated(self, sentence: Sentence, question: Sentence) -> bool:
+        """Return whether a sentence of the answer to a question says this again."""
+        said, asked = sentence.stems, question.stems
+        if any(len(one) >= _LONG_CODE_LETTERS for one in _numbers(self.values) & said):
+            return True
+        if self.is_chat and not self.values and sentence.text.endswith("?"):
+            return False
+        is_short = len(said - self.stems - asked) < _FEW_WORDS and bool(self.stems & said - asked)
+        if is_short and not self.stems.isdisjoint(asked) and _ME.search(question.text):
+            return self.is_told_by(said, asked)
+        if not self.is_told_by(said, set()):
+            return False
+        is_whole = self.stems <= said and (self.has_code or len(self.stems) > _FEW_WORDS)
+        return (is_whole and not self.is_personal) or self._is_said_of_user(sentence.text)
+
+    def _is_said_of_user(self, text: str) -> bool:
+        if _UNSPACED_YOU.search(text):
+            return True
+        has_you, is_first = not _YOU.isdisjoint(words(text)), True
+        for clause in _CLAUSE.findall(_WITHIN_NUMBER.sub("", text)):
+            spoken, meaningful = words(clause), {*_meaningful(clause)}
+            for at, word in enumerate(spoken):
+                is_given = word in _GIVEN and (has_you or (is_first and at == 0))
+                is_owner = bool(_YOUR.fullmatch(word)) or is_given
+                if is_owner or word in _YOU or word in self.user:
+                    if self._follows(spoken[at + 1 :], meaningful, is_owner=is_owner):
+                        return True
+            is_first = False
+        return False
+
+    def _follows(self, following: list[str], meaningful: set[str], *, is_owner: bool) -> bool:
+        """Return whether "you" or "your" leads to a word of the statement, past at most one other.
+
+        It does in "your severe epilepsy", but not in "your dog has epilepsy" or "you can use".
+        """
+        passed = 0
+        for word in following:
+            if word in _ADVICE or (is_owner and passed and word not in meaningful):
+                return False
+            if word in meaningful and _stem(word) in self.stems:
+                return True
+            if (passed := passed + (word in meaningful)) > 1:
+                return False
+        return False
