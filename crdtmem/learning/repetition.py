@@ -9,7 +9,9 @@ sentence needs both the statement's *substance* and its *subject*:
 - Subject: "you" or "your" leads to one of those words, or the sentence is the short answer to a
   question of the user about that. A long code, such as a card's number, needs no subject.
 
-Paraphrases are not found, and the words for the subject are known best in English.
+A user's message is held to more than a fact: a request in it is no statement, and half of its words
+are always needed. Paraphrases are not found, and the words for the subject are known best in
+English.
 """
 
 from __future__ import annotations
@@ -19,8 +21,8 @@ from typing import Final, NamedTuple, Self
 
 from crdtmem.recall.query_terms import meaningful_words, words
 
-_NAME: Final = re.compile(r"(?<=[\w,] )[A-Z]\w+")
-_YEAR: Final = re.compile(r"(?:19|20)\d\d")
+_NAME: Final = re.compile(r"(?<=[\w,] )[A-Z]\w{2,}")
+_DATE: Final = re.compile(r"(?:19|20)\d\d|\d\d?(?:st|nd|rd|th|am|pm)")
 _WITHIN_NUMBER: Final = re.compile(r"(?<=\d)[ ,.'\u2019-](?=\d{3,4}\b)")
 _ENDING: Final = re.compile(r"(?<=[a-z]{3})(?:ing|ed|es|e|s)$")
 _CLAUSE: Final = re.compile(r"[^,;:()\u2013\u2014\uff0c]+")
@@ -31,7 +33,11 @@ _USER: Final = re.compile(
 _ME: Final = re.compile(
     r"\b(?:i|my|we|our|ich|mein\w*|je|mon|ma|mes|mis?|yo)\b|[我私]", re.IGNORECASE
 )
-_ADDRESSES: Final = re.compile(r"\byour?\b", re.IGNORECASE)
+_NO_STATEMENT: Final = re.compile(
+    r"\b(?:your?|want|need|trying|hoping|please|let|will|would|if|not)\b|['\u2019](?:d|ll|t)\b",
+    re.IGNORECASE,
+)
+"""Marks a clause of a message as a request, a plan, a denial, or a remark about the assistant."""
 _YOU: Final = frozenset({"you", "user", "du", "sie", "vous", "tu", "usted", "tienes"})
 _YOUR: Final = re.compile(r"your|dein\w*|ihr\w*|votre|vos|ton|ta|tes|tus?")
 _UNSPACED_YOU: Final = re.compile("[你您]|あなた")
@@ -59,7 +65,7 @@ def stems_of(text: str) -> set[str]:
 
 
 def _numbers(stems: set[str] | frozenset[str]) -> set[str]:
-    return {one for one in stems if any(map(str.isdigit, one)) and not _YEAR.fullmatch(one)}
+    return {one for one in stems if any(map(str.isdigit, one)) and not _DATE.fullmatch(one)}
 
 
 class Sentence(NamedTuple):
@@ -98,8 +104,8 @@ class Statement(NamedTuple):
 
     @classmethod
     def in_message(cls, clause: str, user: str) -> Self | None:
-        """Return the statement of a clause, unless it has no code and is not about the user."""
-        is_about_user = _ME.search(clause) and not _ADDRESSES.search(clause)
+        """Return the statement of a clause, if it has a code or says something of the user."""
+        is_about_user = _ME.search(clause) and not _NO_STATEMENT.search(clause)
         if not (is_about_user or any(map(str.isdigit, clause))):
             return None
         own = cls.of(clause, user)._replace(is_chat=True)
@@ -120,10 +126,16 @@ class Statement(NamedTuple):
             return False
         if numbers and other - numbers and numbers.isdisjoint(other):
             return False
-        if self.values:
-            return not self.values.isdisjoint(own)
-        is_telling = not self.is_chat or own == self.stems or _STEM_LETTERS in map(len, own)
-        return is_telling and 2 * len(own) >= len(self.stems)
+        has_value, is_half = not self.values.isdisjoint(own), 2 * len(own) >= len(self.stems)
+        if self.values and (self.has_code or not self.is_chat):
+            return has_value
+        if not self.is_chat:
+            return is_half
+        is_telling = (
+            has_value if self.values else own == self.stems or _STEM_LETTERS in map(len, own)
+        )
+        # A sentence with a number of its own, such as a booking's, tells more than the message.
+        return is_half and is_telling and other <= numbers
 
     def is_repeated(self, sentence: Sentence, question: Sentence) -> bool:
         """Return whether a sentence of the answer to a question says this again."""
