@@ -7,9 +7,16 @@ from typing import Final, NamedTuple
 
 from crdtmem.api.facts import Fact
 from crdtmem.crdt.text.sentences import sentences_of
-from crdtmem.crdt.turns import ASSISTANT_TURN, USER_TURN, repeated_in, text_digest
+from crdtmem.crdt.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN, repeated_in, text_digest
 from crdtmem.learning.matters import clauses_of
-from crdtmem.learning.repetition import Sentence, Statement, stems_of
+from crdtmem.learning.repetition import (
+    Sentence,
+    Statement,
+    clues_in,
+    may_be_repeated,
+    own_question,
+    stems_of,
+)
 
 _MOST_ORIGINS: Final = 64
 _MOST_SENTENCES: Final = 32
@@ -42,22 +49,17 @@ def _sources(memory: Fact) -> Iterator[_Source]:
         yield _Source(memory.id, text_digest(text), Statement.of(text, user))
 
 
-def _may_share(text: str, stems: set[str]) -> bool:
-    """Return false only if a text has none of some stems; a stem is a beginning of its word."""
-    lower = text.lower()
-    return not text.isascii() or any(one in lower or one.isdigit() for one in stems)
-
-
 def _repetitions(
-    answer: str, question: str, basis: Iterable[Fact]
+    answer: str, question: str, basis: Sequence[Fact]
 ) -> Iterator[tuple[str, list[_Source]]]:
     """Yield the sentences of an answer, each with the sources that it repeats, in their order."""
-    whole = stems_of(answer)
-    near = [one for one in basis if _may_share(str(one), whole)]
-    if not (sources := [one for memory in near for one in _sources(memory)]):
+    if not basis:
         return
-    asked = Sentence.of(question)
-    for sentence in map(Sentence.of, sentences_of(answer)):
+    sentences = [Sentence.of(one, basis[0].user or "") for one in sentences_of(answer)]
+    clues = clues_in(sentences, asked := own_question(question))
+    near = [o for o in basis if may_be_repeated(str(o), clues, is_message=o.source in SPEAKERS)]
+    sources = [one for memory in near for one in _sources(memory)]
+    for sentence in sentences if sources else ():
         sharing = [one for one in sources if not one.statement.stems.isdisjoint(sentence.stems)]
         found = [one for one in sharing if one.statement.is_repeated(sentence, asked)]
         # "Your cat has diabetes" repeats that fact, and not "The user has a cat".

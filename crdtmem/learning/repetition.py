@@ -17,8 +17,10 @@ English.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple, Self
 
+from crdtmem.crdt.text.sentences import sentences_of
 from crdtmem.recall.query_terms import meaningful_words, words
 
 _NAME: Final = re.compile(r"(?<=[\w,] )[A-Z]\w{2,}")
@@ -39,7 +41,10 @@ _NO_STATEMENT: Final = re.compile(
 )
 """Marks a clause of a message as a request, a plan, a denial, or a remark about the assistant."""
 _YOU: Final = frozenset({"you", "user", "du", "sie", "vous", "tu", "usted", "tienes"})
-_YOUR: Final = re.compile(r"your|dein\w*|ihr\w*|votre|vos|ton|ta|tes|tus?")
+_YOUR: Final = frozenset({
+    "your", "dein", "deine", "deinem", "deinen", "deiner", "ihr", "ihre", "ihrem", "ihren", "ihrer",
+    "votre", "vos", "ton", "ta", "tes", "tus",
+})  # fmt: skip
 _UNSPACED_YOU: Final = re.compile("[你您]|あなた")
 _GIVEN: Final = frozenset({"with", "given", "despite"})
 _ADVICE: Final = frozenset({"can", "could", "may", "might", "must", "should", "would", "will"})
@@ -49,6 +54,7 @@ _STEM_LETTERS: Final = 6
 _CODE_LETTERS: Final = 3
 _LONG_CODE_LETTERS: Final = 6
 _FEW_WORDS: Final = 2
+_QUESTION_WORDS: Final = 16
 
 
 def _stem(word: str) -> str:
@@ -68,16 +74,66 @@ def _numbers(stems: set[str] | frozenset[str]) -> set[str]:
     return {one for one in stems if any(map(str.isdigit, one)) and not _DATE.fullmatch(one)}
 
 
+def _led_to(following: list[str], meaningful: set[str], *, is_owner: bool) -> Iterator[str]:
+    """Yield the one or two words that "you" or "your" leads to.
+
+    That is "epilepsy" in "your severe epilepsy", but not in "your dog has epilepsy". "You can use"
+    is advice, and leads to none.
+    """
+    count = 0
+    for word in following:
+        if (
+            count == _FEW_WORDS
+            or word in _ADVICE
+            or (is_owner and count and word not in meaningful)
+        ):
+            return
+        if word in meaningful:
+            count += 1
+            yield word
+
+
 class Sentence(NamedTuple):
-    """A sentence of an answer, or the question before it."""
+    """A sentence of an answer."""
 
     text: str
     stems: set[str]
+    of_user: set[str]
+    """The stems that it says of the user."""
 
     @classmethod
-    def of(cls, text: str) -> Self:
-        """Return a text with its stems."""
-        return cls(text, stems_of(text))
+    def of(cls, text: str, user: str) -> Self:
+        """Read a sentence to a user, whose name may stand in place of "you"."""
+        meaningful, you, led = {*_meaningful(text)}, _YOU.union(words(user)), set[str]()
+        clauses = [*map(words, _CLAUSE.findall(_WITHIN_NUMBER.sub("", text)))]
+        has_you = any(not _YOU.isdisjoint(one) for one in clauses)
+        for spoken in clauses:
+            for at, word in enumerate(spoken):
+                is_given = word in _GIVEN and (has_you or (at == 0 and spoken is clauses[0]))
+                if (is_owner := is_given or word in _YOUR) or word in you:
+                    led.update(_led_to(spoken[at + 1 :], meaningful, is_owner=is_owner))
+        stems = {*map(_stem, meaningful)}
+        return cls(text, stems, stems if _UNSPACED_YOU.search(text) else {*map(_stem, led)})
+
+
+def own_question(message: str) -> set[str]:
+    """Return the stems of a message's last sentence, if that is short and about its speaker."""
+    last = "".join(sentences_of(message)[-1:])
+    return stems_of(last) if _ME.search(last) and len(words(last)) <= _QUESTION_WORDS else set()
+
+
+def may_be_repeated(text: str, clues: Iterable[str], *, is_message: bool) -> bool:
+    """Return false for most memories that no sentence with some ``clues`` repeats, and quickly."""
+    lower = text.lower()
+    if not text.isascii() or not (is_message or "user" in lower):
+        return True
+    # A stem is a beginning of its word, but a number may have had separators.
+    return any((one[:1] if one.isdigit() else one) in lower for one in clues)
+
+
+def clues_in(sentences: Iterable[Sentence], asked: set[str]) -> set[str]:
+    """Return stems of which each personal statement that some sentences repeat has one."""
+    return asked.union(*[one.of_user | _numbers(one.stems) for one in sentences])
 
 
 class Statement(NamedTuple):
@@ -86,8 +142,6 @@ class Statement(NamedTuple):
     stems: frozenset[str]
     values: frozenset[str]
     """Its codes, or else its names."""
-    user: frozenset[str]
-    """The words of its user's id, which an answer may use in place of "you"."""
     is_personal: bool
     is_chat: bool = False
     """Whether it is from a message, whose short words, as in "I feel good", are common talk."""
@@ -100,7 +154,7 @@ class Statement(NamedTuple):
         codes = {one for one in _numbers(stems) if len(one) >= _CODE_LETTERS}
         values = codes or stems & stems_of(" ".join(_NAME.findall(rest)))
         is_personal = bool(named or _ME.search(text)) or not own.isdisjoint(words(text))
-        return cls(stems, frozenset(values), own, is_personal)
+        return cls(stems, frozenset(values), is_personal)
 
     @classmethod
     def in_message(cls, clause: str, user: str) -> Self | None:
@@ -137,47 +191,17 @@ class Statement(NamedTuple):
         # A sentence with a number of its own, such as a booking's, tells more than the message.
         return is_half and is_telling and other <= numbers
 
-    def is_repeated(self, sentence: Sentence, question: Sentence) -> bool:
-        """Return whether a sentence of the answer to a question says this again."""
-        said, asked = sentence.stems, question.stems
+    def is_repeated(self, sentence: Sentence, asked: set[str]) -> bool:
+        """Return whether a sentence says this again, after the ``own_question`` of the user."""
+        said = sentence.stems
         if any(len(one) >= _LONG_CODE_LETTERS for one in _numbers(self.values) & said):
             return True
         if self.is_chat and not self.values and sentence.text.endswith("?"):
             return False
         is_short = len(said - self.stems - asked) < _FEW_WORDS and bool(self.stems & said - asked)
-        if is_short and not self.stems.isdisjoint(asked) and _ME.search(question.text):
+        if is_short and not self.stems.isdisjoint(asked):
             return self.is_told_by(said, asked)
         if not self.is_told_by(said, set()):
             return False
         is_whole = self.stems <= said and (self.has_code or len(self.stems) > _FEW_WORDS)
-        return (is_whole and not self.is_personal) or self._is_said_of_user(sentence.text)
-
-    def _is_said_of_user(self, text: str) -> bool:
-        if _UNSPACED_YOU.search(text):
-            return True
-        has_you, is_first = not _YOU.isdisjoint(words(text)), True
-        for clause in _CLAUSE.findall(_WITHIN_NUMBER.sub("", text)):
-            spoken, meaningful = words(clause), {*_meaningful(clause)}
-            for at, word in enumerate(spoken):
-                is_given = word in _GIVEN and (has_you or (is_first and at == 0))
-                is_owner = bool(_YOUR.fullmatch(word)) or is_given
-                if is_owner or word in _YOU or word in self.user:
-                    if self._follows(spoken[at + 1 :], meaningful, is_owner=is_owner):
-                        return True
-            is_first = False
-        return False
-
-    def _follows(self, following: list[str], meaningful: set[str], *, is_owner: bool) -> bool:
-        """Return whether "you" or "your" leads to a word of the statement, past at most one other.
-
-        It does in "your severe epilepsy", but not in "your dog has epilepsy" or "you can use".
-        """
-        passed = 0
-        for word in following:
-            if word in _ADVICE or (is_owner and passed and word not in meaningful):
-                return False
-            if word in meaningful and _stem(word) in self.stems:
-                return True
-            if (passed := passed + (word in meaningful)) > 1:
-                return False
-        return False
+        return (is_whole and not self.is_personal) or bool(self.stems & sentence.of_user)
