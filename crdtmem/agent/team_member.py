@@ -56,6 +56,12 @@ class TeamMember:
         run = f"{user}\0{name}" if user and name else name
         return Findings(session, self._team, self._name, run, self._state.topics)
 
+    def _note_shown(self, found: TeamPrompt) -> None:
+        """Note the agent's own findings in a prompt. An agent without a name recognises none."""
+        if name := self._name:
+            own = [bytes.fromhex(one.id) for one in found.shown if one.agent == name]
+            self._state.note_own_findings(self._key, self._speaker, own)
+
     @property
     def _may_write(self) -> bool:
         return self._team.from_users or not (self._speaker.user or calling_turn()[0])
@@ -82,6 +88,7 @@ class TeamMember:
         budget = state.shared_tokens if self._speaker.user else state.budget_tokens
         found = await self._findings(session).prompt(question, budget, state.rerank)
         state.note_prompt(self._key, found)
+        self._note_shown(found)
         if found.standing_left_out:
             self._speaker.parts.link.warn_once(
                 "a prompt lacks %d standing rules of the team: raise budget_tokens, or unmark some",
@@ -142,7 +149,13 @@ class TeamMember:
         return self._speaker.filtered(_FINDING, text)
 
     async def share(
-        self, text: str, topic: str, evidence: Iterable[str], ttl_ms: int | None = None
+        self,
+        text: str,
+        topic: str,
+        evidence: Iterable[str],
+        ttl_ms: int | None = None,
+        *,
+        is_of_run: bool = False,
     ) -> str | None:
         """Store a finding; return its id, or an empty text if ``store_filter`` has dropped it."""
         kept, topic = self._kept(text), self._kept(topic)
@@ -150,13 +163,13 @@ class TeamMember:
             return ""
         given = [evidence] if isinstance(evidence, str) else evidence
         cited = [*filter(None, map(self._kept, given))]
-        seen = self._state.own_findings(self._key)
+        seen = self._state.own_findings(self._key, self._speaker)
         shared = await self._write(
-            lambda by: self._findings(by).add(kept, topic, cited, ttl_ms, seen)
+            lambda by: self._findings(by).add(kept, topic, cited, ttl_ms, seen, is_of_run=is_of_run)
         )
         if shared is None:
             return None
-        self._state.note_own_findings(self._key, [shared.id])
+        self._state.note_own_findings(self._key, self._speaker, [shared.id])
         return shared.fact_id
 
     async def note_result(self, tool: str, arguments: object, result: object) -> None:
@@ -190,6 +203,7 @@ class TeamMember:
             asked = await self._speaker.as_searched(session, question)
             found = await self._findings(session).search(asked, state.budget_tokens, state.rerank)
             state.note_search(self._key, found)
+            self._note_shown(found)
             return found
 
         return await self._speaker.ask(read, None)
@@ -224,7 +238,7 @@ class TeamMember:
     async def _answer(self, tool: str, text: str, topic: str = "", evidence: str = "") -> str:
         """Return the answer of a tool; empty if the memory was not reached."""
         if tool == SHARE:
-            shared = await self.share(text, topic, evidence)
+            shared = await self.share(text, topic, evidence, is_of_run=True)
             return {None: "", "": FILTERED}.get(shared, "Shared with the team.")
         if tool == SETTLE:
             still = "The topic is still contested, by a newer or more trusted finding."

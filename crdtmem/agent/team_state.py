@@ -12,6 +12,7 @@ from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 from crdtmem.api.facts import Assembled, Fact
 from crdtmem.api.facts.reranking import Reranker
@@ -60,6 +61,7 @@ class TeamState:
         self._searched_sides = SharedCache[_Key, tuple[Shown, ...]](_MOST_CONVERSATIONS)
         self._awaited = SharedCache[tuple[_Key, str], bool](_MOST_HANDOVERS)
         self._own = SharedCache[_Key, tuple[bytes, ...]](_MOST_CONVERSATIONS)
+        self._own_of_unnamed = WeakKeyDictionary[object, tuple[bytes, ...]]()
         self.topics = TopicCache(_MOST_TOPICS)
         self._has_warned = False
         self._arbiter: asyncio.Task[None] | None = None
@@ -68,22 +70,22 @@ class TeamState:
     def note_prompt(self, key: _Key, found: TeamPrompt) -> None:
         """Keep the findings of an agent's latest prompt."""
         self._prompts[key] = found
-        self._note_shown(key, found)
 
-    def _note_shown(self, key: _Key, found: TeamPrompt) -> None:
-        self.note_own_findings(
-            key, [bytes.fromhex(one.id) for one in found.shown if key[2] in (one.agent, UNNAMED)]
-        )
+    def note_own_findings(self, key: _Key, run: object, ids: Sequence[bytes]) -> None:
+        """Note that a conversation has shared some findings of its agent, or was shown them.
 
-    def note_own_findings(self, key: _Key, ids: Sequence[bytes]) -> None:
-        """Note that a conversation has shared some findings of its agent, or was shown them."""
+        The object ``run`` stands for a conversation without a name, for as long as it exists.
+        """
         if ids:
-            known = dict.fromkeys([*ids, *self.own_findings(key)])
-            self._own[key] = tuple(known)[:_MOST_SEARCHED]
+            known = tuple(dict.fromkeys([*ids, *self.own_findings(key, run)]))[:_MOST_SEARCHED]
+            if key[1]:
+                self._own[key] = known
+            else:
+                self._own_of_unnamed[run] = known
 
-    def own_findings(self, key: _Key) -> tuple[bytes, ...]:
+    def own_findings(self, key: _Key, run: object) -> tuple[bytes, ...]:
         """Return the ids of the agent's last 400 findings that a conversation knows."""
-        return self._own.get(key, ())
+        return self._own.get(key, ()) if key[1] else self._own_of_unnamed.get(run, ())
 
     def note_search(self, key: _Key, found: TeamPrompt) -> None:
         """Keep the findings that an agent has searched for, until its next answer."""
@@ -91,7 +93,6 @@ class TeamState:
         self._searched[key] = facts[:_MOST_SEARCHED]
         shown = dict.fromkeys([*found.shown, *self._searched_sides.get(key, ())])
         self._searched_sides[key] = tuple(shown)[:_MOST_SHOWN]
-        self._note_shown(key, found)
         if key not in self._prompts:
             self._prompts[key] = found
 

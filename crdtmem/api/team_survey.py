@@ -1,6 +1,6 @@
 """Defines a node's *survey* of a team: the topics to consider for a prompt, without their claims.
 
-A prompt has room for a few topics, and a topic may have 64 claims. So the node sends ids with
+A prompt has room for a few topics, and a topic may have 1,024 claims. So the node sends ids with
 versions, and the agent reads only the topics that fit and that have changed since its last prompt.
 """
 
@@ -13,8 +13,6 @@ from typing import Final, NamedTuple
 from zlib import crc32
 
 from crdtmem.crdt.entries import Entry
-from crdtmem.crdt.policy import Policy
-from crdtmem.crdt.resolvers import SUPPORT
 
 MOST_TOPICS: Final = 50
 """The most topics that a survey finds by its question, and the most that it adds as the newest."""
@@ -50,6 +48,8 @@ class Survey(NamedTuple):
     degraded: str
     silent_ms: dict[str, int]
     """The regions that the node does not reach, each with the time of its silence."""
+    records: int = 0
+    """A number that changes with the records of the agents; 0 if the node does not tell it."""
 
     def with_hits(
         self, hits: Sequence[Listed], are_related: Sequence[bool], degraded: str
@@ -69,8 +69,3 @@ def version_of(entries: Sequence[Entry]) -> int:
     """Return a number that changes with the live entries of a fact, and with a pseudonym."""
     authors = "\0".join(sorted({stamp.author for _, _, stamp in entries}))
     return hash(frozenset([dot for dot, _, _ in entries])) ^ crc32(authors.encode())
-
-
-def named_resolver(policy: Policy) -> str:
-    """Return the resolver that picks the leader of a team's topics; empty if support does."""
-    return policy.resolver if "resolver" in policy.chosen and policy.resolver != SUPPORT else ""

@@ -30,7 +30,9 @@ _ttl_option: Final = click.option(
     "--ttl", "ttl_ms", type=Duration(1), help="The time after which the text expires, such as 2h."
 )
 _record_option: Final = click.option(
-    "--by-record", is_flag=True, help="Weigh each agent by its record on other topics."
+    "--by-record/--no-by-record",
+    default=True,
+    help="Weigh each agent by its record on other topics, as all other reads do. Default: yes.",
 )
 
 
@@ -41,7 +43,9 @@ def _ask_team(name: str, given: dict[str, Any], work: Callable[[Findings], Await
         return {one: value for one in names if (value := given.pop(one, None))}
 
     writer, run = taken("author", "trust", "durability", "about"), taken("agent", "conversation")
-    options = taken("ttl_ms", "half_life_ms", "by_record")
+    options = {**taken("ttl_ms", "half_life_ms"), "by_record": given.pop("by_record", True)}
+    if "author" in writer:
+        run.setdefault("agent", writer["author"])
 
     async def open_and_work(client: Client) -> T:
         team = Team(name.removeprefix(f"{TEAMS}/"), **options)
@@ -115,7 +119,7 @@ def _share(team: str, text: str, observed: str | None, as_json: bool, **given: A
 @click.option(
     "--observed",
     metavar="TOKEN",
-    help='Replace only the findings in the "observed" of `team show --json`. Default: all.',
+    help='Overrule only the findings in the "observed" of `team show --json`. Default: all.',
 )
 @_ttl_option
 @about_option
@@ -124,7 +128,7 @@ def _share(team: str, text: str, observed: str | None, as_json: bool, **given: A
 def _settle(
     team: str, text: str, topic: str, observed: str | None, as_json: bool, **given: Any
 ) -> None:
-    """Let TEXT replace the other sides of a topic. Findings of higher trust stay.
+    """Let TEXT overrule the other sides of a topic. Findings of higher trust stay.
 
     \b
     crdtmem team settle scouts "on strike" --topic "night train" --agent planner

@@ -1,7 +1,7 @@
 """Defines the metadata that makes a claim the finding of a team's agent.
 
-It is replicated like any other metadata, and no datatype reads it. A mark names other findings by
-random ids, not by dots, because an undo, a rescue or an import gives claims new dots.
+It is replicated like any other metadata, and only a team's rule reads it. A mark names other
+findings by random ids, not by dots, because an undo, a rescue or an import gives claims new dots.
 
 Any client may write this metadata, so a part of the wrong type counts as absent.
 """
@@ -29,7 +29,13 @@ TOOL: Final = "tool:"
 SETTLED: Final = "settled"
 """The ``source`` of a settlement."""
 
+SETTLES: Final = "$settles"
+"""The metadata of an operation that resolves a conflict in a team's space."""
+
 ID_BYTES: Final = 4
+
+FINDINGS_PER_SIBLING: Final = 16
+"""A topic holds so many times ``limits.siblings`` findings."""
 
 
 class Mark(NamedTuple):
@@ -37,9 +43,9 @@ class Mark(NamedTuple):
 
     id: bytes = b""
     run: str = ""
-    """The digest of its conversation, if that has a name."""
+    """The digest of its conversation; empty for an agent's own statement outside any."""
     after: bytes = b""
-    """The joined ids of the findings that its node held when it was shared."""
+    """The joined ids of findings that its node held when it was shared: see ``crdt.tally``."""
     half_life_ms: int = 0
     """The half-life for its topic, if the writer has chosen one."""
     full: bool = False
@@ -52,6 +58,10 @@ class Mark(NamedTuple):
     """Of a rule's settlement: the joined ids of the findings that the rule got."""
     votes_since_us: int = 0
     """The time of the oldest among ``votes``."""
+    over: bytes = b""
+    """Of a settlement or a tool's result: the joined ids of the claims that it overrules."""
+    plain: bool = False
+    """Whether it was written as a plain fact."""
 
     def as_value(self) -> dict[str, Any]:
         """Return the mark as it is stored."""

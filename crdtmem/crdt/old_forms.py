@@ -6,6 +6,8 @@ the resolvers and the retention of the spaces below. A switch that is on is stor
 the name of the feature that brought it.
 
 Policies written by 0.6.0 and 0.7.0 may have the metadata ``$client``. Nothing reads it.
+
+The findings of 0.6.0 have no mark, and so look like a program's standing rules.
 """
 
 from __future__ import annotations
@@ -24,3 +26,8 @@ STORED_WHILE_ON: Final = {
 def stored_switches(stored: Mapping[str, Any]) -> dict[str, Any]:
     """Return whether each switch of a stored policy is on, by its name."""
     return {name: stored.get(name) == on for name, on in STORED_WHILE_ON.items()}
+
+
+def may_be_finding(unmarked_claim: Mapping[str, Any]) -> bool:
+    """Return whether a claim may be a finding of 0.6.0, which has no mark but a subject."""
+    return "subject" in unmarked_claim

@@ -25,7 +25,7 @@ from typing import Any, Final, NamedTuple
 from crdtmem.crdt.entries import Entry
 from crdtmem.crdt.findings import FINDING, ids_in
 from crdtmem.crdt.text.backing import WHOLE, Words, are_nested, backing, compared
-from crdtmem.crdt.votes import Vote, Voter, is_named, vote_of_claim
+from crdtmem.crdt.votes import Vote, Voter, counted, is_named, vote_of_claim
 
 HALF_LIFE_MS: Final = 3_600_000
 FIRST_SIDES: Final = 4
@@ -67,13 +67,39 @@ class Record(NamedTuple):
 
 
 def sides_of(
-    votes: Iterable[Vote], records: Mapping[Voter, Record] | None = None, leader: Vote | None = None
+    votes: Iterable[Vote],
+    records: Mapping[Voter, Record] | None = None,
+    leader: Vote | None = None,
+    most: int | None = None,
 ) -> list[Side]:
-    """Return all sides in order. ``records`` weigh the agents, and a ``leader``'s side is first."""
+    """Return all sides in order. ``records`` weigh the agents, and a ``leader``'s side is first.
+
+    With ``most``, only so many of the heaviest sides, the newest and the leader's are compared.
+    """
     sides = grouped(votes)
     if len(sides) < 2:
         return sides
-    weights, backs = _weights(sides, records or {}), _backings(sides)
+    weights = _weights(sides, records or {})
+    if most is None or len(sides) <= most:
+        return _ordered(sides, weights, leader)
+    ranked = sorted(zip(sides, weights, strict=True), key=_force, reverse=True)
+    due = {max(sides, key=_newest).votes[0].ballot, leader and leader.ballot}
+    first = ranked[:most] + [one for one in ranked[most:] if one[0].votes[0].ballot in due]
+    rest = [side for side, _ in ranked[most:] if side.votes[0].ballot not in due]
+    return _ordered([side for side, _ in first], [weight for _, weight in first], leader) + rest
+
+
+def _force(weighed: tuple[Side, int]) -> tuple[Any, ...]:
+    side, weight = weighed
+    return not side.is_earlier, side.votes[0].trust, weight, _tie_break(side)
+
+
+def _newest(side: Side) -> tuple[int, ...]:
+    return max([one.rank[1:] for one in side.votes])
+
+
+def _ordered(sides: Sequence[Side], weights: Sequence[int], leader: Vote | None) -> list[Side]:
+    backs = _backings(sides)
     places, covered = range(len(sides)), [0] * len(sides)
     levels = [(not side.is_earlier, side.votes[0].trust) for side in sides]
     ties = [*zip(weights, map(_tie_break, sides), strict=True)]
@@ -86,7 +112,7 @@ def sides_of(
         return standing(at, [max(had, back) for back, had in pairs])
 
     rest = sorted(places, key=lambda at: standing(at, backs[at]), reverse=True)
-    newest = max(places, key=lambda at: max(one.rank[1:] for one in sides[at].votes))
+    newest = max(places, key=lambda at: _newest(sides[at]))
     chosen = [at for at in places if leader and sides[at].votes[0].ballot == leader.ballot]
     due, order = [*dict.fromkeys([*chosen, rest[0], newest])], list[int]()
     while rest and len(order) < FIRST_SIDES:
@@ -127,22 +153,25 @@ def is_dispute(sides: Iterable[Side]) -> bool:
 def are_undisputed_findings(claims: Sequence[Entry]) -> bool:
     """Return whether claims are a team's findings, and differ only in spelling or as older news."""
     is_topic = any(FINDING in entry[2].metadata for entry in claims)
-    return is_topic and not is_dispute(grouped(map(vote_of_claim, claims)))
+    return is_topic and not is_dispute(grouped(counted([*map(vote_of_claim, claims)])))
 
 
 def succeeded(votes: Sequence[Vote]) -> set[tuple[int, ...]]:
     """Return the ranks of the votes that have a successor."""
     gap_us = _HALF_LIVES_TO_EARLIER * _half_life_us(votes)
-    first_us, found = min(one.at_us for one in votes), set[tuple[int, ...]]()
+    first_us, found = min([one.at_us for one in votes]), set[tuple[int, ...]]()
+    by_id: dict[bytes, list[Vote]] = {}
     for new in votes:
         if new.mark.after and (end_us := new.at_us - gap_us) > first_us:
-            held = ids_in(new.mark.after)
-            older = [one for one in votes if one.at_us < end_us and one.id in held]
+            for one in () if by_id else votes:
+                by_id.setdefault(one.id, []).append(one)
+            held = by_id.keys() & ids_in(new.mark.after)
+            older = [one for name in held for one in by_id[name] if one.at_us < end_us]
             found.update([one.rank for one in older if one.trust <= new.trust])
     return found
 
 
-def agreements(votes: Sequence[Vote]) -> dict[Voter, bool]:
+def agreements(votes: Sequence[Vote], most: int | None = None) -> dict[Voter, bool]:
     """Return a topic's share of the records: whether each agent's last vote agrees with the leader.
 
     A vote that is a half-life older than the newest does not count, since it may have been true at
@@ -151,7 +180,7 @@ def agreements(votes: Sequence[Vote]) -> dict[Voter, bool]:
     if len(votes) < 2:
         return {}
     since_us = max(one.at_us for one in votes) - _half_life_us(votes)
-    sides = sides_of(one for one in votes if one.at_us > since_us)
+    sides = sides_of([one for one in votes if one.at_us > since_us], most=most)
     words = _word_sets(sides)
     backed = [
         (vote.rank, vote.voter, not at or backing(words[0], words[at]) > _AGREEING)

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.entries import UNDOES, Entry, Stamp
-from crdtmem.crdt.findings import SETTLED, Mark, finder_in, found_us, id_from, mark_in
+from crdtmem.crdt.findings import SETTLED, Mark, finder_in, found_us, id_from, ids_in, mark_in
 from crdtmem.crdt.moves import first_position
 from crdtmem.crdt.text.wording import spelling_of
 
@@ -72,6 +73,20 @@ def _voter(stamp: Stamp, dot: int) -> Voter:
     finder = finder_in(stamp.metadata)
     is_named = finder or (stamp.author and UNDOES not in stamp.metadata)
     return (stamp.author, finder) if is_named else ("", f"\0{dot}")
+
+
+def counted(stored: Sequence[Vote]) -> Sequence[Vote]:
+    """Return the votes that no settlement overrules. An overruled settlement overrules nothing."""
+    if not (settlements := [one for one in stored if one.mark.over]):
+        return stored
+    return _spared(stored, _spared(settlements, settlements)) or stored
+
+
+def _spared(votes: Sequence[Vote], settlements: Sequence[Vote]) -> list[Vote]:
+    trusts: dict[bytes, int] = {}
+    for one in sorted(settlements, key=lambda one: one.trust):
+        trusts.update(dict.fromkeys(ids_in(one.mark.over), one.trust))
+    return [one for one in votes if one.id not in trusts or one.trust > trusts[one.id]]
 
 
 def is_named(voter: Voter) -> bool:

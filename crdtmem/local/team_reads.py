@@ -19,7 +19,6 @@ from crdtmem.api.team_survey import (
     Listed,
     RecordRow,
     Survey,
-    named_resolver,
     version_of,
 )
 from crdtmem.crdt.batch import SpaceName
@@ -28,6 +27,7 @@ from crdtmem.crdt.datatypes.fact import ALWAYS
 from crdtmem.crdt.entries import Entry
 from crdtmem.local.memory_parts import MemoryParts
 from crdtmem.recall.related_topics import are_related
+from crdtmem.replica.facts.teams import TeamRecords, named_resolver
 from crdtmem.replica.facts.topics import TopicIndex
 from crdtmem.replica.read_results import SpaceReader
 
@@ -67,6 +67,7 @@ class TeamReads:
             resolver=named_resolver(runtime.engine.replica.policy(space)),
             degraded="",
             silent_ms=runtime.engine.silent_regions(runtime.now_us()),
+            records=runtime.engine.replica.teams().records(space).version,
         )
         names = {key: rows[key].newest[1].get("subject") for key in scores.keys() & rows.keys()}
         related = are_related(
@@ -79,13 +80,20 @@ class TeamReads:
     ) -> list[RecordRow]:
         """Return the records of some agents; without any, the longest records of the team."""
         space = self._memory.runtime.engine.replica.names.space(space)
-        records = (await self._memory.turns.run(self._ready(space, with_records=True))).records
+        records = (await self._memory.turns.run(self._counted(space))).of
         named = agents or nsmallest(MOST_RECORDS, records, lambda one: (-sum(records[one]), one))
         return [(*voter, *records[voter]) for voter in named if voter in records]
 
-    def _ready(
-        self, space: SpaceName, *, with_records: bool = False
-    ) -> Generator[None, None, TopicIndex]:
+    def _counted(self, space: SpaceName) -> Generator[None, None, TeamRecords]:
+        """Bring a team's records up to date, in slices."""
+        while True:
+            self._memory.runtime.check_alive()
+            teams = self._memory.runtime.engine.replica.teams()
+            if teams.tries_catching_up(space):
+                return teams.records(space)
+            yield
+
+    def _ready(self, space: SpaceName) -> Generator[None, None, TopicIndex]:
         """Bring a team's index up to date, in slices."""
         while True:
             self._memory.runtime.check_alive()
@@ -101,9 +109,8 @@ class TeamReads:
             places = {} if table is None else table.slots
             index = self._indexes.get(space) or TopicIndex(space[-1], places, self._version)
             self._indexes[space] = index
-            if with_records:
-                index.keep_records()
-            if index.catch_up(places, SpaceReader(self._memory.now_us(), replica.policy(space))):
+            reader = SpaceReader(self._memory.now_us(), replica.policy(space))
+            if index.catch_up(places, reader) and replica.teams().tries_catching_up(space):
                 return index
             yield
 

@@ -489,6 +489,8 @@ class SearchService:
         read = kept if kept and kept.holds_at(time_us, policy) else ReadFacts(policy, is_kept=keeps)
         validity.note_expiry(read.until_us)
         reader = validity.reader(time_us, policy)
+        reader.team = replica.team_rule(space)
+        keeps = keeps and reader.team is None  # A leader may change without a write to its fact.
         read.read_from(lambda: FactViews(replica.facts.users.finder(space, scopes), scopes, reader))
         result = use(read)
         read.read_from(None)

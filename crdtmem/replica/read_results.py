@@ -16,7 +16,7 @@ from typing import Any, Final
 from crdtmem.common.html_tables import Row, Tabular
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
-from crdtmem.crdt.datatypes.base import is_conflict, live_entries, most_trusted
+from crdtmem.crdt.datatypes.base import TopicRule, is_conflict, live_entries, most_trusted
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.edits import LOST, MARKS, UNITES, are_marked, has_clash, is_stub, with_whole_stubs
 from crdtmem.crdt.entries import (
@@ -98,7 +98,7 @@ def describe(entry: Entry) -> EntryView:
 class SpaceReader:
     """The time and the space's resolver, by which datatypes read their entries."""
 
-    __slots__ = ("_resolve", "evicted", "now_us", "policy", "spans", "unknown_resolver")
+    __slots__ = ("_resolve", "evicted", "now_us", "policy", "spans", "team", "unknown_resolver")
 
     def __init__(
         self,
@@ -106,7 +106,9 @@ class SpaceReader:
         policy: Policy = PLAIN_POLICY,
         spans: tuple[Span, ...] = (),
         evicted: Container[int] = frozenset(),
+        team: TopicRule | None = None,
     ) -> None:
+        self.team = team
         self.now_us = now_us
         self.evicted = evicted
         self.policy = policy
@@ -131,7 +133,9 @@ class SpaceReader:
     def of_key(self, place: Any) -> SpaceReader:
         """Return the reader for one key, which may be prolonged as a whole."""
         spans = spans_of_key(place)
-        return SpaceReader(self.now_us, self.policy, spans, self.evicted) if spans else self
+        if not spans:
+            return self
+        return SpaceReader(self.now_us, self.policy, spans, self.evicted, self.team)
 
     def live(self, slot: Slot | None) -> tuple[Entry, ...]:
         """Return the slot's entries that have not expired."""

@@ -14,7 +14,7 @@ from collections.abc import Callable, Generator, Iterator, Mapping
 from functools import partial
 from itertools import chain
 from operator import itemgetter
-from typing import Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import SCALARS, thaw
@@ -24,6 +24,7 @@ from crdtmem.crdt.datatypes.codes import LOG, MAP
 from crdtmem.crdt.datatypes.fact import CLAIM, FactType
 from crdtmem.crdt.entries import Field, Siblings, Slot, as_siblings
 from crdtmem.crdt.fact_ids import SUCCESSOR, successors
+from crdtmem.crdt.findings import TEAMS, is_team_space
 from crdtmem.crdt.moves import as_if_unmoved, has_copies
 from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, Policy, resolver_text
 from crdtmem.crdt.slices import SLICE, emptied_in_slices, finish, sliced
@@ -47,6 +48,9 @@ from crdtmem.replica.log_page import OrderPosition, last_in_slices
 from crdtmem.replica.member_reading import fields_of_member, member_of
 from crdtmem.replica.read_results import Reading, SpaceReader, describe, live_in_slices
 from crdtmem.replica.subjects.index import SubjectIndex
+
+if TYPE_CHECKING:
+    from crdtmem.replica.facts.teams import TeamRule, Teams
 
 ConflictPosition: TypeAlias = "tuple[SpaceName, int, str, Field | None]"
 """The position of a conflict in the order of all: space, datatype's code, key and field."""
@@ -77,6 +81,7 @@ class ReadSide:
         """The highest order among the transactions that are published."""
         self._policies = Policies(self.state)
         self.facts = FactIndex(self.state)
+        self._teams: Teams | None = None
         self.names = HeldNames(self.state, self._policies, self.facts)
         self.spaces = SpaceOrder(self.state)
         self.census = Census(self.state, self._policies)
@@ -101,7 +106,26 @@ class ReadSide:
 
     def _reader(self, space: SpaceName, now_us: int) -> SpaceReader:
         """Return the reader of a space's values."""
-        return SpaceReader(now_us, self.policy(space), evicted=self.state.evicted)
+        team = self.team_rule(space) if space and space[0] == TEAMS else None
+        return SpaceReader(now_us, self.policy(space), evicted=self.state.evicted, team=team)
+
+    def teams(self) -> Teams:
+        """Return the records of the teams."""
+        if self._teams is None:
+            # The patterns of ``crdt.sides`` take some time to compile.
+            from crdtmem.replica.facts.teams import Teams
+
+            self._teams = Teams(self.state)
+            self.facts.on_change.append(self._teams.note_change)
+        return self._teams
+
+    def team_rule(self, space: SpaceName) -> TeamRule | None:
+        """Return the rule of a team's space; ``None`` for another space, or before the upgrade."""
+        if not (self._policies.is_upgraded and is_team_space(space)):
+            return None
+        from crdtmem.replica.facts.teams import TeamRule
+
+        return TeamRule(self.teams(), space, self.policy(space))
 
     @property
     def policies(self) -> Policies:
@@ -226,6 +250,10 @@ class ReadSide:
             return None if is_ready else self._read_located(space, key, now_us)
         key = self.names.key(space, datatype, key)
         table = self.state.find(space, datatype)
+        if datatype == FactType.code and table is not None and self.team_rule(space):
+            if type(table.slots.get(key, {}).get(CLAIM)) is Siblings:
+                if not self.teams().tries_catching_up(space):
+                    return self._read_weighed(space, key, now_us)
         if table is None or len(table.slots.get(key, ())) <= SLICE:
             return None
         work = self._read_fields(space, datatype, key, self._reader(space, now_us))
@@ -239,6 +267,13 @@ class ReadSide:
         """Read a fact once the ids of all users' spaces are known."""
         yield from self.facts.users.catch_up(main_space)
         return self.read(main_space, FactType.code, key, now_us)
+
+    def _read_weighed(
+        self, space: SpaceName, key: str, now_us: int
+    ) -> Generator[None, None, Reading]:
+        """Read a team's topic once the records of its agents are counted."""
+        yield from self.teams().catch_up(space)
+        return self.read(space, FactType.code, key, now_us)
 
     def _read_fields(
         self, space: SpaceName, datatype: int, key: str, reader: SpaceReader
@@ -503,7 +538,7 @@ class ReadSide:
     def _fact_readers(
         self, space: SpaceName, query: FactQuery, now_us: Callable[[], int]
     ) -> Callable[[], SpaceReader]:
-        return lambda: SpaceReader(0 if query.ended else now_us(), self.policy(space))
+        return lambda: self._reader(space, 0 if query.ended else now_us())
 
     def _contested_tables(
         self, space: SpaceName | None
@@ -576,7 +611,7 @@ class ReadSide:
             if among is not None and not among(name):
                 continue
             begun = after if after is not None and (name, code) == first else None
-            kind, reader = DATATYPES_BY_CODE[code], SpaceReader(now_us, self.policy(name))
+            kind, reader = DATATYPES_BY_CODE[code], self._reader(name, now_us)
             resolver = resolver_text(reader.policy.resolver, reader.policy.resolver_version)
             start = "" if begun is None else begun[2]
             if code == DOCUMENT:

@@ -23,7 +23,7 @@ from collections import deque
 from collections.abc import Callable, Generator, Iterable, Mapping
 from itertools import chain
 from operator import attrgetter, itemgetter
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from crdtmem.crdt.batch import Batch
 from crdtmem.crdt.datatypes.codes import DOCUMENT, FACT, REGISTER
@@ -97,6 +97,9 @@ from crdtmem.replica.wait_queue import (
     overloaded,
 )
 
+if TYPE_CHECKING:
+    from crdtmem.replica.facts.teams import Teams
+
 _BATCH_SOFT_BYTES: Final = 1 << 20
 _LOCAL_SHARE: Final = 4
 """A quarter of ``flight_deltas`` is open to local transactions, however much peers send."""
@@ -160,6 +163,12 @@ class Replica(ReadSide):
         self._shard_record: Any = None
 
     # ------------------------------------------------------------------ commands
+
+    def teams(self) -> Teams:
+        """Return the records of the teams, with the pseudonyms of erased agents."""
+        teams, erased = super().teams(), self.erased
+        teams.note_renamings(erased.digest if erased.has_authors else 0, erased.pseudonymise)
+        return teams
 
     def submit(
         self,

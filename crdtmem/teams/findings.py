@@ -1,6 +1,6 @@
 """``Findings``: shares, reads and settles the findings of a team, for every interface.
 
-A topic is one fact, and each agent's finding on it is one claim. Unlike ``Facts.add``, a finding
+A topic is one fact, and each agent's finding on it is one claim. A finding
 leaves the claims of colleagues in place, also those that its region has received. Otherwise any
 agent could end a disagreement, or overturn a settlement, by having the last word.
 """
@@ -23,8 +23,18 @@ from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM, content_of
 from crdtmem.crdt.entries import EVIDENCE, Stamp, parse_dot
 from crdtmem.crdt.fact_ids import normalised
-from crdtmem.crdt.findings import FINDER, FINDING, SETTLED, TOOL, UNMARKED, Mark, id_from
+from crdtmem.crdt.findings import (
+    FINDER,
+    FINDING,
+    FINDINGS_PER_SIBLING,
+    SETTLED,
+    TOOL,
+    UNMARKED,
+    Mark,
+    id_from,
+)
 from crdtmem.crdt.sides import chosen_half_life_ms
+from crdtmem.crdt.tally import followed_by
 from crdtmem.crdt.turns import text_digest
 from crdtmem.crdt.verdicts import COMPATIBLE, CONFLICTS, REPLACED_BY
 from crdtmem.crdt.version_vector import Observed
@@ -32,7 +42,7 @@ from crdtmem.crdt.votes import Vote, vote_of_claim
 from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, SiblingLimit, UnknownName
 from crdtmem.replica.transaction import Committed, Operation, Options, Transaction, WriteOptions
 from crdtmem.teams.prompts import TeamPrompt, build_prompt
-from crdtmem.teams.replacing import superseded_by
+from crdtmem.teams.replacing import outdated_by, superseded_by
 from crdtmem.teams.team import Team, team_of
 from crdtmem.teams.topic import Topic, claims_of, persons_of
 from crdtmem.teams.topic_reader import TopicCache, TopicReader
@@ -67,7 +77,8 @@ class _AgentSession(Session):
 class Findings:
     """The findings of a team, written with the author, trust and persons of a session.
 
-    ``agent`` is the name of the agent that writes, and ``conversation`` that of its run.
+    ``agent`` is the name of the agent that writes, and ``conversation`` that of its run. Without
+    either, nothing tells that two findings have one origin, so each is a run of its own.
     """
 
     def __init__(
@@ -159,12 +170,21 @@ class Findings:
         evidence: Iterable[str],
         ttl_ms: int | None,
         seen: Container[bytes] | Observed = (),
+        *,
+        is_of_run: bool = False,
     ) -> SharedFinding:
-        """Do as ``share`` for an agent that has ``seen`` some findings, by ids or by a token."""
+        """Do as ``share`` for an agent that has ``seen`` some findings, by ids or by a token.
+
+        ``is_of_run``: a model shares it, whose run is a conversation even without a name.
+        """
         ttl_ms = self._team.ttl_ms if ttl_ms is None else ttl_ms
         cited = evidence if isinstance(evidence, str) else [*evidence]
         said: Said = {"text": _checked(text), "evidence": cited, "ttl_ms": ttl_ms}
-        return await self._write(self._writer(), _bounded(normalised(_valid(topic))), said, seen)
+        run = self._run
+        if not run and (is_of_run or not self._agent):
+            run = id_from(self._backend.draw_number()).hex()
+        topic = _bounded(normalised(_valid(topic)))
+        return await self._write(self._writer(), topic, said, seen, run)
 
     async def share_result(self, tool: str, call: str, result: str) -> str:
         """Store the beginning of a tool's result with low trust; its ``call_text`` is the topic."""
@@ -176,29 +196,41 @@ class Findings:
             "ttl_ms": self._team.ttl_ms,
         }
         writer = self._writer(trust=min(self._session.options.trust, 0) - 1)
-        return (await self._write(writer, topic, said, ())).fact_id
+        return (await self._write(writer, topic, said, (), self._run)).fact_id
 
     async def _write(
-        self, writer: _AgentSession, topic: str, said: Said, seen: Container[bytes] | Observed
+        self,
+        writer: _AgentSession,
+        topic: str,
+        said: Said,
+        seen: Container[bytes] | Observed,
+        run: str,
     ) -> SharedFinding:
         statement = CheckedStatement(
             {**said, "subject": topic} if topic else said, self.facts.scopes
         )
         name, expired = await self._fact_id(statement, topic), frozenset[int]()
-        place, limit = (self._team.space, FACT, name), self._backend.limits.siblings
+        place, siblings = (self._team.space, FACT, name), self._backend.limits.siblings
         for attempt in range(_ATTEMPTS):
             held = await self.reader().claimed(name)
-            votes = held.votes if held else ()
+            votes, limit = [*held.votes, *held.overruled] if held else [], siblings
+            if (attempt or len(votes) >= limit) and await self._backend._is_upgraded(place[0]):
+                limit *= FINDINGS_PER_SIBLING
             if isinstance(seen, Observed):
                 seen = {one.id for one in votes if one.entry[0] in seen.dots}
-            new = self._vote(writer, statement, votes)
+            new = self._vote(writer, statement, votes, run)
             # Writers that keep taking each other's room make room for several.
             room = limit - min(attempt**2 // 4, limit // 4)
-            gone, is_full = superseded_by(new, votes, held.rules if held else (), seen, room)
+            gone, is_full = superseded_by(new, held, seen, room, siblings) if held else ([], False)
+            outdated = outdated_by(new, votes)
+            if outdated and not await self._backend._is_upgraded(place[0]):
+                gone, outdated = [*gone, *outdated], []
             observed = _dots(gone) | (expired - _dots(votes))
+            over = b"".join(sorted({one.id for one in outdated}))
+            after = followed_by(new, [one for one in votes if one.entry[0] not in observed])
             options = statement.options(new.at_us, observed=observed)
             write = Operation(*place, "write", ({CLAIM: new.entry[1]},), options)
-            steps = [_marked(write, new.mark._replace(full=is_full))]
+            steps = [_marked(write, new.mark._replace(full=is_full, after=after, over=over))]
             if observed:
                 # A write leaves the equal claims of other authors, even if it has observed them.
                 steps.append(Operation(*place, "delete", (), Options(observed)))
@@ -224,12 +256,13 @@ class Findings:
         await self.facts._check_evidence(cited, reading.context)
         return (await self.facts._place(statement.claim, name, reading, None))[0]
 
-    def _vote(self, by: _AgentSession, statement: CheckedStatement, held: Sequence[Vote]) -> Vote:
+    def _vote(
+        self, by: _AgentSession, statement: CheckedStatement, held: Sequence[Vote], run: str
+    ) -> Vote:
         """Return the vote that a new finding will be."""
         memory: Any = self._backend
         now_us, options = memory.now_us(), by.options
-        after = b"".join(sorted({one.id for one in held}))
-        mark = self._mark(Mark(run=self._run, after=after), held)
+        mark = self._mark(Mark(run=run), held)
         metadata = {**by.metadata, FINDING: mark.as_value()}
         ends_us = statement.options(now_us).expires_at_us
         stamp = Stamp(0, 0, now_us, options.author, memory.region, options.trust, ends_us, metadata)
@@ -254,7 +287,7 @@ class Findings:
     # ------------------------------------------------------------------ settling
 
     async def settle(self, topic: str, text: str, *, seen: Iterable[Fact] = ()) -> bool:
-        """Let a text replace the other sides of a topic or id; return whether no dispute is left.
+        """Let a text overrule the other sides of a topic or id; return whether no dispute is left.
 
         If the topic is among the facts that the settler has ``seen``, a finding that has arrived
         since stays contested. Raises ``UnknownName``, or ``ConditionFailed`` if all findings agree.
@@ -265,10 +298,10 @@ class Findings:
         return not await self.is_contested((await self.decide(held, text, observed)).id)
 
     async def decide(self, topic: Topic, text: str, observed: Observed | None) -> Remembered:
-        """Let a text replace the ``observed`` findings of a topic, by default all of them."""
+        """Let a text overrule the ``observed`` findings of a topic, by default all of them."""
         text, fact = _checked(text), topic.claimed[0].fact.as_conflict()
         name = topic.name or topic.id
-        if not fact.contested:
+        if not fact.contested and len({content_of(one.entry[1]) for one in topic.votes}) < 2:
             raise ConditionFailed(
                 f"the topic {name!r:.60} is not contested", hint="share a finding instead"
             )
@@ -336,7 +369,7 @@ def _expiring(siblings: Iterable[dict[str, Any]]) -> frozenset[int]:
 def _full(topic: str, reason: str) -> SiblingLimit:
     return SiblingLimit(
         f"the topic {topic!r:.60} is full of findings, {reason}",
-        hint="settle the topic, or raise the node's limits.siblings",
+        hint="delete the topic, or raise the node's limits.siblings",
     )
 
 

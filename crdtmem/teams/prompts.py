@@ -67,7 +67,7 @@ async def build_prompt(
     """Return the lines for a request. A search has evidence, and all sides of its best topic."""
     facts, asked = reader.facts, as_question(_FROM_SIDE.sub("", question))
     survey = await facts._backend._team_survey(facts._space, "" if rerank else asked)
-    reader.resolver = survey.resolver
+    reader.resolver, reader.records_version = survey.resolver, survey.records
     if rerank:
         survey = await _with_hits(survey, facts, asked, rerank)
     draft = _Draft(reader, budget, question if is_search else None)
@@ -175,8 +175,10 @@ class _Draft:
         self.lines.append((topic, line))
         self.done.update([one.fact.id for one in topic.claimed])
         for at in shown:
-            pairs = zip(topic.sides[at].votes, topic.findings[at], strict=True)
-            self.shown += [Shown(one.finder, vote.id.hex(), one.dot) for vote, one in pairs]
+            if at not in topic.shown:
+                pairs = zip(topic.sides[at].votes, topic.findings[at], strict=True)
+                topic.shown[at] = [Shown(one.finder, vote.id.hex(), one.dot) for vote, one in pairs]
+            self.shown += topic.shown[at]
         return True
 
 

@@ -1,7 +1,7 @@
 """Decides which claims of a topic a new finding supersedes. Pure.
 
-Invariant: no finding supersedes a colleague's, unless the topic is full, or both are results of
-one tool in one region. A superseded claim stays in the history, and an undo restores it.
+Invariant: no finding supersedes a colleague's, unless the topic is full. A superseded claim
+stays in the history, and an undo restores it.
 """
 
 from __future__ import annotations
@@ -11,24 +11,41 @@ from collections.abc import Container, Sequence
 
 from crdtmem.crdt.sides import succeeded
 from crdtmem.crdt.votes import Vote
+from crdtmem.teams.topic import Claimed
 
 
 def superseded_by(
-    new: Vote, held: Sequence[Vote], rules: Sequence[Vote], seen: Container[bytes], limit: int
+    new: Vote, topic: Claimed, seen: Container[bytes], limit: int, own_limit: int
 ) -> tuple[list[Vote], bool]:
-    """Return the findings that a new one supersedes, and whether the topic is or was full."""
-    findings = [one for one in held if one not in rules]
-    corrected = corrected_by(new, findings, seen)
-    displaced = [] if corrected else _displaced_by(new, findings, len(held) + 1 - limit)
+    """Return the findings that a new one supersedes, and whether the topic is or was full.
+
+    Beyond ``own_limit`` findings, an agent drops its own older news, so that the runs of a year do
+    not fill the topic.
+    """
+    held, rules = [*topic.votes, *topic.overruled], {one.rank for one in topic.rules}
+    findings = [one for one in held if one.rank not in rules]
     was_full = len(held) > 1 and any(one.mark.full for one in held)
-    return corrected or displaced, was_full or bool(displaced)
+    if corrected := corrected_by(new, findings, seen):
+        return corrected, was_full
+    own = [one for one in findings if one.voter == new.voter and one.trust <= new.trust]
+    if len(held) < limit and len(own) < own_limit:
+        return [], was_full
+    after = b"".join({one.id for one in held})
+    old = succeeded([*held, new._replace(mark=new.mark._replace(after=after))])
+    outdated = [one for one in own if one.rank in old and not one.is_settlement]
+    outdated.sort(key=lambda one: one.rank[1:])
+    if gone := outdated[: max(0, len(own) + 1 - own_limit)]:
+        return gone, True
+    old |= {one.rank for one in topic.overruled}
+    displaced = _displaced_by(new, findings, len(held) + 1 - limit, old)
+    return displaced, was_full or bool(displaced)
 
 
 def corrected_by(new: Vote, held: Sequence[Vote], seen: Container[bytes]) -> list[Vote]:
     """Return the findings that a new one corrects; ``seen`` has the ids that its agent has read.
 
-    An agent also knows what its own conversation has shared. All its unnamed conversations in one
-    region count as one.
+    An agent also knows what its own conversation has shared. Its statements outside any
+    conversation count as one conversation in each region.
     """
     source = new.entry[1].get("source")
 
@@ -37,31 +54,46 @@ def corrected_by(new: Vote, held: Sequence[Vote], seen: Container[bytes]) -> lis
             return False
         is_own = (old.entry[2].author, old.agent) == (new.entry[2].author, new.agent)
         if source is not None:
-            return old.region == new.region and (is_own or old.text != new.text)
+            return is_own and old.region == new.region
         is_same_run = old.mark.run == new.mark.run and (new.mark.run or old.region == new.region)
         return is_own and bool(is_same_run or old.id in seen)
 
     return [*filter(is_corrected, held)]
 
 
-def _displaced_by(new: Vote, held: Sequence[Vote], count: int) -> list[Vote]:
+def outdated_by(new: Vote, held: Sequence[Vote]) -> list[Vote]:
+    """Return the colleagues' different results of a tool in the region of a new result."""
+    source = new.entry[1].get("source")
+    return [
+        old
+        for old in (held if source is not None else ())
+        if (old.entry[1].get("source"), old.region) == (source, new.region)
+        if old.trust <= new.trust and old.text != new.text
+        if (old.entry[2].author, old.agent) != (new.entry[2].author, new.agent)
+    ]
+
+
+def _displaced_by(
+    new: Vote, held: Sequence[Vote], count: int, old: Container[tuple[int, ...]]
+) -> list[Vote]:
     """Return up to ``count`` findings of no higher trust that make room, the oldest first.
 
-    Older news goes before the findings of a dispute. Among these, the oldest claim alone would be
-    the wrong choice: many confirmations would remove the only dissent, and many stray values a
-    majority. So a side keeps its last finding while there are few sides. Otherwise the sides with
-    a single finding go first. An agent with several findings loses one before a colleague does.
+    The ``old`` ones, which are older news or overruled, go before the findings of a dispute. Among
+    these, the oldest claim alone would be the wrong choice: many confirmations would remove the
+    only dissent, and many stray values a majority. So a side keeps its last finding while there are
+    few sides. Otherwise the sides with a single finding go first. An agent with several findings
+    loses one before a colleague does, and a settlement goes last.
     """
     if count <= 0:
         return []
-    old, sizes = succeeded([*held, new]), Counter(map(_side_of, (*held, new)))
+    sizes = Counter(map(_side_of, (*held, new)))
     runs = Counter(one.voter for one in (*held, new))
     left, gone = {one.rank: one for one in held if one.trust <= new.trust}, list[Vote]()
 
     def worth(vote: Vote) -> tuple[int, ...]:
         is_spared = (sizes[_side_of(vote)] == 1) == (2 * len(sizes) <= len(held) - count)
         level = 0 if vote.rank in old else 1 + 2 * is_spared + (runs[vote.voter] == 1)
-        return level, *vote.rank[1:]
+        return level + 4 * bool(level and vote.mark.over), *vote.rank[1:]
 
     while left and len(gone) < count:
         gone.append(left.pop(min(left.values(), key=worth).rank))

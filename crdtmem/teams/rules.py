@@ -1,8 +1,9 @@
 """Lets a team's rule settle its contested topics, with all votes: see ``api.settling``.
 
-A settlement removes the findings that it overrules. If the rule saw only stored findings, two early
-agents would outvote any number of later ones, one at a time. So a settlement lists the findings
-that its rule got, and the next call of the rule gets these again, from the history, in its place.
+If the rule saw only the findings that count, two early agents would outvote any number of later
+ones, one at a time. So it gets the findings that it has overruled, in place of its settlement.
+
+Until the cluster is upgraded, a settlement removes those findings, and they come from the history.
 If they are too many, or some are erased or gone, the rule gets the settlement itself.
 """
 
@@ -21,7 +22,7 @@ from crdtmem.api.settling import Contest
 from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.findings import Mark, ids_in
 from crdtmem.crdt.text.wording import spelling_of
-from crdtmem.crdt.votes import Vote, vote_of_claim
+from crdtmem.crdt.votes import Vote, counted, vote_of_claim
 from crdtmem.replica.read_results import EntryView, describe
 from crdtmem.replica.transaction import Operation
 from crdtmem.teams.findings import Findings
@@ -56,13 +57,17 @@ class TeamSettler(FactSettler):
         ):
             return None
         head, *rivals = stored.claimed
-        head = head._replace(votes=await self._with_overruled(place, head.votes))
+        if any(one.mark.over and one.mark.votes for one in head.votes):
+            every = [one for one in (*head.votes, *head.overruled) if not one.mark.votes]
+            head = head._replace(votes=counted(every) or head.votes)
+        else:
+            head = head._replace(votes=await self._with_overruled(place, head.votes))
         (voted,) = await reader.weighed([Topic([head, *rivals], stored.resolver)])
         parts = [getattr(contest, one.name) for one in fields(contest)]
         return _Dispute(*parts, stored=stored, voted=voted)
 
     async def _with_overruled(self, place: str, live: Sequence[Vote]) -> Sequence[Vote]:
-        """Return the votes of a fact, with the listed findings in place of a rule's settlements."""
+        """Return the votes of a fact, with the findings that a rule's settlements have removed."""
         if not (marks := [one.mark for one in live if one.mark.votes]):
             return live
         votes = [one for one in live if not one.mark.votes]
@@ -101,7 +106,8 @@ class TeamSettler(FactSettler):
         votes = contest.voted.claimed[0].votes
         listed = b"".join(sorted({one.id for one in votes}))
         stored, said = (
-            contest.stored.observed.dots,
+            contest.stored.observed.dots
+            | {one.entry[0] for one in contest.stored.claimed[0].overruled},
             spelling_of(step.arguments[0][CLAIM].get("text", "")),
         )
         lacks = any(one.ballot[0] == said and one.entry[0] not in stored for one in votes)

@@ -51,7 +51,7 @@ class Team:
 
     It is stored with this program's findings, and so counts for every reader of their topics.
     """
-    by_record: bool = False
+    by_record: bool = True
     """Whether to weigh each agent by how often it has agreed with the others on other topics."""
 
     def __post_init__(self) -> None:

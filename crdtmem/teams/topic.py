@@ -4,21 +4,18 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from copy import copy
 from dataclasses import dataclass, fields, replace
 from functools import cached_property
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.facts.fact import Claim, Fact
-from crdtmem.crdt.datatypes.fact import ALWAYS, MOST_SUPPORTERS, shown_claim, with_provenance
-from crdtmem.crdt.entries import Entry
-from crdtmem.crdt.findings import TOOL, UNMARKED
-from crdtmem.crdt.policy import Policy
-from crdtmem.crdt.sides import Record, Side, agreements, is_dispute, sides_of
+from crdtmem.crdt.datatypes.fact import ALWAYS, MOST_SUPPORTERS, with_provenance
+from crdtmem.crdt.findings import UNMARKED
+from crdtmem.crdt.sides import Record, Side, is_dispute
+from crdtmem.crdt.tally import Tally, leading_rule, rules_among
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.crdt.votes import Vote, Voter
-from crdtmem.replica.read_results import SpaceReader
-from crdtmem.teams.old_forms import may_be_finding
+from crdtmem.replica.facts.teams import resolved
 
 _OF_CLAIM: Final = [one.name for one in fields(Claim)]
 
@@ -40,14 +37,13 @@ class Claimed(NamedTuple):
 
     fact: Fact
     votes: Sequence[Vote]
+    overruled: Sequence[Vote] = ()
+    """The stored findings that do not count while their settlement stands."""
 
     @property
     def rules(self) -> list[Vote]:
         """The claims that a program has stored as a standing rule; no finding is one of them."""
-        if self.fact.kind != ALWAYS:
-            return []
-        stated = [one for one in self.votes if one.mark is UNMARKED and not one.is_settlement]
-        return [one for one in stated if not one.entry[1].get("source", "").startswith(TOOL)]
+        return rules_among(self.votes) if self.fact.kind == ALWAYS else []
 
 
 class Topic:
@@ -66,26 +62,30 @@ class Topic:
         self.resolver = resolver
         self.id, self.name = claimed[0].fact.id, claimed[0].fact.subject or ""
         self.votes = [vote for one in claimed for vote in one.votes]
-        self.rule = max(claimed[0].rules, key=_rank_of_rule, default=None)
+        self.rule = leading_rule(claimed[0].rules)
         """The standing rule of the topic, which always leads."""
         self.lines: dict[int, str] = {}
         """The lines that were worded so far, by the length of their texts."""
         self._records = records
-        self._weighed: Topic | None = None
+        self.shown: dict[int, Any] = {}
+        """The findings of each side as a prompt lists them, as far as they were needed."""
+        self.weighed: tuple[int, Topic] | None = None
+        """The last result of ``weighed_by``, after the version of its records."""
 
     @cached_property
     def sides(self) -> list[Side]:
         """The sides, the leader first."""
-        return sides_of(self.votes, self._records, self.rule or self._resolved())
+        chosen = resolved(self.votes, self.resolver) if self.resolver and not self.rule else None
+        return self._tally.sides(self._records, self.rule or chosen)
 
-    def _resolved(self) -> Vote | None:
-        """Return the resolver's choice; ``None`` if it chooses no claim, as ``manual`` does."""
-        if not self.resolver:
-            return None
-        reader = SpaceReader(0, Policy(self.resolver))
-        claim, entry = shown_claim(tuple(map(_as_cast, self.votes)), reader)
-        chosen = (one for one in self.votes if one.entry[0] == entry[0] and claim is entry[1])
-        return next(chosen, None)
+    @cached_property
+    def _tally(self) -> Tally:
+        return Tally(self.votes)
+
+    @property
+    def has_sides(self) -> bool:
+        """Whether the findings differ."""
+        return self._tally.has_sides
 
     @property
     def is_contested(self) -> bool:
@@ -105,18 +105,19 @@ class Topic:
         return Observed([one.entry[0] for one in self.votes])
 
     @cached_property
-    def _agreed(self) -> dict[Voter, bool]:
-        return agreements(self.claimed[0].votes)
+    def _own_tally(self) -> Tally:
+        return Tally(self.claimed[0].votes) if self.claimed[1:] else self._tally
 
-    def weighed_by(self, records: Mapping[Voter, Record]) -> Topic:
+    def weighed_by(self, records: Mapping[Voter, Record], version: int = 0) -> Topic:
         """Return the topic with each agent weighed by its record on the other topics."""
-        others = {one.voter: records[one.voter] for one in self.votes if one.voter in records}
-        for voter in others.keys() & self._agreed.keys():
-            others[voter] = others[voter].plus(self._agreed[voter], -1)
-        weighed = self._weighed
-        if weighed is None or weighed._records != others:
-            weighed = self._weighed = Topic(self.claimed, self.resolver, others)
-        return weighed
+        others = {**records, **self._own_tally.elsewhere(records)}
+        topic = Topic(self.claimed, self.resolver, others)
+        topic._tally = self._tally
+        if self.weighed is not None and self.weighed[1].sides == topic.sides:
+            # Records rarely change the order, and the former topic has its lines.
+            topic = self.weighed[1]
+        self.weighed = version, topic
+        return topic
 
     @cached_property
     def findings(self) -> list[list[Finding]]:
@@ -134,7 +135,7 @@ class Topic:
             for vote, finding in zip(side.votes, findings, strict=True)
         }
         facts = []
-        for fact, votes in self.claimed:
+        for fact, votes, _ in self.claimed:
             dots = {one.entry[0] for one in votes}
             facts.append(led_by(fact, [one for dot, one in by_dot.items() if dot in dots]))
         return facts
@@ -183,19 +184,8 @@ def persons_of(claims: Iterable[Claim]) -> list[str]:
     return sorted({person for claim in claims for person in claim.about})
 
 
-def _rank_of_rule(vote: Vote) -> tuple[Any, ...]:
-    return vote.trust, not may_be_finding(vote), vote.rank
-
-
 def _finding(vote: Vote, position: int, side: Side) -> Finding:
     value = with_provenance(vote.entry[1], vote.entry)
     value.update(region=vote.region, recorded_at_us=vote.at_us, finder=vote.agent)
     value.update(side=position, earlier=side.is_earlier)
     return Finding.of(value)
-
-
-def _as_cast(vote: Vote) -> Entry:
-    """Return a vote's entry with its agent as the author, so that ``majority`` counts agents."""
-    stamp = copy(vote.entry[2])
-    stamp.author, stamp.physical_us = repr(vote.voter), vote.at_us
-    return vote.entry[0], vote.entry[1], stamp

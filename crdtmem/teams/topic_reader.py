@@ -13,22 +13,25 @@ from typing import Final
 
 from crdtmem.api.facts import Facts
 from crdtmem.api.policies import find_policy
-from crdtmem.api.team_survey import Listed, named_resolver, version_of
+from crdtmem.api.team_survey import Listed, version_of
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.entries import UNDOES, parse_dot
 from crdtmem.crdt.moves import as_original
 from crdtmem.crdt.sides import Record
+from crdtmem.crdt.tally import overruled_by
 from crdtmem.crdt.verdicts import has_effects
 from crdtmem.crdt.version_vector import AnyContext
 from crdtmem.crdt.votes import Voter, vote_of_claim
 from crdtmem.recall.shared_cache import SharedCache
+from crdtmem.replica.facts.teams import named_resolver
 from crdtmem.replica.read_results import Reading
 from crdtmem.teams.origins import with_origins
 from crdtmem.teams.topic import Claimed, Topic
 
 _CACHED_BYTES: Final = 64 * 1024
-"""The encoded size of the largest topic that is cached."""
+"""The encoded size of the largest topic that is cached, beside ``_BYTES_PER_VOTE``."""
+_BYTES_PER_VOTE: Final = 256
 
 
 TopicCache = SharedCache[str, tuple[int, Topic]]
@@ -36,20 +39,22 @@ TopicCache = SharedCache[str, tuple[int, Topic]]
 
 
 class TopicReader:
-    """Reads topics for one call. With ``by_record`` it weighs their agents."""
+    """Reads topics for one call. With ``by_record`` it weighs the agents of present topics."""
 
     def __init__(
         self,
         facts: Facts,
         *,
-        by_record: bool = False,
+        by_record: bool = True,
         cache: TopicCache | None = None,
         as_of: AnyContext | None = None,
     ) -> None:
         self.facts = facts
         self.resolver: str | None = None
         """The ``named_resolver`` of the team's policy, once it is known."""
-        self._by_record = by_record
+        self.records_version = 0
+        """``Survey.records``, once it is known."""
+        self._by_record = by_record and as_of is None
         self._cache = cache
         self._as_of = as_of
 
@@ -69,11 +74,19 @@ class TopicReader:
 
     async def weighed(self, topics: list[Topic]) -> list[Topic]:
         """Return some topics, ordered by their agents' records if that was asked for."""
-        weighed = [one for one in topics if self._by_record and len(one.votes) > 1]
-        if not weighed:
+        if not self._by_record:
             return topics
-        records = await self.records(sorted({v.voter for one in weighed for v in one.votes}))
-        return [one.weighed_by(records) for one in topics]
+        version, found = self.records_version, {one.id: one for one in topics}
+        due = []
+        for one in topics:
+            if version and one.weighed is not None and one.weighed[0] == version:
+                found[one.id] = one.weighed[1]
+            elif one.has_sides:
+                due.append(one)
+        if due:
+            records = await self.records(sorted({v.voter for one in due for v in one.votes}))
+            found.update({one.id: one.weighed_by(records, version) for one in due})
+        return [*found.values()]
 
     async def records(self, agents: Sequence[Voter] = ()) -> dict[Voter, Record]:
         """Return the records of some agents, or else the longest records of the team."""
@@ -102,7 +115,7 @@ class TopicReader:
         # Verdicts and the authors of copies may change without a write to this fact.
         is_copied = any(UNDOES in stamp.metadata for _, _, stamp in reading.entries)
         if self._cache is not None and not (is_copied or has_effects(reading.value)):
-            if len(pack(reading.value)) <= _CACHED_BYTES:
+            if len(pack(reading.value)) <= _CACHED_BYTES + _BYTES_PER_VOTE * len(topic.votes):
                 self._cache[fact_id] = (version, topic)
         return topic
 
@@ -115,6 +128,13 @@ class TopicReader:
             return None
         own = [one for one in value.get("claims") or [value] if facts._covers(one)]
         dots = {parse_dot(one["dot"]) for one in own}
-        claims = [entry for entry in map(as_original, reading.entries) if entry[0] in dots]
+        entries = [*map(as_original, reading.entries)]
+        claims = [entry for entry in entries if entry[0] in dots]
         fact = await facts._fact_of(fact_id, reading, self._as_of, context=reading.context)
-        return Claimed(fact, [*map(vote_of_claim, await with_origins(facts, fact_id, claims))])
+        votes = [*map(vote_of_claim, await with_origins(facts, fact_id, claims))]
+        if not (settlements := [one for one in votes if one.mark.over]):
+            return Claimed(fact, votes)
+        others = [one for one in entries if one[0] not in dots and type(one[1]) is dict]
+        others = [one for one in others if facts._covers(one[1])]
+        hidden = map(vote_of_claim, await with_origins(facts, fact_id, others))
+        return Claimed(fact, votes, overruled_by(settlements, hidden))

@@ -53,6 +53,7 @@ class HarnessReader:
     """A ``Reader`` at one moment, with the default resolver."""
 
     lists_one = False
+    team = None
     trust_ordered = False
     evicted = frozenset[int]()
 

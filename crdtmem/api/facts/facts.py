@@ -66,6 +66,7 @@ from crdtmem.crdt.fact_ids import (
     is_same_statement,
 )
 from crdtmem.crdt.fact_ids import fact_id as fact_id_of
+from crdtmem.crdt.findings import SETTLES, is_team_space
 from crdtmem.crdt.text.spelling import same_text
 from crdtmem.crdt.verdicts import COMPATIBLE, RELATIONS, REPLACES, SAME
 from crdtmem.crdt.version_vector import (
@@ -730,7 +731,7 @@ class Facts(FactsRead):
             is_last = expect is None and attempt == _ATTEMPTS - 1
             beside = await self._marking_repetitions(fact, said)
             beside += self._keeping_replacements(fact, operation)
-            if said.get("ttl_ms") is not None:
+            if said.get("ttl_ms") is not None and not is_team_space(self._space):
                 beside += self._removing_longer_claims(fact, operation)
             written = await self._commit(operation, beside, is_last=is_last)
             if not isinstance(written, Context):
@@ -1003,6 +1004,8 @@ class Facts(FactsRead):
                 replaced = [await self.get(name) for name in losers]
                 steps += await self._passing_mark_on(winner, filter(None, replaced))
         settled = fact.id if winner is None else winner[0]
+        if is_team_space(self._space):
+            steps = [*map(_settling, steps)]
         committed = await self._apply_all([*map(prepare, steps)])
         done = self._outcome(settled, "update", "settled", fact, committed)
         now = await self.get(settled) if fact.rivals and done.committed is not None else None
@@ -1274,6 +1277,14 @@ def _sparing_other_statements(
         return operation
     observed = options.observed & {parse_dot(held.dot) for held in same}
     return replace(operation, options=replace(options, observed=observed, conditional=False))
+
+
+def _settling(step: Operation) -> Operation:
+    """Return a write of a claim as a settlement, which in a team's space overrules the others."""
+    if step.options is None or "claim" not in step.arguments[0]:
+        return step
+    metadata = {**step.options.metadata, SETTLES: True}
+    return replace(step, options=replace(step.options, metadata=metadata))
 
 
 def _own_claims(expect: AnyObserved, fact: Fact) -> Observed:

@@ -73,6 +73,7 @@ from crdtmem.api.importing.records import (
 )
 from crdtmem.api.importing.stored_keys import StoredKeys
 from crdtmem.api.importing.tables import fact_stated_by
+from crdtmem.api.importing.teams import TeamMoves
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning, placement_of, tenant_of
 from crdtmem.crdt.batch import SpaceName
@@ -186,6 +187,7 @@ class ImportPlanner:
         self._restore = restore
         self._spread = spread
         self._stored = StoredKeys(memory)
+        self._teams = TeamMoves()
         self._unmarked = UnmarkedImports(memory, space, self._stored)
         # The groups of the latest exported facts by their ids: only a claim names its user.
         self._groups = FIFOCache[str, SpaceName](_RECENT)
@@ -377,6 +379,8 @@ class ImportPlanner:
             is_edited = amount_added_by_edit(record) != 0
         is_moved = was_moved or (list(space), key) != (record["space"], record["key"])
         has_digests = edits is not None or space == SYSTEM_SPACE
+        if (renamed := self._teams.renamed(record, space)) is not record:
+            record, key = renamed, renamed["key"]
         row = RecordRow(
             event, record, space, key, dots, [], is_moved, is_edited, has_digests, was_moved
         )

@@ -17,4 +17,4 @@ def encode_survey(survey: Survey) -> tuple[Any, ...]:
 def decode_survey(body: Any) -> Survey:
     """Rebuild a survey. Raises ``MalformedFrame``."""
     standing, related, others = ([Listed(*row) for row in rows] for rows in body[:3])
-    return Survey(standing, related, others, *body[3:7])
+    return Survey(standing, related, others, *body[3:8])

@@ -197,6 +197,19 @@ class MapView(ChangeView, Protocol):
         """
 
 
+class TopicRule(Protocol):
+    """How a team's space reads the live claims of a fact that has several: see ``crdt.tally``."""
+
+    def counted(self, claims: tuple[Entry, ...]) -> tuple[Entry, ...]:
+        """Return the claims that no settlement overrules."""
+
+    def is_contested(self, claims: tuple[Entry, ...]) -> bool:
+        """Return whether the claims are a dispute."""
+
+    def leader(self, claims: tuple[Entry, ...], place: Any) -> Entry | None:
+        """Return the leading claim, or ``None`` if a resolver has to make the value."""
+
+
 class Reader(Protocol):
     """The inputs of a reading besides the entries."""
 
@@ -211,6 +224,10 @@ class Reader(Protocol):
     @property
     def trust_ordered(self) -> bool:
         """Whether readers see only the siblings of the highest trust."""
+
+    @property
+    def team(self) -> TopicRule | None:
+        """The rule for the facts of a team's space, else ``None``."""
 
     @property
     def lists_one(self) -> bool:

@@ -319,6 +319,8 @@ class FactType(NestedType):
     ) -> Iterator[tuple[Field | None, tuple[Entry, ...]]]:
         """Yield the claims if their contents differ."""
         entries = reader.live(None if place is None else without_pending(place).get(CLAIM))
+        if len(entries) > 1 and reader.team is not None:
+            entries = reader.team.counted(entries)
         if _differ(entries):
             yield CLAIM, tuple(sorted(entries, key=first_dot))
 
@@ -339,8 +341,10 @@ class FactType(NestedType):
         entries = reader.live(None if place is None else place.get(CLAIM))
         if place is None or not entries:
             return None
-        claim, entry = shown_claim(entries, reader)
-        shown = with_provenance(claim, entry)
+        claim, entry = shown_claim(entries, reader, place)
+        shown, is_dispute = with_provenance(claim, entry), True
+        if len(entries) > 1 and (team := reader.team) is not None:
+            entries, is_dispute = team.counted(entries), team.is_contested(entries)
         if len(entries) == 1:
             author = entry[2].author
             shown["authors"], shown["contested"] = [author] if author else [], False
@@ -348,7 +352,7 @@ class FactType(NestedType):
             said = content_of(entry[1])
             agreeing = [e for e in entries if content_of(e[1]) == said]
             shown["authors"] = sorted({e[2].author for e in agreeing if e[2].author})
-            shown["contested"] = len(agreeing) < len(entries)
+            shown["contested"] = is_dispute and len(agreeing) < len(entries)
             shown["claims"] = [with_provenance(e[1], e) for e in sorted(entries, key=first_dot)]
         shown["tags"], shown["metadata"] = [], {}
         if len(place) > 1:
@@ -515,7 +519,9 @@ def repeats(claim: Mapping[str, Any], held: Mapping[str, Any]) -> bool:
     return content_of({**named, **said}) == content_of(held)
 
 
-def shown_claim(entries: tuple[Entry, ...], reader: Reader) -> tuple[dict[str, Any], Entry]:
+def shown_claim(
+    entries: tuple[Entry, ...], reader: Reader, place: FieldSlots | None = None
+) -> tuple[dict[str, Any], Entry]:
     """Return the (frozen) claim that a reader sees, and the entry that it comes from.
 
     The resolver chooses among the values of the most trusted claims. If its result is the value of
@@ -524,6 +530,10 @@ def shown_claim(entries: tuple[Entry, ...], reader: Reader) -> tuple[dict[str, A
     """
     if len(entries) == 1:
         return entries[0][1], entries[0]
+    if (team := reader.team) is not None:
+        if leader := team.leader(entries, place):
+            return leader[1], leader
+        entries = team.counted(entries)
     highest = max(entry[2].trust for entry in entries)
     competing = tuple([entry for entry in entries if entry[2].trust == highest])
     newest = max(competing, key=recency)

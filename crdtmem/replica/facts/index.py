@@ -40,7 +40,8 @@ from crdtmem.crdt.batch import Segment, SpaceName
 from crdtmem.crdt.codec import freeze, make_fields_plain, pack, thaw
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM, SCOPES
-from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, Slot, is_moved
+from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, Siblings, Slot, is_moved
+from crdtmem.crdt.findings import is_team_space
 from crdtmem.crdt.moves import MOVING, without_pending
 from crdtmem.crdt.scopes import lacks_user
 from crdtmem.crdt.slices import finish, sliced
@@ -732,7 +733,10 @@ class FactIndex:
             unsettled = [
                 key
                 for key in held
-                if not all(map(is_lasting, slots[key].values())) or may_conflict(slots[key])
+                if not all(map(is_lasting, slots[key].values()))
+                or may_conflict(slots[key])
+                # The leader of a team's topic may change with the records of its agents.
+                or (type(slots[key].get(CLAIM)) is Siblings and is_team_space(space))
             ]
             settled = dict.fromkeys(held).keys() - unsettled if unsettled else held
             return list(filter(test(SpaceReader(0, policy)), settled)), unsettled

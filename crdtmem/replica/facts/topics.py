@@ -1,8 +1,7 @@
-"""Indexes the topics of one team: their order in time, the standing rules, and agents' records.
+"""Indexes the topics of one team: their order in time, and the standing rules.
 
 A read model like ``FactIndex``: the first use reads all topics, and later uses only those that were
-written or have expired since. A topic's share of the records depends on that topic alone, so the
-sums follow each change. They are kept only once a reader has asked for them.
+written or have expired since.
 
 Invariant: after ``catch_up`` the index equals one that is built from the present state.
 """
@@ -18,8 +17,6 @@ from crdtmem.crdt.entries import Entry, FieldSlots
 from crdtmem.crdt.findings import found_us
 from crdtmem.crdt.moves import first_position
 from crdtmem.crdt.scopes import is_within
-from crdtmem.crdt.sides import Record, agreements
-from crdtmem.crdt.votes import Voter, vote_of_claim
 from crdtmem.replica.facts.views import is_judged
 from crdtmem.replica.read_results import SpaceReader
 
@@ -34,7 +31,6 @@ class TopicRow(NamedTuple):
     claims: int
     version: int | None
     ends_us: int | None
-    agreed: Mapping[Voter, bool]
 
     @property
     def position(self) -> tuple[int, int, int]:
@@ -54,21 +50,13 @@ class TopicIndex:
     ) -> None:
         self._scopes = {"agent": team}
         self._version = version
-        self._has_records = False
         self._by_time: list[tuple[tuple[int, int, int], str]] = []
         self._ends: list[tuple[int, str]] = []
         self.stale = set(ids)
         self.rows: dict[str, TopicRow] = {}
         self.kinds: dict[str, str] = {}
         """The kinds of the facts that have one."""
-        self.records: dict[Voter, Record] = {}
         self.claims = 0
-
-    def keep_records(self) -> None:
-        """Count the agents' records from the next ``catch_up`` on."""
-        if not self._has_records:
-            self._has_records = True
-            self.stale.update(self.rows)
 
     def newest(self, count: int) -> list[str]:
         """Return the ids of the topics with the latest claims, the newest first."""
@@ -98,14 +86,13 @@ class TopicIndex:
             len(claims),
             None if is_judged(place) else self._version(entries),
             min([end for end in ends_us if end > reader.now_us], default=None),
-            agreements([*map(vote_of_claim, claims)]) if self._has_records else {},
         )
         insort(self._by_time, (row.position, key))
         if row.ends_us is not None:
             insort(self._ends, (row.ends_us, key))
         if kind := metadata_of(place, KIND, reader):
             self.kinds[key] = kind
-        self._count(row, 1)
+        self.claims += row.claims
         return len(claims)
 
     def _remove(self, key: str) -> None:
@@ -115,10 +102,4 @@ class TopicIndex:
         if row.ends_us is not None:
             del self._ends[bisect_left(self._ends, (row.ends_us, key))]
         self.kinds.pop(key, None)
-        self._count(row, -1)
-
-    def _count(self, row: TopicRow, sign: int) -> None:
-        self.claims += sign * row.claims
-        for voter, has_agreed in row.agreed.items():
-            if any(record := self.records.pop(voter, Record()).plus(has_agreed, sign)):
-                self.records[voter] = record
+        self.claims -= row.claims

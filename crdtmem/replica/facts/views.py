@@ -61,6 +61,9 @@ def nested_value(look: Lookup, name: str) -> Any:
 
 def position_of(claims: tuple[Entry, ...], reader: SpaceReader) -> Position:
     """Return the position of a fact with these claims."""
+    if reader.team is not None:
+        # The leader of a topic may change without a write to it.
+        return max(map(first_position, claims))
     return first_position(shown_claim(claims, reader)[1])
 
 
@@ -92,7 +95,7 @@ class FactView:
         self._place: dict[Any, Any] = place
         self._entries = entries
         self._reader = reader
-        self._claim, self._entry = shown_claim(entries, reader)
+        self._claim, self._entry = shown_claim(entries, reader, place)
 
     def keep(self) -> None:
         """Keep the present entries of the fact for later lookups."""
@@ -109,6 +112,8 @@ class FactView:
     @property
     def position(self) -> Position:
         """The position of the fact."""
+        if self._reader.team is not None:
+            return position_of(self._entries, self._reader)
         return first_position(self._entry)
 
     @property
@@ -128,6 +133,8 @@ class FactView:
         if name == "tags":
             return tags_of(self._place, self._reader)
         if name == "contested":
+            if len(self._entries) > 1 and (team := self._reader.team) is not None:
+                return team.is_contested(self._entries)
             return any(True for _ in _FACT.conflicts(self._shown(), self._reader))
         if name == "conflict":
             from crdtmem.crdt.sides import are_undisputed_findings

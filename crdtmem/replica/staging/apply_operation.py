@@ -35,6 +35,7 @@ from crdtmem.crdt.entries import (
     NO_METADATA,
     ORIGIN,
 )
+from crdtmem.crdt.findings import FINDINGS_PER_SIBLING, is_team_space
 from crdtmem.crdt.join import is_fresh
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy
@@ -267,6 +268,10 @@ def carry_out(
     """Stage one operation; returns its result. Raises ``LocalError``s."""
     kind = DATATYPES_BY_CODE[operation.datatype]
     table = stage.overlay.state.table(operation.space, operation.datatype)
+    most = limits.siblings
+    if kind.code == FactType.code and _is_of_team(stage, operation):
+        most *= FINDINGS_PER_SIBLING
+        operation = _as_team_write(stage, operation, policy, superseded or SupersededDots())
     options = operation.options
     repeats = options is not None and ORIGIN in options.metadata
     if superseded is not None and options is not None and options.observed:
@@ -305,7 +310,7 @@ def carry_out(
         and stage.overlay.contested(table, (operation.key,))
     ):
         for name, held in kind.contests(view, operation.name, operation.arguments):
-            if len(held) >= limits.siblings and is_limited(held, options):
+            if len(held) >= most and is_limited(held, options):
                 raise sibling_limit_error(name, held)
     if kind.nested and operation.name in ("delete", "clear"):
         _refuse_long_delete(stage.overlay, table, operation, limits)
@@ -325,6 +330,34 @@ def carry_out(
         # Prolongations of the deleted entries must not apply to later writes.
         view.remove(view.supersede(view.slot(WHOLE_KEY)), WHOLE_KEY)
     return result
+
+
+def _is_of_team(stage: TransactionStage, operation: Operation) -> bool:
+    return is_team_space(operation.space) and bool(stage.policies and stage.policies.is_upgraded)
+
+
+def _as_team_write(
+    stage: TransactionStage, operation: Operation, policy: Policy, superseded: SupersededDots
+) -> Operation:
+    """Return an operation on a fact as a team's space takes it: see ``team_writes``."""
+    if operation.name not in ("write", "delete"):
+        return operation
+    # The patterns of ``crdt.sides`` take some time to compile.
+    from crdtmem.replica.staging.team_writes import as_team_write
+
+    table = stage.overlay.state.table(operation.space, operation.datatype)
+    if (options := operation.options) is not None and options.observed:
+        options = replace(options, observed=superseded.renewed(options.observed))
+        operation = replace(operation, options=options)
+
+    def view_of(step: Operation) -> StagedView:
+        place = stage, table, step.key
+        return StagedView(*place, step.options, NO_METADATA, trust_ordered=True, policy=policy)
+
+    def require(step: Operation) -> None:
+        require_observed(DATATYPES_BY_CODE[step.datatype], view_of(step), step, superseded)
+
+    return as_team_write(operation, stage.transaction, view_of(operation), require)
 
 
 def _in_held_forms(kind: DataType, view: StagedView, operation: Operation) -> Operation:

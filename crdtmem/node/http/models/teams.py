@@ -39,7 +39,7 @@ class SettleFinding(_Stated):
 
 
 class _Ordered(QueryModel):
-    by_record: bool = Field(False, description="Weigh the agents by their records.")
+    by_record: bool = Field(True, description="Weigh the agents by their records.")
 
 
 class TopicQuery(_Ordered):
