@@ -56,13 +56,13 @@ class TeamSettler(FactSettler):
             one.rules for one in stored.claimed
         ):
             return None
-        head, *rivals = stored.claimed
+        head = stored.claimed[0]
         if any(one.mark.over and one.mark.votes for one in head.votes):
             every = [one for one in (*head.votes, *head.overruled) if not one.mark.votes]
             head = head._replace(votes=counted(every) or head.votes)
         else:
             head = head._replace(votes=await self._with_overruled(place, head.votes))
-        (voted,) = await reader.weighed([Topic([head, *rivals], stored.resolver)])
+        (voted,) = await reader.weighed([stored.with_votes(head.votes)])
         parts = [getattr(contest, one.name) for one in fields(contest)]
         return _Dispute(*parts, stored=stored, voted=voted)
 

@@ -108,6 +108,12 @@ class Topic:
     def _own_tally(self) -> Tally:
         return Tally(self.claimed[0].votes) if self.claimed[1:] else self._tally
 
+    def with_votes(self, votes: Sequence[Vote]) -> Topic:
+        """Return the topic with other votes for its first fact; its share of the records stays."""
+        topic = Topic([self.claimed[0]._replace(votes=votes), *self.claimed[1:]], self.resolver)
+        topic._own_tally = self._own_tally
+        return topic
+
     def weighed_by(self, records: Mapping[Voter, Record], version: int = 0) -> Topic:
         """Return the topic with each agent weighed by its record on the other topics."""
         others = {**records, **self._own_tally.elsewhere(records)}

@@ -157,8 +157,9 @@ def test_record_outweighs_two_agents_but_no_trust_and_follows_a_deletion(scouts)
             scouts.share(agent, text, topic=f"road {number}")
     for agent, text in [("good", "open"), ("bad", "shut"), ("poor", "shut")]:
         scouts.share(agent, text)
+    scouts.options = {"by_record": False}
     assert scouts.told().facts[0].text == "shut"
-    scouts.options = {"by_record": True}
+    scouts.options = {}
     assert scouts.told().facts[0].text == "open"
     scouts.share("new", "icy", trust=1)
     assert scouts.told().facts[0].text == "icy"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import patch
 
 import pytest
 
@@ -67,6 +68,8 @@ def test_undone_settlement_restores_the_dissent_but_no_corrected_finding(any_sco
 
 
 def in_small_topic(scene):
+    """Play a scene with a topic of eight findings; return its sides' sizes and ``is_partial``."""
+
     async def play():
         async with Memory.open("memory:", limits=Limits(siblings=8)) as memory:
 
@@ -80,7 +83,11 @@ def in_small_topic(scene):
             topic = await Findings(memory, "scouts").topic("port")
             return {str(side[0]): len(side) for side in topic.findings}, topic.is_partial
 
-    return asyncio.run(play())
+    with (
+        patch("crdtmem.teams.findings.FINDINGS_PER_SIBLING", 1),
+        patch("crdtmem.replica.staging.apply_operation.FINDINGS_PER_SIBLING", 1),
+    ):
+        return asyncio.run(play())
 
 
 @pytest.mark.parametrize(

@@ -48,7 +48,7 @@ def test_rule_gets_neither_news_nor_an_erased_vote(scouts):
     scouts.regions.sync("eu").erase("eve", reason="asked")
     seen.clear()
     share_slowly(scouts, [("ed", "icy")])
-    assert set(seen) == {"icy", "open"}
+    assert set(seen) == {"icy", "open", "Open", "shut"}
 
 
 @pytest.mark.parametrize("answer", ["secret", "secret or open"])

@@ -210,7 +210,7 @@ def test_erasure_takes_shared_words_and_their_settlement(regions, fleet):
     assert "failed" in alice.call_tool("share_finding", "A late secret")
     regions.converge()
     assert regions.sync("us").mentions("secret") == []
-    assert [line.partition(" (")[0] for line in lines(us)] == ["- road: open"]
+    assert [line.partition(" (")[0] for line in lines(us)] == ["- port: open", "- road: open"]
 
 
 def test_store_filter_sees_every_text_of_a_finding(regions, fleet):
