@@ -187,7 +187,7 @@ class Model:
         """Return the verdicts that must hold, and those that may, by the ids of both facts.
 
         Once a judged fact has been changed, the order of later undos decides whether one returns.
-        A replacement outlasts the deletion of the newer fact, but not its undo.
+        A replacement outlasts the deletion and the correction of the newer fact, but not its undo.
         """
         certain, possible = {}, {}
         for place, claims in self.judged.items():
@@ -199,6 +199,9 @@ class Model:
             was_deleted = any(one.value == REMOVED and claims[0] in one.hides for one in later)
             if was_deleted and self.stated[place] == "replaces" and shown[1] == [claims[1].value]:
                 possible[pair[::-1]] = "replaced_by"
+            was_corrected = any(one.value != REMOVED and claims[0] in one.hides for one in later)
+            if was_corrected and self.stated[place] == "replaces" and shown[1] == [claims[1].value]:
+                possible |= {pair: "replaces", pair[::-1]: "replaced_by"}
             if shown != [[claim.value] for claim in claims]:
                 continue
             is_untouched = not any(claim.was_hidden for claim in claims)

@@ -219,10 +219,14 @@ class _Run:
         self._background = background
         self._program: Command | None = None
         self._printed = ""
+        self._follows_integration = False
 
     def block(self, block: Block) -> int:
         """Run one block; return the number of its commands and programs."""
         program, self._program = self._program, None
+        was_left, self._follows_integration = self._follows_integration, bool(extra_of(block))
+        if was_left and "output" in block.marks:
+            return 0  # The integration's test runs that program, and compares its output.
         files = [mark.removeprefix("file=") for mark in block.marks if mark.startswith("file=")]
         _check_marks(block, follows_program=program is not None)
         for name in files:
