@@ -175,3 +175,13 @@ def test_undo_that_has_not_seen_a_deletion_does_not_restore_its_answer(regions, 
     regions.heal()
     regions.advance(5_000)
     assert texts(regions) == []
+
+
+@pytest.mark.parametrize("owner", ['{"user": "\\ud800"}', "[", '{"user": 1}'])
+def test_marker_that_a_client_has_garbled_stops_no_sweep(regions, agent, owner):
+    marker = [0, "spared spared_replies", "", owner]
+    regions.sync("eu").space("memories").set("gone " + "a" * 26).add(marker)
+    name = deleted_pin(regions, agent)
+    facts(regions).add("Late.", source="turn:assistant", session="may", metadata={"_asked": name})
+    regions.advance(1_000)
+    assert texts(regions) == []
