@@ -18,6 +18,7 @@ resolver ``support`` reads with it, so a change of the leader needs a new versio
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from operator import attrgetter, mul
 from typing import Any, Final, NamedTuple
@@ -67,16 +68,22 @@ class Record(NamedTuple):
 
 
 def sides_of(
-    votes: Iterable[Vote],
+    votes: Iterable[Vote], records: Mapping[Voter, Record] | None = None, leader: Vote | None = None
+) -> list[Side]:
+    """Return all sides in order. ``records`` weigh the agents, and a ``leader``'s side is first."""
+    return in_order(grouped(votes), records, leader)
+
+
+def in_order(
+    sides: list[Side],
     records: Mapping[Voter, Record] | None = None,
     leader: Vote | None = None,
     most: int | None = None,
 ) -> list[Side]:
-    """Return all sides in order. ``records`` weigh the agents, and a ``leader``'s side is first.
+    """Do as ``sides_of`` for the result of ``grouped``.
 
     With ``most``, only so many of the heaviest sides, the newest and the leader's are compared.
     """
-    sides = grouped(votes)
     if len(sides) < 2:
         return sides
     weights = _weights(sides, records or {})
@@ -125,14 +132,14 @@ def _ordered(sides: Sequence[Side], weights: Sequence[int], leader: Vote | None)
 def _tie_break(side: Side) -> tuple[Any, ...]:
     """Return what decides between sides of equal weight: a settlement, more votes, the newest."""
     trusted = [one for one in side.votes if one.trust == side.votes[0].trust]
-    return any(one.is_settlement for one in trusted), len(trusted), trusted[0].rank
+    return True in [one.is_settlement for one in trusted], len(trusted), trusted[0].rank
 
 
 def grouped(votes: Iterable[Vote]) -> list[Side]:
     """Return the sides of some votes without comparing their words, and so not in their order."""
-    groups: dict[tuple[Any, ...], list[Vote]] = {}
+    groups = defaultdict[tuple[Any, ...], list[Vote]](list)
     for vote in (ranked := sorted(votes, key=_rank, reverse=True)):
-        groups.setdefault(vote.ballot, []).append(vote)
+        groups[vote.ballot].append(vote)
     sides = [Side(tuple(group)) for group in groups.values()]
     if len(sides) < 2 or not (old := succeeded(ranked)):
         return sides
@@ -179,12 +186,13 @@ def agreements(votes: Sequence[Vote], most: int | None = None) -> dict[Voter, bo
     """
     if len(votes) < 2:
         return {}
-    since_us = max(one.at_us for one in votes) - _half_life_us(votes)
-    sides = sides_of([one for one in votes if one.at_us > since_us], most=most)
+    since_us = max([one.at_us for one in votes]) - _half_life_us(votes)
+    sides = in_order(grouped([one for one in votes if one.at_us > since_us]), most=most)
     words = _word_sets(sides)
+    agreeing = [not at or backing(words[0], own) > _AGREEING for at, own in enumerate(words)]
     backed = [
-        (vote.rank, vote.voter, not at or backing(words[0], words[at]) > _AGREEING)
-        for at, side in enumerate(sides)
+        (vote.rank, vote.voter, has_agreed)
+        for has_agreed, side in zip(agreeing, sides, strict=True)
         for vote in side.votes
         if not vote.is_settlement and is_named(vote.voter)
     ]
@@ -207,17 +215,20 @@ def _weights(sides: Sequence[Side], records: Mapping[Voter, Record]) -> list[int
     """Return the weight of each side's most trusted votes."""
     votes = sorted([one for side in sides for one in side.votes], key=_rank)
     half_life_us, newest_us = _half_life_us(votes), {one.trust: one.at_us for one in votes}
-    cast: dict[tuple[Voter, int], list[tuple[int, int]]] = {}
+    cast = defaultdict[tuple[Voter, int], list[tuple[int, int]]](list)
     for at, side in enumerate(sides):
         # A retry at another node leaves two entries with one id.
         for vote in {(one.voter, one.id): one for one in reversed(side.votes)}.values():
             if vote.trust == side.votes[0].trust:
                 weight = _NEW_VOTE >> (newest_us[vote.trust] - vote.at_us) // half_life_us
-                cast.setdefault((vote.voter, vote.trust), []).append((at, max(1, weight)))
-    weights = [0] * len(sides)
+                cast[vote.voter, vote.trust].append((at, weight or 1))
+    weights, factors = [0] * len(sides), {one: one.weight for one in {*records.values()}}
     for (voter, _), own in cast.items():
-        whole = max(weight for _, weight in own)
-        whole *= records[voter].weight if voter in records else WHOLE
+        factor = factors[records[voter]] if voter in records else WHOLE
+        if not own[1:]:
+            weights[own[0][0]] += own[0][1] * factor
+            continue
+        whole = factor * max([weight for _, weight in own])
         shares, total = dict[int, int](), 0
         for at, weight in own:
             shares[at], total = shares.get(at, 0) + weight, total + weight

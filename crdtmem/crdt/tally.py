@@ -10,11 +10,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property
-from typing import Any, Final
+from typing import Final
 
 from crdtmem.crdt.findings import TOOL, UNMARKED, ids_in
 from crdtmem.crdt.old_forms import may_be_finding
-from crdtmem.crdt.sides import Record, Side, agreements, grouped, is_dispute, sides_of, succeeded
+from crdtmem.crdt.sides import Record, Side, agreements, grouped, in_order, is_dispute, succeeded
 from crdtmem.crdt.votes import Vote, Voter, counted
 
 _COMPARED_SIDES: Final = 64
@@ -28,11 +28,6 @@ class Tally:
 
     def __init__(self, stored: Sequence[Vote]) -> None:
         self.votes = counted(stored)
-
-    @cached_property
-    def entries(self) -> tuple[Any, ...]:
-        """The entries of the votes."""
-        return tuple([one.entry for one in self.votes])
 
     @cached_property
     def _grouped(self) -> list[Side]:
@@ -55,16 +50,16 @@ class Tally:
 
     def elsewhere(self, records: Mapping[Voter, Record]) -> dict[Voter, Record]:
         """Return the records of a team without the share of this topic."""
-        own = {
-            voter: records[voter].plus(has_agreed, -1)
-            for voter, has_agreed in self.agreed.items()
-            if voter in records
+        held = {
+            voter: (records[voter], one) for voter, one in self.agreed.items() if voter in records
         }
+        less = {pair: pair[0].plus(pair[1], -1) for pair in {*held.values()}}
+        own = {voter: less[pair] for voter, pair in held.items()}
         return {one.voter: records[one.voter] for one in self.votes if one.voter in records} | own
 
     def sides(self, records: Mapping[Voter, Record] | None, leader: Vote | None) -> list[Side]:
         """Return the sides in order; that of a ``leader`` is first."""
-        return sides_of(self.votes, records, leader, _COMPARED_SIDES)
+        return in_order(self._grouped, records, leader, _COMPARED_SIDES)
 
 
 def rules_among(votes: Iterable[Vote]) -> list[Vote]:

@@ -2,12 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.entries import UNDOES, Entry, Stamp
-from crdtmem.crdt.findings import SETTLED, Mark, finder_in, found_us, id_from, ids_in, mark_in
+from crdtmem.crdt.findings import (
+    FINDER,
+    SETTLED,
+    Mark,
+    finder_in,
+    found_us,
+    id_from,
+    ids_in,
+    mark_in,
+)
 from crdtmem.crdt.moves import first_position
 from crdtmem.crdt.text.wording import spelling_of
 
@@ -48,6 +57,21 @@ def vote_of_claim(entry: Entry) -> Vote:
     """Return the vote of a claim for its object, or for its text if it has none."""
     claim = entry[1]
     return _vote(entry, claim["object"] if "object" in claim else claim.get("text"), claim)
+
+
+def votes_of_claims(entries: Iterable[Entry], known: Mapping[int, Vote]) -> list[Vote]:
+    """Return the votes of some claims; ``known`` has votes by dot, which need not be read again."""
+    return [
+        # An erasure may have renamed the voter since.
+        vote
+        if entry[0] in known and (vote := known[entry[0]]).voter == _names_in(entry[2])
+        else vote_of_claim(entry)
+        for entry in entries
+    ]
+
+
+def _names_in(stamp: Stamp) -> tuple[str, Any]:
+    return stamp.author, stamp.metadata.get(FINDER, "")
 
 
 def vote_of_value(entry: Entry) -> Vote:

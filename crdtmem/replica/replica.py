@@ -167,7 +167,7 @@ class Replica(ReadSide):
     def teams(self) -> Teams:
         """Return the records of the teams, with the pseudonyms of erased agents."""
         teams, erased = super().teams(), self.erased
-        teams.note_renamings(erased.digest if erased.has_authors else 0, erased.pseudonymise)
+        teams.note_erasures(erased.digest, erased.pseudonymise if erased.has_authors else None)
         return teams
 
     def submit(

@@ -67,6 +67,7 @@ class Topic:
         self.lines: dict[int, str] = {}
         """The lines that were worded so far, by the length of their texts."""
         self._records = records
+        self._known: dict[int, tuple[Vote, Finding]] = {}
         self.shown: dict[int, Any] = {}
         """The findings of each side as a prompt lists them, as far as they were needed."""
         self.weighed: tuple[int, Topic] | None = None
@@ -108,6 +109,13 @@ class Topic:
     def _own_tally(self) -> Tally:
         return Tally(self.claimed[0].votes) if self.claimed[1:] else self._tally
 
+    def take_findings_of(self, former: Topic | None) -> None:
+        """Reuse the findings of an earlier version of the topic, as far as they are unchanged."""
+        held = {} if former is None else former._known
+        self._known = {
+            one.entry[0]: held[one.entry[0]] for one in self.votes if one.entry[0] in held
+        }
+
     def with_votes(self, votes: Sequence[Vote]) -> Topic:
         """Return the topic with other votes for its first fact; its share of the records stays."""
         topic = Topic([self.claimed[0]._replace(votes=votes), *self.claimed[1:]], self.resolver)
@@ -118,7 +126,7 @@ class Topic:
         """Return the topic with each agent weighed by its record on the other topics."""
         others = {**records, **self._own_tally.elsewhere(records)}
         topic = Topic(self.claimed, self.resolver, others)
-        topic._tally = self._tally
+        topic._tally, topic._known = self._tally, self._known
         if self.weighed is not None and self.weighed[1].sides == topic.sides:
             # Records rarely change the order, and the former topic has its lines.
             topic = self.weighed[1]
@@ -128,9 +136,17 @@ class Topic:
     @cached_property
     def findings(self) -> list[list[Finding]]:
         """The findings of each side."""
-        return [
-            [_finding(vote, at, side) for vote in side.votes] for at, side in enumerate(self.sides)
-        ]
+        known = self._known
+        for at, side in enumerate(self.sides):
+            for vote in side.votes:
+                was, made = known.get(vote.entry[0], (None, None))
+                if (
+                    was is not vote
+                    or not made
+                    or (made.side, made.earlier) != (at, side.is_earlier)
+                ):
+                    known[vote.entry[0]] = vote, _finding(vote, at, side)
+        return [[known[vote.entry[0]][1] for vote in side.votes] for side in self.sides]
 
     @cached_property
     def facts(self) -> list[Fact]:

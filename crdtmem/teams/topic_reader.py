@@ -22,7 +22,7 @@ from crdtmem.crdt.sides import Record
 from crdtmem.crdt.tally import overruled_by
 from crdtmem.crdt.verdicts import has_effects
 from crdtmem.crdt.version_vector import AnyContext
-from crdtmem.crdt.votes import Voter, vote_of_claim
+from crdtmem.crdt.votes import Voter, vote_of_claim, votes_of_claims
 from crdtmem.recall.shared_cache import SharedCache
 from crdtmem.replica.facts.teams import named_resolver
 from crdtmem.replica.read_results import Reading
@@ -98,20 +98,29 @@ class TopicReader:
         return await self._claimed(fact_id, await self._reading(fact_id))
 
     def _cached(self, listed: Listed) -> Topic | None:
-        if self._cache is None or (held := self._cache.pop(listed.id, None)) is None:
+        if self._cache is None or (held := self._cache.get(listed.id)) is None:
             return None
         if (held[0], held[1].resolver) != (listed.version, self.resolver):
             return None
         self._cache[listed.id] = held
         return held[1]
 
+    def _former(self, fact_id: str) -> Topic | None:
+        """Return the cached topic in any version: most of its findings are usually still there."""
+        held = None if self._cache is None else self._cache.get(fact_id)
+        return held and held[1]
+
     async def _read(self, fact_id: str) -> Topic | None:
         reading = await self._reading(fact_id)
         version = version_of(reading.entries)
-        if (head := await self._claimed(fact_id, reading)) is None:
+        head, former = await self._claimed(fact_id, reading), self._former(fact_id)
+        if self._cache is not None:
+            self._cache.pop(fact_id, None)
+        if head is None:
             return None
         rivals = [await self.claimed(name) for name in sorted(head.fact.rivals)]
         topic = Topic([head, *filter(None, rivals)], self.resolver or "")
+        topic.take_findings_of(former)
         # Verdicts and the authors of copies may change without a write to this fact.
         is_copied = any(UNDOES in stamp.metadata for _, _, stamp in reading.entries)
         if self._cache is not None and not (is_copied or has_effects(reading.value)):
@@ -131,7 +140,9 @@ class TopicReader:
         entries = [*map(as_original, reading.entries)]
         claims = [entry for entry in entries if entry[0] in dots]
         fact = await facts._fact_of(fact_id, reading, self._as_of, context=reading.context)
-        votes = [*map(vote_of_claim, await with_origins(facts, fact_id, claims))]
+        former = self._former(fact_id)
+        known = {one.entry[0]: one for one in former.votes} if former else {}
+        votes = votes_of_claims(await with_origins(facts, fact_id, claims), known)
         if not (settlements := [one for one in votes if one.mark.over]):
             return Claimed(fact, votes)
         others = [one for one in entries if one[0] not in dots and type(one[1]) is dict]

@@ -23,6 +23,7 @@ from statistics import mean, median
 from typing import Any, Final, Self
 
 from crdtmem import AgentMemory, Team
+from crdtmem.teams.topic_reader import TopicCache
 from crdtmem.testing import Regions
 from tests.bench.report import Row, show_progress
 from tests.support.capabilities import SHARED_DATA
@@ -64,10 +65,14 @@ def _most_frequent(findings: list[dict[str, Any]]) -> dict[str, Any]:
     return max(reversed(findings), key=lambda one: counts[one["text"]])
 
 
+def _true_texts(case: dict[str, Any]) -> list[str]:
+    return [one["text"].strip() for one in case["findings"] if one["true"]]
+
+
 def _scored(memory: AgentMemory, case: dict[str, Any]) -> tuple[bool, bool]:
     """Return whether the first text of a topic's line is true, and whether any of its texts is."""
     told = memory.of(author="planner").before(case["topic"]).findings
-    true = [one["text"].strip() for one in case["findings"] if one["true"]]
+    true = _true_texts(case)
     for fact, line in zip(told.facts, told.text.splitlines(), strict=True):
         if fact.id == case["id"]:
             unquoted = line.replace('\\"', '"')
@@ -89,17 +94,20 @@ def _answers(plan: Plan) -> Iterator[Row]:
                 case["id"] = chat.share(one["text"], topic=case["topic"])
                 regions.advance(ms=10)
         regions.converge()
-        weighing = AgentMemory(regions.shared("eu"), team=Team("scouts", by_record=True))
+        equal = AgentMemory(regions.shared("eu"), team=Team("scouts", by_record=False))
         plain = [_scored(memories[0], case) for case in cases]
-        with weighing:
-            weighed = [_scored(weighing, case) for case in cases]
+        with equal:
+            unweighed = [_scored(equal, case) for case in cases]
+        facts = regions.sync("us").space("teams", "scouts").facts.of(agent="scouts")
+        got = [facts.get(case["id"]).text in _true_texts(case) for case in cases]
         tokens = [memories[0].of().before(one).findings.tokens for one in _UNRELATED]
     last = 100 * mean(not case["findings"][-1]["true"] for case in cases)
     frequent = 100 * mean(not _most_frequent(case["findings"])["true"] for case in cases)
-    wrong, by_record = (100 * mean(not first for first, _ in some) for some in (plain, weighed))
+    wrong, equally = (100 * mean(not first for first, _ in some) for some in (plain, unweighed))
     yield Row("first value is wrong", wrong, "%", "last write", last)
     yield Row("first value is wrong", wrong, "%", "majority", frequent)
-    yield Row("first value is wrong, by record", by_record, "%", "last write", last)
+    yield Row("first value is wrong, facts.get", 100 - 100 * mean(got), "%", "last write", last)
+    yield Row("first value is wrong, equal weights", equally, "%", "last write", last)
     reported = sum(any(one["true"] for one in case["findings"]) for case in cases)
     yield Row("no true value is shown", 100 - 100 * sum(has for _, has in plain) / reported, "%")
     yield Row("findings for an unrelated request", mean(tokens), "tokens")
@@ -135,7 +143,7 @@ def _sides_at(url: str, where: str, topics: int) -> Iterator[Row]:
                     if "write" in case:
                         _report(memory, port, 0)
                     elif case:
-                        memory.parts.team.topics.clear()
+                        memory.parts.team.topics = TopicCache(topics)
                     began_s = time.perf_counter()
                     memory.of(author="planner").before(f"How long is the wait at port {port}?")
                     times_ms[sides].append(1_000 * (time.perf_counter() - began_s))

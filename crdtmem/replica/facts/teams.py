@@ -26,7 +26,7 @@ from crdtmem.crdt.sides import Record
 from crdtmem.crdt.slices import finish
 from crdtmem.crdt.table import State
 from crdtmem.crdt.tally import Tally, leading_rule, rules_among
-from crdtmem.crdt.votes import Vote, Voter, vote_of_claim
+from crdtmem.crdt.votes import Vote, Voter, votes_of_claims
 from crdtmem.replica.read_results import SpaceReader
 
 _MOST_TEAMS: Final = 1_024
@@ -57,7 +57,7 @@ def _as_cast(vote: Vote) -> Entry:
 class _Kept(Tally):
     """A tally with its leader, and the version of the records by which that was found."""
 
-    led: tuple[int, Entry] | None = None
+    led: tuple[int, Vote] | None = None
 
 
 class TeamRecords:
@@ -89,13 +89,15 @@ class Teams:
         self._state = state
         self._records = LRUCache[SpaceName, TeamRecords](_MOST_TEAMS)
         self._tallies = LRUCache[tuple[int, ...], _Kept](_KEPT_VOTES, _size)
-        self._renamings = 0
+        self._votes: dict[int, Vote] = {}
+        self._erasures = 0
         self._rename: Callable[[int, Any], object] | None = None
 
     def note_change(self, space: SpaceName | None, keys: Collection[str] | None) -> None:
         """Note written ids, as ``FactIndex.on_change`` announces them."""
         if space is None or keys is None:
             self._tallies.clear()
+            self._votes.clear()
         if space is None:
             self._records.clear()
         elif space in self._records:
@@ -104,11 +106,11 @@ class Teams:
             if keys is None or len(stale) > 2 * self._state.table(space, FACT).size + _SPARE_IDS:
                 del self._records[space]
 
-    def note_renamings(self, digest: int, rename: Callable[[int, Any], object]) -> None:
-        """Count anew if erasures have renamed authors; ``rename`` gives a stamp its pseudonyms."""
-        self._rename = rename if digest else None
-        if digest != self._renamings:
-            self._renamings = digest
+    def note_erasures(self, digest: int, rename: Callable[[int, Any], object] | None) -> None:
+        """Count anew after an erasure; ``rename`` gives a stamp its pseudonyms."""
+        self._rename = rename
+        if digest != self._erasures:
+            self._erasures = digest
             self.note_change(None, None)
 
     def tally(self, claims: Sequence[Entry]) -> _Kept:
@@ -119,7 +121,10 @@ class Teams:
                 # The pass that gives authors their pseudonyms may not have come here yet.
                 for dot, _, stamp in claims:
                     self._rename(dot, stamp)
-            found = _Kept([*map(vote_of_claim, claims)])
+            if len(self._votes) > _KEPT_VOTES:
+                self._votes.clear()
+            found = _Kept(votes := votes_of_claims(claims, self._votes))
+            self._votes.update(zip(dots, votes, strict=True))
             if len(dots) <= _KEPT_VOTES:
                 self._tallies[dots] = found
         return found
@@ -169,7 +174,10 @@ class TeamRule:
 
     def counted(self, claims: tuple[Entry, ...]) -> tuple[Entry, ...]:
         """Return the claims that no settlement overrules."""
-        return self._teams.tally(claims).entries
+        if len(votes := self._teams.tally(claims).votes) == len(claims):
+            return claims
+        dots = {one.entry[0] for one in votes}
+        return tuple([entry for entry in claims if entry[0] in dots])
 
     def is_contested(self, claims: tuple[Entry, ...]) -> bool:
         """Return whether some claims are a dispute."""
@@ -177,18 +185,22 @@ class TeamRule:
 
     def leader(self, claims: tuple[Entry, ...], place: Any) -> Entry | None:
         """Return the leading claim, or ``None`` if a resolver has to make the value."""
+        vote = self._leading_vote(claims, place)
+        return vote and {entry[0]: entry for entry in claims}[vote.entry[0]]
+
+    def _leading_vote(self, claims: tuple[Entry, ...], place: Any) -> Vote | None:
         tally = self._teams.tally(claims)
         if place is not None and kind_in(place) == ALWAYS:
             if rule := leading_rule(rules_among(tally.votes)):
-                return rule.entry
+                return rule
         if self._policy.resolver_of(claims[0][1].get("predicate") or ""):
             return None
         if resolver := named_resolver(self._policy):
             chosen = resolved(tally.votes, resolver)
-            return chosen and tally.sides(None, chosen)[0].votes[0].entry
+            return chosen and tally.sides(None, chosen)[0].votes[0]
         records = self._teams.records(self._space) if tally.has_sides else None
         version = 0 if records is None else records.version
         if tally.led is None or tally.led[0] != version:
             sides = tally.sides(records and tally.elsewhere(records.of), None)
-            tally.led = version, sides[0].votes[0].entry
+            tally.led = version, sides[0].votes[0]
         return tally.led[1]
