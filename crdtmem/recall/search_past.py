@@ -257,7 +257,7 @@ class _PastSpaces:
         if not self._query.where:
             return None
         replica = self._recalling.runtime.engine.replica
-        reader = SpaceReader(0, replica.policy(space))
+        reader = SpaceReader(0, replica.policy(space), team=replica.team_rule(space))
         work = replica.facts.matching_in(space, self._query, lambda: reader)
         return set(await self._recalling.in_turns(work))
 

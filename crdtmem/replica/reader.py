@@ -21,7 +21,7 @@ from crdtmem.crdt.codec import SCALARS, thaw
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE, SHAPES
 from crdtmem.crdt.datatypes.base import NestedType, live_entries
 from crdtmem.crdt.datatypes.codes import LOG, MAP
-from crdtmem.crdt.datatypes.fact import CLAIM, FactType
+from crdtmem.crdt.datatypes.fact import CLAIM, FactType, shown_claim
 from crdtmem.crdt.entries import Field, Siblings, Slot, as_siblings
 from crdtmem.crdt.fact_ids import SUCCESSOR, successors
 from crdtmem.crdt.findings import TEAMS, is_team_space
@@ -631,6 +631,9 @@ class ReadSide:
                     # Readers see all facts of a conflict by verdicts: no resolver chooses.
                     is_judged = code == FactType.code and field == VERDICTS
                     value = None if is_judged else thaw(kind.resolved(entries, reader))
+                    if code == FactType.code and reader.team is not None and not is_judged:
+                        # A standing rule leads, which only the whole fact tells.
+                        value = thaw(shown_claim(entries, reader, place)[0])
                     yield name, kind.name, key, field, resolver, value, siblings
 
 

@@ -150,6 +150,19 @@ def test_settlement_overrules_until_it_is_erased(is_plain):
     play(scene)
 
 
+def test_overruled_finding_is_found_and_erased_with_its_user():
+    async def scene(memory):
+        await share(memory.session(about="eve"), ["secret"])
+        name = await share(memory, "y", first=1)
+        planner = memory.session(author="planner").space(*SPACE).facts.of(agent="scouts")
+        await planner.resolve(name, text="y")
+        assert await memory.mentions("secret")
+        await memory.erase("eve", reason="asked")
+        assert not await memory.mentions("secret")
+
+    play(scene)
+
+
 def test_deleted_topic_takes_its_overruled_findings_along():
     async def scene(memory):
         name = await share(memory, "yyn")

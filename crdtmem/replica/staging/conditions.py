@@ -189,11 +189,13 @@ def is_limited(held: tuple[Entry, ...], options: Options | None) -> bool:
     """Return whether a write is blind, or observed none of the present entries.
 
     An undo, a rescue or an import may repeat a team's findings, which a join would have kept too.
+    A settlement has observed the findings that it overrules.
     """
     if options is None or options.observed is None:
         return True
     metadata = options.metadata
-    if FINDING in metadata and (ORIGIN in metadata or mark_in(metadata).at_us):
+    mark = mark_in(metadata)
+    if FINDING in metadata and (ORIGIN in metadata or mark.at_us or mark.over):
         return False
     return options.observed.isdisjoint(entry[0] for entry in held)
 
