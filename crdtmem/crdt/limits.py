@@ -58,7 +58,8 @@ class Limits:
     siblings: int = _bound(
         64,
         "Most concurrent entries in one place before a blind local write is refused, with the "
-        "siblings attached. Joins may exceed it; a write that observed them is always accepted.",
+        "siblings attached. Joins may exceed it; a write that observed them is always accepted. "
+        "A team's topic holds 16 times as many findings.",
     )
     early_batches_per_peer: int = _bound(
         10_000,

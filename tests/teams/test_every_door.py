@@ -222,6 +222,16 @@ def test_agent_with_many_runs_drops_only_its_own_older_news(scouts):
     assert scouts.stored() == ["icy"] + ["shut"] * 67
 
 
+def test_agent_that_assumes_a_lower_limit_displaces_no_colleague(monkeypatch):
+    monkeypatch.setattr("crdtmem.teams.findings.FINDINGS_PER_SIBLING", 1)
+
+    async def scene(memory):
+        await share(memory, "yyyyynn")
+        assert await sides(memory) == [("y", 5), ("n", 2)]
+
+    play(scene, siblings=4)
+
+
 def test_plain_write_to_a_full_topic_is_refused():
     async def scene(memory):
         await share(memory, "y" * 16)

@@ -150,7 +150,7 @@ def test_undo_restores_displaced_and_settled_findings_beyond_the_limit():
             await share(text, text)
         await Findings(memory, "scouts", "planner").settle("port", "z")
         await share("j", "j")
-        for agent in ("planner", "i"):
+        for agent in ("j", "planner", "i"):
             await memory.undo(author=agent, since=0, space=("teams", "scouts"))
 
-    assert sorted(in_small_topic(scene)[0]) == [*"abcdefghj"]
+    assert sorted(in_small_topic(scene)[0]) == [*"abcdefgh"]

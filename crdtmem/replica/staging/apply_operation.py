@@ -271,7 +271,7 @@ def carry_out(
     most = limits.siblings
     if kind.code == FactType.code and _is_of_team(stage, operation):
         most *= FINDINGS_PER_SIBLING
-        operation = _as_team_write(stage, operation, policy, superseded or SupersededDots())
+        operation = _as_team_write(stage, operation, policy, superseded or SupersededDots(), most)
     options = operation.options
     repeats = options is not None and ORIGIN in options.metadata
     if superseded is not None and options is not None and options.observed:
@@ -337,7 +337,11 @@ def _is_of_team(stage: TransactionStage, operation: Operation) -> bool:
 
 
 def _as_team_write(
-    stage: TransactionStage, operation: Operation, policy: Policy, superseded: SupersededDots
+    stage: TransactionStage,
+    operation: Operation,
+    policy: Policy,
+    superseded: SupersededDots,
+    limit: int,
 ) -> Operation:
     """Return an operation on a fact as a team's space takes it: see ``team_writes``."""
     if operation.name not in ("write", "delete"):
@@ -357,7 +361,7 @@ def _as_team_write(
     def require(step: Operation) -> None:
         require_observed(DATATYPES_BY_CODE[step.datatype], view_of(step), step, superseded)
 
-    return as_team_write(operation, stage.transaction, view_of(operation), require)
+    return as_team_write(operation, stage.transaction, view_of(operation), require, limit)
 
 
 def _in_held_forms(kind: DataType, view: StagedView, operation: Operation) -> Operation:

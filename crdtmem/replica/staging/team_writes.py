@@ -6,8 +6,8 @@
 * Readers do not see overruled findings, so a condition ignores them, and the deletion of all other
   claims takes them along.
 
-A marked finding says itself what it replaces (``teams.replacing``). Undos, imports and rescues
-repeat earlier writes, and are left as they are.
+A marked finding says itself what it replaces (``teams.replacing``), but only the node's limit tells
+whether a topic is full. Undos, imports and rescues repeat earlier writes, and are left as they are.
 """
 
 from __future__ import annotations
@@ -49,13 +49,16 @@ def as_team_write(
     transaction: Transaction,
     view: StagedView,
     require: Callable[[Operation], None],
+    limit: int,
 ) -> Operation:
-    """Return an operation as a team's space takes it. ``require`` checks a condition."""
+    """Return an operation as a topic of ``limit`` findings takes it; ``require`` checks it."""
     options = operation.options or Options()
     mark, claim = mark_in(options.metadata), _claim_of(operation)
     settles = SETTLES in options.metadata or (claim.get("source") == SETTLED and bool(mark.id))
     if ORIGIN in options.metadata or UNDOES in transaction.metadata or mark.at_us:
         return operation
+    if not settles and options.observed and _makes_room(operation, transaction):
+        return _sparing_colleagues(operation, transaction, view, limit)
     if mark is not UNMARKED and not settles:
         return operation
     metadata = {name: one for name, one in options.metadata.items() if name != SETTLES}
@@ -80,6 +83,34 @@ def as_team_write(
     if settles:
         return _as_settlement(operation, stored, seen, writer, view)
     return _as_finding(operation, stored, writer, view)
+
+
+def _makes_room(operation: Operation, transaction: Transaction) -> bool:
+    """Return whether an operation belongs to a finding whose agent takes the topic for full."""
+    # A finding is one write and one removal, so a long transaction is not searched.
+    return any(
+        mark_in(step.options.metadata).full
+        for step in transaction.steps[:2]
+        if type(step) is Operation and step.options and step.key == operation.key
+    )
+
+
+def _sparing_colleagues(
+    operation: Operation, transaction: Transaction, view: StagedView, limit: int
+) -> Operation:
+    """Return an operation that removes no colleague's finding, unless the topic is nearly full."""
+    options, held = operation.options or Options(), view.slot(CLAIM)
+    if len(held) >= limit - limit // 4:
+        return operation
+    writer = transaction.author, finder_in(transaction.metadata)
+    spared = {
+        dot
+        for dot, _, stamp in view.reader().live(as_slot([*held]) if held else None)
+        # An undo's copy has the undo's author, and may be the writer's own finding.
+        if (stamp.author, finder_in(stamp.metadata)) != writer and UNDOES not in stamp.metadata
+    }
+    observed = (options.observed or frozenset()) - spared
+    return replace(operation, options=replace(options, observed=observed))
 
 
 def _as_settlement(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 
 from crdtmem import Memory
 from crdtmem.api.export import to_json
@@ -19,7 +20,9 @@ def test_imported_topic_keeps_its_settlement_and_meets_new_findings(tmp_path):
             await Findings(memory, "scouts").facts.update(name, tags=["sea"])
             await Findings(memory, "scouts", "planner").settle("port", "n")
             path = tmp_path / "team.jsonl"
-            path.write_text("".join([f"{to_json(one)}\n" async for one in memory.export()]))
+            path.write_text(
+                "".join([f"{json.dumps(to_json(one))}\n" async for one in memory.export()])
+            )
             for _ in range(2):
                 await import_events(memory, read_events(path), ("teams", "rangers"), redirect=True)
             rangers = Findings(memory, "rangers", "ada")
