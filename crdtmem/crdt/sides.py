@@ -67,6 +67,20 @@ class Record(NamedTuple):
         return Record(self.agreed, max(0, self.disagreed + topics))
 
 
+class Comparison:
+    """Keeps the backings of the sides that were compared last, which take the most time."""
+
+    def __init__(self) -> None:
+        self._last: tuple[list[tuple[int, ...]], list[list[int]]] = [], []
+
+    def backings(self, sides: Sequence[Side]) -> list[list[int]]:
+        """Return a row for each side, with its backing by each side."""
+        ranks, last = [side.votes[0].rank for side in sides], self._last
+        if ranks != last[0]:
+            last = self._last = ranks, _backings(sides)
+        return last[1]
+
+
 def sides_of(
     votes: Iterable[Vote], records: Mapping[Voter, Record] | None = None, leader: Vote | None = None
 ) -> list[Side]:
@@ -79,6 +93,7 @@ def in_order(
     records: Mapping[Voter, Record] | None = None,
     leader: Vote | None = None,
     most: int | None = None,
+    compare: Comparison | None = None,
 ) -> list[Side]:
     """Do as ``sides_of`` for the result of ``grouped``.
 
@@ -88,12 +103,15 @@ def in_order(
         return sides
     weights = _weights(sides, records or {})
     if most is None or len(sides) <= most:
-        return _ordered(sides, weights, leader)
+        return _ordered(sides, weights, leader, compare)
     ranked = sorted(zip(sides, weights, strict=True), key=_force, reverse=True)
     due = {max(sides, key=_newest).votes[0].ballot, leader and leader.ballot}
     first = ranked[:most] + [one for one in ranked[most:] if one[0].votes[0].ballot in due]
     rest = [side for side, _ in ranked[most:] if side.votes[0].ballot not in due]
-    return _ordered([side for side, _ in first], [weight for _, weight in first], leader) + rest
+    return (
+        _ordered([side for side, _ in first], [weight for _, weight in first], leader, compare)
+        + rest
+    )
 
 
 def _force(weighed: tuple[Side, int]) -> tuple[Any, ...]:
@@ -105,8 +123,10 @@ def _newest(side: Side) -> tuple[int, ...]:
     return max([one.rank[1:] for one in side.votes])
 
 
-def _ordered(sides: Sequence[Side], weights: Sequence[int], leader: Vote | None) -> list[Side]:
-    backs = _backings(sides)
+def _ordered(
+    sides: Sequence[Side], weights: Sequence[int], leader: Vote | None, compare: Comparison | None
+) -> list[Side]:
+    backs = (compare or Comparison()).backings(sides)
     places, covered = range(len(sides)), [0] * len(sides)
     levels = [(not side.is_earlier, side.votes[0].trust) for side in sides]
     ties = [*zip(weights, map(_tie_break, sides), strict=True)]
@@ -178,7 +198,9 @@ def succeeded(votes: Sequence[Vote]) -> set[tuple[int, ...]]:
     return found
 
 
-def agreements(votes: Sequence[Vote], most: int | None = None) -> dict[Voter, bool]:
+def agreements(
+    votes: Sequence[Vote], most: int | None = None, compare: Comparison | None = None
+) -> dict[Voter, bool]:
     """Return a topic's share of the records: whether each agent's last vote agrees with the leader.
 
     A vote that is a half-life older than the newest does not count, since it may have been true at
@@ -187,7 +209,9 @@ def agreements(votes: Sequence[Vote], most: int | None = None) -> dict[Voter, bo
     if len(votes) < 2:
         return {}
     since_us = max([one.at_us for one in votes]) - _half_life_us(votes)
-    sides = in_order(grouped([one for one in votes if one.at_us > since_us]), most=most)
+    sides = in_order(
+        grouped([one for one in votes if one.at_us > since_us]), most=most, compare=compare
+    )
     words = _word_sets(sides)
     agreeing = [not at or backing(words[0], own) > _AGREEING for at, own in enumerate(words)]
     backed = [

@@ -14,7 +14,16 @@ from typing import Final
 
 from crdtmem.crdt.findings import TOOL, UNMARKED, ids_in
 from crdtmem.crdt.old_forms import may_be_finding
-from crdtmem.crdt.sides import Record, Side, agreements, grouped, in_order, is_dispute, succeeded
+from crdtmem.crdt.sides import (
+    Comparison,
+    Record,
+    Side,
+    agreements,
+    grouped,
+    in_order,
+    is_dispute,
+    succeeded,
+)
 from crdtmem.crdt.votes import Vote, Voter, counted
 
 _COMPARED_SIDES: Final = 64
@@ -28,6 +37,7 @@ class Tally:
 
     def __init__(self, stored: Sequence[Vote]) -> None:
         self.votes = counted(stored)
+        self._comparison = Comparison()
 
     @cached_property
     def _grouped(self) -> list[Side]:
@@ -46,7 +56,7 @@ class Tally:
     @cached_property
     def agreed(self) -> dict[Voter, bool]:
         """The topic's share of the records."""
-        return agreements(self.votes, _COMPARED_SIDES) if self.has_sides else {}
+        return agreements(self.votes, _COMPARED_SIDES, self._comparison) if self.has_sides else {}
 
     def elsewhere(self, records: Mapping[Voter, Record]) -> dict[Voter, Record]:
         """Return the records of a team without the share of this topic."""
@@ -59,7 +69,7 @@ class Tally:
 
     def sides(self, records: Mapping[Voter, Record] | None, leader: Vote | None) -> list[Side]:
         """Return the sides in order; that of a ``leader`` is first."""
-        return in_order(self._grouped, records, leader, _COMPARED_SIDES)
+        return in_order(self._grouped, records, leader, _COMPARED_SIDES, self._comparison)
 
 
 def rules_among(votes: Iterable[Vote]) -> list[Vote]:

@@ -127,7 +127,9 @@ class Topic:
         others = {**records, **self._own_tally.elsewhere(records)}
         topic = Topic(self.claimed, self.resolver, others)
         topic._tally, topic._known = self._tally, self._known
-        if self.weighed is not None and self.weighed[1].sides == topic.sides:
+        if self.weighed is not None and (
+            self.weighed[1]._records == others or self.weighed[1].sides == topic.sides
+        ):
             # Records rarely change the order, and the former topic has its lines.
             topic = self.weighed[1]
         self.weighed = version, topic

@@ -201,6 +201,6 @@ class TeamRule:
         records = self._teams.records(self._space) if tally.has_sides else None
         version = 0 if records is None else records.version
         if tally.led is None or tally.led[0] != version:
-            sides = tally.sides(records and tally.elsewhere(records.of), None)
+            sides = tally.sides(None if records is None else tally.elsewhere(records.of), None)
             tally.led = version, sides[0].votes[0]
         return tally.led[1]
