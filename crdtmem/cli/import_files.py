@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -21,9 +21,11 @@ from crdtmem.crdt.text.counted import counted
 from crdtmem.errors import CrdtmemError
 
 if TYPE_CHECKING:
+    from crdtmem.api.importing.events import ImportEvent
     from crdtmem.api.importing.writing import ImportTotals
 
 _DEFAULT_SPACE: Final = "imported"
+_AGENTS_SPACE: Final = "memories"
 
 
 @click.command("import")
@@ -42,6 +44,12 @@ _DEFAULT_SPACE: Final = "imported"
     "of one space is written to SPACE instead.",
 )
 @click.option(
+    "--user",
+    metavar="NAME",
+    help="Store conversations as this user's turns, which the user's agent recalls. The default "
+    f"space is then {_AGENTS_SPACE}.",
+)
+@click.option(
     "--encoding", metavar="NAME", help="Encoding of files that are not in Unicode, such as cp1252."
 )
 @click.option(
@@ -49,7 +57,7 @@ _DEFAULT_SPACE: Final = "imported"
     "columns",
     multiple=True,
     metavar="NAME=MEANING",
-    help="Say what a column of a CSV file means: one of the known columns, as in "
+    help="Say what a column of CSV or a field of JSON means: one of the known columns, as in "
     "Datum=valid_at, or metadata. Repeatable.",
 )
 @click.option(
@@ -67,6 +75,7 @@ _DEFAULT_SPACE: Final = "imported"
 def import_command(
     paths: tuple[Path, ...],
     space: str | None,
+    user: str | None,
     encoding: str | None,
     columns: tuple[str, ...],
     restore: bool,
@@ -81,19 +90,24 @@ def import_command(
     output of `crdtmem export`, conversation turns (id, speaker, text), messages of models,
     conversations of ChatGPT and Claude, sessions of Claude Code and Codex, memories of mem0, Claude
     and Letta, of the MCP memory server or of a LangGraph store. Other JSON objects become
-    registers, and facts if they state one. Events that were imported before are left out. An
+    registers, and facts if they state one. A download of ChatGPT or Claude may be the zip file or
+    its folder. Events that were imported before are left out. An
     invalid line ends the import with an error that names it; the events before it stay. Invalid
     values of other products are reported at the end, with exit code 4.
 
     Guide: docs/import.md.
 
     \b
-    crdtmem import conversations.json --space me/chats --about alice
+    crdtmem import chatgpt-export.zip --user alice
     crdtmem import facts.csv --column Datum=valid_at --encoding cp1252
     """
-    if spread and space is None:
+    if spread and space is None and user is None:
         raise click.UsageError("--spread needs --space")
-    redirect = space is not None
+    if user is not None and not user.strip():
+        raise click.BadParameter("expected a name", param_hint="--user")
+    if user is not None and restore:
+        raise click.UsageError("--user never restores deleted turns; leave --restore out")
+    redirect = space is not None and user is None
     options: dict[str, Any] = {"restore": restore, "about": about, "spread": spread}
     named = dict(_parse_column_option(column) for column in columns)
 
@@ -111,7 +125,12 @@ def import_command(
                 if redirect:
                     require_one_space(read_events(held, encoding=encoding, columns=named))
                 events = read_events(held, watching.update, encoding=encoding, columns=named)
-                totals = await import_events(client, events, name, redirect=redirect, **options)
+                if user is None:
+                    totals = await import_events(client, events, name, redirect=redirect, **options)
+                else:
+                    totals = await _import_turns(
+                        client, events, user, space, about, spread, where["timeout_ms"]
+                    )
             totals.refused = [_with_original_path(path, held, error) for error in totals.refused]
             done.append(totals)
             if not as_json:
@@ -124,11 +143,34 @@ def import_command(
             {"path": str(path), **each.as_value()} for path, each in zip(paths, totals, strict=True)
         ]
         print_json({"files": files, "events": sum(each.events for each in totals)})
+    elif any("chat" in each.shapes for each in totals):
+        click.echo("crdtmem: an agent recalls conversations only with --user NAME", err=True)
     refused = [error for each in totals for error in each.refused]
     for error in refused if not as_json else ():
         click.echo(f"crdtmem: {one_line(f'{error.message} ({error.hint})')}", err=True)
     if refused:
         sys.exit(exit_code_of(refused[0]))
+
+
+async def _import_turns(
+    client: Client,
+    events: Iterable[ImportEvent],
+    user: str,
+    space: str | None,
+    about: str,
+    spread: bool,
+    timeout_ms: int,
+) -> ImportTotals:
+    """Store events as an agent stores its user's turns."""
+    from crdtmem.agent.agent_memory import AgentMemory
+    from crdtmem.agent.imported_turns import import_turns
+
+    session = client.session(about=about) if about else client
+    options: dict[str, Any] = {"spread": True} if spread else {}
+    async with AgentMemory(
+        session, space=space or _AGENTS_SPACE, timeout_ms=timeout_ms, **options
+    ) as memory:
+        return await import_turns(memory, user, events)
 
 
 def _parse_column_option(column: str) -> tuple[str, str]:
@@ -156,6 +198,8 @@ def _rereadable(path: Path, *, always: bool) -> Iterator[Path]:
 
 def _with_original_path(path: Path, held: Path, error: CrdtmemError) -> CrdtmemError:
     """Return a copy of an error that names the user's ``path``, not the temporary ``held``."""
+    if held == path:
+        return error
     message = error.message.replace(str(held), str(path))
     return type(error)(message, hint=error.hint, **{**error.details, "path": str(path)})
 

@@ -6,6 +6,7 @@ import gzip
 import io
 import json
 import sys
+import zipfile
 from pathlib import Path
 
 import pytest
@@ -94,3 +95,15 @@ def test_import_takes_the_meaning_of_a_column(ask: Run, tmp_path: Path) -> None:
     ask("import", "facts.csv", "--space", "t", "--column", "usr=user")
     assert "Tea at four." in ask("recall", "t", "tea", "--user", "alice").out
     ask("import", "facts.csv", "--column", "usr", code=2)
+
+
+def test_import_stores_a_download_as_the_turns_of_a_user(ask: Run, tmp_path: Path) -> None:
+    said = {"uuid": "m", "sender": "human", "text": "I keep bees."}
+    with zipfile.ZipFile(tmp_path / "data.zip", "w") as archive:
+        archive.writestr("conversations.json", json.dumps([{"uuid": "c", "chat_messages": [said]}]))
+    assert "only with --user NAME" in ask("import", "data.zip", "--space", "bees").err
+    for known in ("", ", 1 known already"):
+        assert ask("import", "data.zip", "--user", "alice").out == f"data.zip: 1 event{known}\n"
+    assert "turn:user" in ask("recall", "memories", "bees", "--user", "alice", "--json").out
+    ask("import", "data.zip", "--user", " ", code=2)
+    ask("import", "data.zip", "--user", "alice", "--restore", code=2)

@@ -189,6 +189,11 @@ def claude_messages(message: Body) -> list[ChatMessage]:
     return [each for each in said if each.text.strip()]
 
 
+def is_attachment(body: Body) -> bool:
+    """Return whether a ``chat`` event is a text that was attached to a message of Claude."""
+    return re.fullmatch(r".+/\d+", body["id"]) is not None
+
+
 def letta_reader(messages: list[Any]) -> Callable[[Body], list[ChatMessage]]:
     """Return a function that converts one of a Letta agent's ``messages``.
 

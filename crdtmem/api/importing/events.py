@@ -21,6 +21,8 @@ class ImportEvent:
     ``shape`` says which kind of item ``body`` is, and ``source`` names its conversation or file.
     ``line`` is a line's number, or with ``in_document`` the number of an item in a JSON document.
     ``part`` is appended to the position in error messages, such as ``", message 3"``.
+    ``fact`` is the fact that an ``object`` states, in the form of the shape ``fact``. ``user`` is
+    the person whom an ``object``, ``turn`` or ``message`` names as its owner.
     """
 
     shape: str
@@ -31,6 +33,8 @@ class ImportEvent:
     in_document: bool = False
     part: str = ""
     in_table: bool = False
+    fact: dict[str, Any] | None = None
+    user: str | None = None
 
     @property
     def is_foreign(self) -> bool:

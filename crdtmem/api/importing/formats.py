@@ -56,6 +56,12 @@ _ROLES: Final = frozenset({
 _CONVERSATION: Final = ("conversation", "conversation_id", "thread_id", "chat_id")
 _MEMORY_MARKS: Final = ("hash", "user_id", "agent_id", "run_id", "created_at", "categories")
 
+_OF_A_MEMORY: Final = frozenset({
+    "user", "agent", "session", "run", "valid_at", "invalid_at", "confidence", "tags",
+})  # fmt: skip
+"""The fields that a memory of mem0 shares with a table's rows, which may look like it."""
+
+_OTHER_FILES: Final = "files other than conversations.json"
 _NAMELESS: Final = "items without a text or name"
 
 Body = dict[str, Any]
@@ -75,12 +81,13 @@ def read_events(
     """Yield the events of a file, in order; ``-`` is standard input.
 
     The file holds lines of JSON, a JSON document or a table of facts, as text in UTF-8, UTF-16 or
-    ``encoding``, plain or gzip. ``columns`` gives columns of a table a meaning: the name of a known
-    column, or ``metadata``. Raises ``InvalidValue`` for a file that cannot be read or has
-    another format, and for an invalid value, ``LimitExceeded`` for one that is longer than
-    ``LINE_BYTES`` or has too many parts; the message and ``details`` name file and line.
+    ``encoding``, plain or gzip; or it is a download (``archives``). ``columns`` gives columns and
+    members a meaning: the name of a known column, or ``metadata``. Raises ``InvalidValue`` for a
+    file that cannot be read or has another format, and for an invalid value, ``LimitExceeded`` for
+    one that is longer than ``LINE_BYTES`` or has too many parts; the message and ``details`` name
+    file and line.
     """
-    source = source_of(path)
+    own_source = source_of(path)
     table = Columns(columns or {})
     unpacker = _Unpacker(table)
     sessions = SessionReader()
@@ -88,10 +95,11 @@ def read_events(
         for value in _raise_parse_errors(
             read_values(path, progress, encoding, table.statement_columns, _LISTED)
         ):
+            source = own_source if value.file is None else source_of(value.file)
             event = ImportEvent(
                 "value",
                 source,
-                str(path),
+                str(value.file or path),
                 value.number,
                 value.body,
                 value.in_document,
@@ -100,17 +108,33 @@ def read_events(
             if value.error is not None:
                 yield replace(event, shape="refused", body={"error": value.error})
                 continue
+            if value.other_files:
+                for shape, body in skip_report(_OTHER_FILES, value.other_files):
+                    yield replace(event, shape=shape, body=body)
+                continue
             if not value.is_row and (due := sessions.take(event)) is not None:
                 yield from due
                 continue
             for shape, body in unpacker.events(event, value):
                 named = next((str(body[n]) for n in _CONVERSATION if body.get(n)), source)
                 owner = named if shape in ("turn", "message") else source
-                yield replace(event, shape=shape, source=owner, body=body)
+                made = replace(event, shape=shape, source=owner, body=body)
+                yield _with_fields(made, event, table)
     except CrdtmemError:
         yield from sessions.end()
         raise
     yield from sessions.end()
+
+
+def _with_fields(event: ImportEvent, whole: ImportEvent, columns: Columns) -> ImportEvent:
+    """Return an event with the fact that it states, and the user that it or its value names."""
+    if event.shape == "object":
+        event.fact = columns.fact_of_object(event)
+        event.user = event.fact["said"].get("user") if event.fact else None
+    elif event.shape in ("turn", "message"):
+        named = columns.fields_in(event, ("user",)) or columns.fields_in(whole, ("user",))
+        event.user = named.get("user")
+    return event
 
 
 def _raise_parse_errors(values: Iterator[Value]) -> Iterator[Value]:
@@ -359,14 +383,14 @@ class _Unpacker:
 
     def _memory(self, event: ImportEvent, body: Body) -> ShapedBodies:
         """Convert a memory of mem0."""
-        scopes = {"user": "user_id", "agent": "agent_id", "session": "app_id", "run": "run_id"}
-        said: Body = {scope: str(body[name]) for scope, name in scopes.items() if body.get(name)}
+        named = {"session": body.get("app_id"), "run": body.get("run_id")}
+        said = self._columns.fields_in(replace(event, body={**named, **body}), _OF_A_MEMORY)
         said["text"] = body["memory"]
         metadata = {n: v for n, v in (body.get("metadata") or {}).items() if v is not None}
         categories = body.get("categories") or ()
         listed = [categories] if type(categories) is str else [*categories]
         listed.append(metadata.get("category"))
-        tags = [tag for tag in listed if type(tag) is str and tag]
+        tags = [*said.get("tags", ()), *(tag for tag in listed if type(tag) is str and tag)]
         if body.get("updated_at"):
             metadata["updated_at"] = body["updated_at"]
         if last_day := time_us(body.get("expiration_date")):

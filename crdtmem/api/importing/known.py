@@ -72,7 +72,6 @@ from crdtmem.api.importing.records import (
     operation_id_of,
 )
 from crdtmem.api.importing.stored_keys import StoredKeys
-from crdtmem.api.importing.tables import fact_stated_by
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning, placement_of, tenant_of
 from crdtmem.crdt.batch import SpaceName
@@ -714,8 +713,10 @@ class ImportPlanner:
             said = _claim_in(body.get("arguments"))
             if said is None:
                 return self._groups.get(str(body.get("key"))) or self._space
-        elif event.shape in ("fact", "object"):
-            said = body["said"] if event.shape == "fact" else fact_stated_by(body)
+        elif event.shape == "fact":
+            said = body["said"]
+        elif event.fact is not None or event.user is not None:
+            said = {"user": event.user}
         if not said:
             return self._space
         user = said.get("user")

@@ -36,11 +36,10 @@ from crdtmem.api.export import check_record, digest_of, from_json
 from crdtmem.api.facts.claim_input import CheckedStatement, Said
 from crdtmem.api.importing.conversations import text_of
 from crdtmem.api.importing.events import ImportEvent, label, locating_errors, refuse
-from crdtmem.api.importing.tables import fact_stated_by
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import FACT
-from crdtmem.replica.transaction import Operation
+from crdtmem.replica.transaction import Operation, with_added_subjects
 
 APPENDED: Final = frozenset(DATATYPES[name].code for name in ("log", "counter"))
 """The datatypes in which a repeated operation counts twice."""
@@ -64,11 +63,17 @@ def plan(
             return [_operation(named, body["type"], body["key"], body["operation"], *arguments)]
     if event.shape == "item":
         space = place_of_item(event, space, below=below)
-    return list(_PLANNERS[event.shape](event, space, now_us))
+    operations = list(_PLANNERS[event.shape](event, space, now_us))
+    if event.user is None:
+        return operations
+    # The registers and logs have the user's words too, so an erasure has to find them.
+    return [with_added_subjects(operation, (event.user,)) for operation in operations]
 
 
 def author_of(event: ImportEvent) -> str:
     """Return the author of an event: a speaker, a role, a record's author, else its source."""
+    if event.fact and event.fact["author"]:
+        return str(event.fact["author"])
     for name in ("speaker", "role", "author"):
         if type(author := event.body.get(name)) is str and author:
             return author
@@ -94,8 +99,9 @@ def identity_of(event: ImportEvent) -> list[Any]:
 
 
 def content_of(event: ImportEvent) -> str:
-    """Return a digest of an event's content, to detect edits."""
-    return digest_of(event.body)
+    """Return a digest of an event's content, to detect edits and other meanings of columns."""
+    mapped = event.fact and event.fact["mapped"]
+    return digest_of(event.body, mapped) if mapped else digest_of(event.body)
 
 
 def place_of_item(event: ImportEvent, space: SpaceName, *, below: bool) -> SpaceName:
@@ -143,7 +149,7 @@ def _turn(event: ImportEvent, space: SpaceName, now_us: int | None) -> Iterator[
     yield _operation(space, "counter", f"turns:{source}:{speaker}", "increment", 1)
     yield _operation(space, "set", f"speakers:{source}", "add", speaker)
     if type(text := body["text"]) is str and text.strip():
-        said = {"text": text, "source": f"{source}/{turn}"}
+        said = {"text": text, "source": f"{source}/{turn}", "user": event.user}
         if body.get("session") is not None:
             said["session"] = session
         yield _fact(space, said, f"{source}/{session}/{turn}", None, now_us)
@@ -173,7 +179,8 @@ def _message(event: ImportEvent, space: SpaceName, now_us: int | None) -> Iterat
         yield _operation(space, "set", f"tools:{source}", "add", tool)
     text = text_of(body.get("content")) or text_of(body.get("parts"))
     if role in ("user", "assistant", "model") and text:
-        yield _fact(space, {"text": text, "run": run, "source": source}, None, None, now_us)
+        said = {"text": text, "run": run, "source": source, "user": event.user}
+        yield _fact(space, said, None, None, now_us)
 
 
 def _chat(event: ImportEvent, space: SpaceName, now_us: int | None) -> Iterator[Operation]:
@@ -207,10 +214,11 @@ def _item(event: ImportEvent, space: SpaceName, now_us: int | None) -> Iterator[
 def _object(event: ImportEvent, space: SpaceName, now_us: int | None) -> Iterator[Operation]:
     source, named = event.source, _named(event)
     yield _operation(space, "register", f"object:{source}:{_object_id(event)}", "set", event.body)
-    if said := fact_stated_by(event.body):
+    if event.fact is not None:
+        named = named or event.fact["key"]
         key = None if named is None else f"{source}/{named}"
         with locating_errors(event):
-            yield _fact(space, {"source": source, **said}, key, None, now_us)
+            yield _fact(space, {"source": source, **event.fact["said"]}, key, None, now_us)
 
 
 def _object_id(event: ImportEvent) -> str:

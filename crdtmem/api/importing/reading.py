@@ -14,6 +14,7 @@ import io
 import json
 import re
 import sys
+import zipfile
 import zlib
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
@@ -21,6 +22,7 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple, NoReturn
 
+from crdtmem.api.importing.archives import is_download, opened_download
 from crdtmem.api.importing.json_document import JsonDocument, reject_json_constant
 from crdtmem.api.text_files import encoding_of
 from crdtmem.errors import CrdtmemError, InvalidValue, LimitExceeded
@@ -41,7 +43,7 @@ _PROGRESS_LINES: Final = 200
 _PEEKED_BYTES: Final = 4_096
 _GZIP: Final = b"\x1f\x8b"
 _OTHER_FORMATS: Final = (
-    (b"PK\x03\x04", "a zip archive or a spreadsheet", "unpack it, or save the sheet as CSV"),
+    (b"PK\x03\x04", "a zip archive", "name its file in place of a pipe, or unpack it"),
     (b"SQLite format 3\0", "an SQLite database", "export what it holds as JSON lines or CSV"),
     (b"PAR1", "a Parquet file", "write its table as JSON lines"),
     (b"%PDF", "a PDF document", "write its facts as CSV or JSON lines"),
@@ -66,7 +68,8 @@ class Value(NamedTuple):
     """One value of a file, with the number of its line, or of its item if ``in_document``.
 
     ``member`` names the list that an item comes from, in an object too long for one value. Instead
-    of a body, an item of a document may have an ``error``.
+    of a body, an item of a document may have an ``error``. ``file`` is the value's file within a
+    download, whose last value only counts the ``other_files``.
     """
 
     number: int
@@ -75,6 +78,8 @@ class Value(NamedTuple):
     is_row: bool = False
     member: str = ""
     error: CrdtmemError | None = None
+    file: Path | None = None
+    other_files: int = 0
 
 
 def read_values(
@@ -84,23 +89,47 @@ def read_values(
     columns: frozenset[str],
     lists: Collection[str] = (),
 ) -> Iterator[Value]:
-    """Yield the values of a file in order; ``-`` is standard input.
+    """Yield the values of a file or of a download (``archives``); ``-`` is standard input.
 
     The header of a table of facts has at least one of ``columns``. Of an object that is too long
     for one value, the items of its members ``lists`` are values. Raises ``InvalidValue`` for a
     file that cannot be read and for a line that is not a JSON object, ``LimitExceeded`` for a value
     over ``LINE_BYTES`` or ``VALUE_PARTS``; the message and ``details`` name file and line.
     """
-    with _reading(path), _opened(path) as (raw, size_bytes):
-        packed = raw.peek(2)[:2] == _GZIP
-        plain: Any = io.BufferedReader(gzip.GzipFile(fileobj=raw)) if packed else raw
-        values = _Reader(path, _as_utf8(path, plain, encoding), columns, lists).values()
-        for value in values:
-            if progress is not None and value.number % _PROGRESS_LINES == 0:
-                progress(raw.tell() if size_bytes else 0, size_bytes)
-            yield value
-        if progress is not None:
-            progress(size_bytes, size_bytes)
+    report = progress or (lambda _done, _total: None)
+    with _reading(path):
+        if not is_download(path):
+            with _opened(path) as (raw, size_bytes):
+                for value in _values_in(path, raw, encoding, columns, lists):
+                    if value.in_document or value.number % _PROGRESS_LINES == 0:
+                        report(raw.tell() if size_bytes else 0, size_bytes)
+                    yield value
+            report(size_bytes, size_bytes)
+            return
+        with opened_download(path) as (files, others):
+            done, size_bytes = 0, sum(file.size_bytes for file in files)
+            for file in files:
+                with file.open() as opened:
+                    raw = io.BufferedReader(opened)  # type: ignore[type-var]
+                    for value in _values_in(file.path, raw, encoding, columns, lists):
+                        report(done + raw.tell(), size_bytes)
+                        yield value._replace(file=file.path)
+                done += file.size_bytes
+            report(size_bytes, size_bytes)
+            if others:
+                yield Value(0, {}, other_files=others)
+
+
+def _values_in(
+    path: Path,
+    raw: io.BufferedReader,
+    encoding: str | None,
+    columns: frozenset[str],
+    lists: Collection[str],
+) -> Iterator[Value]:
+    packed = raw.peek(2)[:2] == _GZIP
+    plain: Any = io.BufferedReader(gzip.GzipFile(fileobj=raw)) if packed else raw
+    return _Reader(path, _as_utf8(path, plain, encoding), columns, lists).values()
 
 
 @contextmanager
@@ -116,7 +145,7 @@ def _opened(path: Path) -> Iterator[tuple[io.BufferedReader, int]]:
 def _reading(path: Path) -> Iterator[None]:
     try:
         yield
-    except (EOFError, zlib.error, gzip.BadGzipFile) as error:
+    except (EOFError, zlib.error, gzip.BadGzipFile, zipfile.BadZipFile) as error:
         raise InvalidValue(
             f"{path} is damaged: {error}", hint="fetch the file again", path=str(path)
         ) from error

@@ -24,7 +24,6 @@ from crdtmem.api.importing.events import ImportEvent, located_error, locating_er
 from crdtmem.api.importing.known import ImportPlanner, Planned, PlannedPart, several_spaces
 from crdtmem.api.importing.old_forms import read_record
 from crdtmem.api.importing.planning import author_of, plan
-from crdtmem.api.importing.tables import fact_stated_by
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import SUBJECTS
@@ -68,6 +67,11 @@ class ImportTotals:
     skipped: dict[str, int] = field(default_factory=dict)
     shapes: dict[str, int] = field(default_factory=dict, compare=False)
     refused: list[CrdtmemError] = field(default_factory=list)
+
+    def skip(self, reason: str, count: int) -> None:
+        """Count some events that are not imported."""
+        if count:
+            self.skipped[reason] = self.skipped.get(reason, 0) + count
 
     def as_value(self) -> dict[str, Any]:
         """Return the totals as a plain dict, of which the last three only if not empty."""
@@ -114,7 +118,7 @@ def transactions(
 
 def _kind_of(event: ImportEvent) -> str:
     """Return the shape under which an event is counted."""
-    return "fact" if event.shape == "object" and fact_stated_by(event.body) else event.shape
+    return "fact" if event.fact is not None else event.shape
 
 
 def _group_of(event: ImportEvent) -> tuple[Any, ...]:
@@ -194,7 +198,7 @@ async def import_events(
         await writer.finish()
     except CrdtmemError as error:
         await writer.settle()
-        raise _with_progress(error, writer.totals) from error
+        raise with_progress(error, writer.totals) from error
     finally:
         await writer.cancel()
     return writer.totals
@@ -230,7 +234,7 @@ def _events_before(part: list[ImportEvent], error: CrdtmemError) -> list[ImportE
     return part[: lines.index(line)] if line in lines else []
 
 
-def _with_progress(error: CrdtmemError, totals: ImportTotals) -> CrdtmemError:
+def with_progress(error: CrdtmemError, totals: ImportTotals) -> CrdtmemError:
     """Return a copy of an error with the number of written events in its message."""
     written = totals.events - totals.repeated
     known = f" and {totals.repeated} were there already" if totals.repeated else ""
@@ -272,9 +276,8 @@ class _Writer:
         totals.repeated += part.known + part.adopted
         totals.deleted += part.deleted
         totals.refused += part.refused
-        skipped = Counter(totals.skipped)
-        skipped.update(part.skipped)
-        totals.skipped = dict(skipped)
+        for reason, count in part.skipped.items():
+            totals.skip(reason, count)
         shapes = Counter(totals.shapes)
         shapes.update(map(_kind_of, events))
         totals.shapes = dict(shapes)
@@ -319,8 +322,7 @@ class _Writer:
                     await self._commit(each)
                 return
             if is_erased:
-                skipped = self.totals.skipped
-                skipped[_ERASED] = skipped.get(_ERASED, 0) + len(planned.events)
+                self.totals.skip(_ERASED, len(planned.events))
                 return
             named = located_error(planned.events[0], error)
             if planned.events[0].is_foreign and type(error) in (InvalidValue, LimitExceeded):

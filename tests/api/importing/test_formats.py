@@ -211,7 +211,7 @@ def test_memory_of_mem0_is_kept_with_its_expiration_date(tmp_path: Path) -> None
 def test_object_that_states_a_fact_is_kept_whole_too(tmp_path: Path) -> None:
     note = {
         "id": 7, "text": "Tea at four.", "user": "alice", "tags": ["taste"], "confidence": 0.5,
-        "since": "2026-03-01", "until": "some day", "source": {"page": 3},
+        "since": "2026-03-01", "until": None, "page": {"number": 3},
     }  # fmt: skip
     path, other = tmp_path / "notes.json", {"id": 8, "text": " "}
     written(path, note, other, as_document=False)
@@ -225,7 +225,7 @@ def test_object_that_states_a_fact_is_kept_whole_too(tmp_path: Path) -> None:
             (fact,) = await space.facts.of(user="alice").get_all()
             assert (fact.text, fact.tags, fact.confidence) == ("Tea at four.", ("taste",), 0.5)
             assert (fact.valid_at_us, fact.invalid_at_us) == (1_772_323_200_000_000, None)
-            assert fact.source == "notes"
+            assert (fact.source, fact.metadata) == ("notes", {"page": {"number": 3}})
             written(path, {**note, "text": "Tea at five."}, other, as_document=False)
             await import_events(memory, read_events(path), space.name)
             assert [str(fact) for fact in await space.facts.of(user="alice").get_all()] == [
@@ -241,12 +241,12 @@ def test_facts_as_python_returns_them_are_facts_again(tmp_path: Path) -> None:
             ada = memory.session(author="ada")
             alice = ada.space("from").facts.of(user="alice")
             times = {"valid_at": "2025-01-01", "invalid_at": "2025-02-01"}
-            await alice.add("Alice lives in Rome.", tags=["home"], **times)
+            await alice.add("Alice lives in Rome.", tags=["home"], metadata={"a": 1}, **times)
             (before,) = await alice.get_all()
             path = written(tmp_path / "facts.json", before.as_value(), as_document=True)
             await import_events(memory, read_events(path), ("to",))
             (after,) = await memory.space("to").facts.of(user="alice").get_all()
-            for name in ("text", "author", "tags", "valid_at_us", "invalid_at_us"):
+            for name in ("text", "author", "tags", "valid_at_us", "invalid_at_us", "metadata"):
                 assert getattr(after, name) == getattr(before, name), name
 
     asyncio.run(run())
