@@ -5,15 +5,21 @@ lasts, so each conversation also gets a note with digests of the ids of its impo
 repeated import reads only that note. The note lies beside the turns, and is erased with its user.
 
 An interrupted import may have stored messages without their note; ``store`` knows them by id.
+
+Exports begin with the newest conversation, but a prompt looks for the previous one among the turns
+that were stored last. So all conversations are read first, and the newest is stored after the rest.
 """
 
 from __future__ import annotations
 
 import asyncio
+import pickle
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
-from typing import Final, NamedTuple
+from tempfile import SpooledTemporaryFile
+from typing import IO, Any, Final, NamedTuple
 
 from crdtmem.agent.agent_memory import AgentMemory
 from crdtmem.agent.participant import Participant
@@ -22,6 +28,7 @@ from crdtmem.api.facts.messages import ASSISTANT, USER, Message, message_of
 from crdtmem.api.facts.notes import Notes
 from crdtmem.api.importing.conversations import SKIP_REASON, is_attachment, text_of
 from crdtmem.api.importing.events import ImportEvent, label, located_error, locating_errors, refuse
+from crdtmem.api.importing.reading import Progress
 from crdtmem.api.importing.writing import ImportTotals, with_progress
 from crdtmem.api.session import Session
 from crdtmem.crdt.slices import sliced
@@ -36,6 +43,9 @@ _IN_FLIGHT: Final = 16
 
 _MOST_MESSAGES: Final = 1_000
 """A longer conversation is stored in several calls, each of which begins with a question."""
+
+_SPOOLED_BYTES: Final = 32 * 1024 * 1024
+"""More text waits for its turn in a temporary file without a name."""
 
 _IDS_PER_NOTE: Final = 100
 _DIGEST_LENGTH: Final = 16
@@ -64,58 +74,95 @@ class _Talk(NamedTuple):
     said: list[Message]
 
 
+class _Place(NamedTuple):
+    """The time at which a ``_Talk`` ends, and where it waits to be stored."""
+
+    end_us: int
+    offset: int
+    name: str
+    messages: int
+
+
 async def import_turns(
-    memory: AgentMemory, user: str, events: Iterable[ImportEvent]
+    memory: AgentMemory,
+    user: str,
+    events: Iterable[ImportEvent],
+    progress: Progress = lambda _done, _total: None,
 ) -> ImportTotals:
     """Store the messages among some events as a user's turns; return the totals when all are.
 
-    Raises ``InvalidValue`` for an event that is no message of this user, and any error of the
-    memory, with the position and the number of stored messages; those stay.
+    ``progress`` gets the numbers of finished and of all messages. Raises ``InvalidValue`` before
+    anything is stored, if an event is no message of this user. An error of the memory has the
+    position and the number of stored messages; those stay.
     """
     totals = ImportTotals()
+    with SpooledTemporaryFile(_SPOOLED_BYTES) as spool:
+        try:
+            places = _spooled(_talks(events, user, totals), spool)
+            done, total = 0, sum(one.messages for one in places)
+
+            async def store(place: _Place) -> None:
+                nonlocal done
+                spool.seek(place.offset)
+                await _store(memory, user, pickle.load(spool), totals)
+                progress(done := done + place.messages, total)
+
+            await _each(places[:-1], store)
+            await _each(places[-1:], store)
+        except CrdtmemError as error:
+            raise with_progress(error, totals) from error
+    return totals
+
+
+def _spooled(talks: Iterable[_Talk], spool: IO[bytes]) -> list[_Place]:
+    """Write conversations to a file of this process; return their places, the oldest first."""
+    places, ends_us = list[_Place](), dict[str, int]()
+    for talk in talks:
+        # The parts of one conversation keep their order, whatever their times.
+        end_us = max([ends_us.get(talk.name, 0), *(one.at_us or 0 for one in talk.said)])
+        ends_us[talk.name] = end_us
+        places.append(_Place(end_us, spool.tell(), talk.name, len(talk.said)))
+        pickle.dump(talk, spool)
+    return sorted(places)
+
+
+async def _each(
+    places: Iterable[_Place], store: Callable[[_Place], Coroutine[Any, Any, None]]
+) -> None:
+    """Store ``_IN_FLIGHT`` different conversations at a time, until the first failure."""
     running: dict[str, asyncio.Task[None]] = {}
     try:
-        try:
-            for talk in _talks(events, user, totals):
-                while talk.name in running or len(running) >= _IN_FLIGHT:
-                    await asyncio.wait(running.values(), return_when=asyncio.FIRST_COMPLETED)
-                    for name in [name for name, task in running.items() if task.done()]:
-                        running.pop(name).result()
-                running[talk.name] = asyncio.create_task(_store(memory, user, talk, totals))
-        except CrdtmemError:
-            await asyncio.gather(*running.values(), return_exceptions=True)
-            raise
-        for outcome in await asyncio.gather(*running.values(), return_exceptions=True):
-            if outcome is not None:
-                raise outcome
-    except CrdtmemError as error:
-        raise with_progress(error, totals) from error
+        for place in places:
+            while place.name in running or len(running) >= _IN_FLIGHT:
+                await asyncio.wait(running.values(), return_when=asyncio.FIRST_COMPLETED)
+                for name in [name for name, task in running.items() if task.done()]:
+                    running.pop(name).result()
+            running[place.name] = asyncio.create_task(store(place))
+        await asyncio.gather(*running.values())
+    except CrdtmemError:
+        await asyncio.gather(*running.values(), return_exceptions=True)
+        raise
     finally:
         for task in running.values():
             task.cancel()
         await asyncio.gather(*running.values(), return_exceptions=True)
-    return totals
 
 
 # ------------------------------------------------------------------ from events to conversations
 
 
 def _talks(events: Iterable[ImportEvent], user: str, totals: ImportTotals) -> Iterator[_Talk]:
-    """Yield the conversations in some events, also the one that an invalid line ends."""
+    """Yield the conversations in some events."""
     talk: _Talk | None = None
-    try:
-        for event in events:
-            if (read := _message_in(event, user, totals)) is None:
-                continue
-            name, message = read
-            is_full = talk and len(talk.said) >= _MOST_MESSAGES and message.role == USER
-            if talk is None or talk.name != name or is_full:
-                yield from [talk] if talk else []
-                talk = _Talk(name, event, [])
-            talk.said.append(message)
-    except CrdtmemError:
-        yield from [talk] if talk else []
-        raise
+    for event in events:
+        if (read := _message_in(event, user, totals)) is None:
+            continue
+        name, message = read
+        is_full = talk and len(talk.said) >= _MOST_MESSAGES and message.role == USER
+        if talk is None or talk.name != name or is_full:
+            yield from [talk] if talk else []
+            talk = _Talk(name, replace(event, body={}), [])
+        talk.said.append(message)
     yield from [talk] if talk else []
 
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import shutil
 import sys
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,7 +22,7 @@ from crdtmem.crdt.text.counted import counted
 from crdtmem.errors import CrdtmemError
 
 if TYPE_CHECKING:
-    from crdtmem.api.importing.events import ImportEvent
+    from crdtmem.agent.agent_memory import AgentMemory
     from crdtmem.api.importing.writing import ImportTotals
 
 _DEFAULT_SPACE: Final = "imported"
@@ -112,6 +113,7 @@ def import_command(
     named = dict(_parse_column_option(column) for column in columns)
 
     async def run(client: Client) -> list[ImportTotals]:
+        from crdtmem.agent.imported_turns import import_turns
         from crdtmem.api.importing.formats import read_events
         from crdtmem.api.importing.writing import import_events, require_one_space
 
@@ -124,13 +126,13 @@ def import_command(
             ):
                 if redirect:
                     require_one_space(read_events(held, encoding=encoding, columns=named))
-                events = read_events(held, watching.update, encoding=encoding, columns=named)
+                read = partial(read_events, held, encoding=encoding, columns=named)
                 if user is None:
+                    events = read(watching.update)
                     totals = await import_events(client, events, name, redirect=redirect, **options)
                 else:
-                    totals = await _import_turns(
-                        client, events, user, space, about, spread, where["timeout_ms"]
-                    )
+                    async with _agent(client, space, about, spread, where["timeout_ms"]) as agent:
+                        totals = await import_turns(agent, user, read(), watching.update)
             totals.refused = [_with_original_path(path, held, error) for error in totals.refused]
             done.append(totals)
             if not as_json:
@@ -152,25 +154,15 @@ def import_command(
         sys.exit(exit_code_of(refused[0]))
 
 
-async def _import_turns(
-    client: Client,
-    events: Iterable[ImportEvent],
-    user: str,
-    space: str | None,
-    about: str,
-    spread: bool,
-    timeout_ms: int,
-) -> ImportTotals:
-    """Store events as an agent stores its user's turns."""
+def _agent(
+    client: Client, space: str | None, about: str, spread: bool, timeout_ms: int
+) -> AgentMemory:
+    """Return the memory of an agent, which stores turns where the user's own agent finds them."""
     from crdtmem.agent.agent_memory import AgentMemory
-    from crdtmem.agent.imported_turns import import_turns
 
     session = client.session(about=about) if about else client
     options: dict[str, Any] = {"spread": True} if spread else {}
-    async with AgentMemory(
-        session, space=space or _AGENTS_SPACE, timeout_ms=timeout_ms, **options
-    ) as memory:
-        return await import_turns(memory, user, events)
+    return AgentMemory(session, space=space or _AGENTS_SPACE, timeout_ms=timeout_ms, **options)
 
 
 def _parse_column_option(column: str) -> tuple[str, str]:

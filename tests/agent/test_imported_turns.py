@@ -10,14 +10,14 @@ from typing import Any
 
 import pytest
 
-from crdtmem import AgentMemory, Memory
+from crdtmem import AgentMemory, Memory, Policy
 from crdtmem.agent import imported_turns
 from crdtmem.agent.imported_turns import import_turns
 from crdtmem.api.export import to_json
 from crdtmem.api.facts import Fact
 from crdtmem.api.importing.formats import read_events
 from crdtmem.api.importing.writing import ImportTotals, import_events
-from crdtmem.errors import InvalidValue
+from crdtmem.errors import InvalidValue, QuotaExceeded
 from tests.api.importing.event_files import write_lines
 
 APRIL_S = 1_680_516_000
@@ -85,6 +85,28 @@ def test_messages_become_turns_with_their_times_and_sessions(tmp_path: Path) -> 
         for user in ("alice", "bob"):
             memories = await desk.agent.of(user, "c").abefore("Am I allergic?", store=False)
             assert ("peanuts" in memories.text) == (user == "alice")
+
+    play(tmp_path, scenario)
+
+
+def test_newest_conversation_is_the_previous_one(tmp_path: Path) -> None:
+    async def scenario(desk: Desk) -> None:
+        old = [("user", f"My bean number {number} has grown well.") for number in range(42)]
+        await desk.load(chatgpt("a", ALLERGY, at_s=APRIL_S + 999), chatgpt("b", *old))
+        memories = await desk.agent.of("alice", "c").abefore("Where were we?", store=False)
+        assert "peanuts" in memories.text
+
+    play(tmp_path, scenario)
+
+
+def test_import_that_a_quota_has_stopped_goes_on(tmp_path: Path) -> None:
+    async def scenario(desk: Desk) -> None:
+        talk, space = chatgpt("a", ALLERGY, NOTED, HOME), desk.memory.space("memories")
+        await space.set_policy(Policy(quota_keys=2))
+        with pytest.raises(QuotaExceeded, match=r"conversations\.json, item 1"):
+            await desk.load(talk)
+        await space.set_policy(Policy())
+        assert (await desk.load(talk)).events == len(await desk.alice.get_all()) == 3
 
     play(tmp_path, scenario)
 
@@ -178,9 +200,9 @@ def test_what_is_not_the_users_message_ends_the_import(
 ) -> None:
     async def scenario(desk: Desk) -> None:
         listed = {"messages": [{"role": "user", "content": HOME[1]}]}
-        with pytest.raises(InvalidValue, match=f"item 2 {reason}.*; 1 event is written"):
+        with pytest.raises(InvalidValue, match=f"item 2 {reason}.*; 0 events are written"):
             await desk.load(listed, line)
-        assert (await desk.load(listed)).repeated == 1
+        assert [(await desk.load(listed)).repeated for _ in range(2)] == [0, 1]
         assert [*await desk.turns()] == [HOME[1]]
 
     play(tmp_path, scenario)
