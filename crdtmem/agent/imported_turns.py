@@ -13,7 +13,7 @@ that were stored last. So all conversations are read first, and the newest is st
 from __future__ import annotations
 
 import asyncio
-import pickle
+import json
 import re
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from dataclasses import replace
@@ -80,6 +80,7 @@ class _Place(NamedTuple):
     end_us: int
     offset: int
     name: str
+    first: ImportEvent
     messages: int
 
 
@@ -93,7 +94,7 @@ async def import_turns(
 
     ``progress`` gets the numbers of finished and of all messages. Raises ``InvalidValue`` before
     anything is stored, if an event is no message of this user. An error of the memory has the
-    position and the number of stored messages; those stay.
+    position and the number of messages in finished conversations; all stored messages stay.
     """
     totals = ImportTotals()
     with SpooledTemporaryFile(_SPOOLED_BYTES) as spool:
@@ -104,7 +105,8 @@ async def import_turns(
             async def store(place: _Place) -> None:
                 nonlocal done
                 spool.seek(place.offset)
-                await _store(memory, user, pickle.load(spool), totals)
+                said = [Message(*one) for one in json.loads(spool.readline())]
+                await _store(memory, user, _Talk(place.name, place.first, said), totals)
                 progress(done := done + place.messages, total)
 
             await _each(places[:-1], store)
@@ -121,8 +123,8 @@ def _spooled(talks: Iterable[_Talk], spool: IO[bytes]) -> list[_Place]:
         # The parts of one conversation keep their order, whatever their times.
         end_us = max([ends_us.get(talk.name, 0), *(one.at_us or 0 for one in talk.said)])
         ends_us[talk.name] = end_us
-        places.append(_Place(end_us, spool.tell(), talk.name, len(talk.said)))
-        pickle.dump(talk, spool)
+        places.append(_Place(end_us, spool.tell(), talk.name, talk.first, len(talk.said)))
+        spool.write(f"{json.dumps(talk.said)}\n".encode())
     return sorted(places)
 
 
