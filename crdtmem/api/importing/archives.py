@@ -52,13 +52,13 @@ def opened_download(path: Path) -> Iterator[Download]:
         if path.is_dir():
             kind, hint = "a folder", "name the files to import"
             listed = [
-                PackedFile(one, one.stat().st_size, partial(one.open, "rb"))
+                PackedFile(one, one.stat().st_size, partial(_open, one))
                 for one in path.iterdir()
                 if one.is_file()
             ]
         else:
             kind, hint = "a zip archive or a spreadsheet", "unpack it, or save the sheet as CSV"
-            listed = _members(PackedFile(path, 0, partial(path.open, "rb")), stack)
+            listed = _members(PackedFile(path, 0, partial(_open, path)), stack)
         inner = [one for one in listed if _INNER_ARCHIVE.fullmatch(one.path.name)]
         for archive in inner[:_MOST_INNER_ARCHIVES]:
             listed.remove(archive)
@@ -68,6 +68,10 @@ def opened_download(path: Path) -> Iterator[Download]:
             message = f"{path} cannot be read: it is {kind} without conversations.json"
             raise InvalidValue(message, hint=hint, path=str(path))
         yield Download(sorted(files, key=lambda one: one.path), len(listed) - len(files))
+
+
+def _open(path: Path) -> IO[bytes]:
+    return path.open("rb")
 
 
 def _members(archive: PackedFile, stack: ExitStack) -> list[PackedFile]:

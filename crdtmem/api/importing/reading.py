@@ -110,7 +110,7 @@ def read_values(
             done, size_bytes = 0, sum(file.size_bytes for file in files)
             for file in files:
                 with file.open() as opened:
-                    raw = io.BufferedReader(opened)  # type: ignore[type-var]
+                    raw = io.BufferedReader(opened)  # type: ignore[arg-type]
                     for value in _values_in(file.path, raw, encoding, columns, lists):
                         report(done + raw.tell(), size_bytes)
                         yield value._replace(file=file.path)

@@ -147,7 +147,8 @@ class Columns:
                 metadata[name] = value
             else:
                 cell = value.strip() if type(value) is str else value
-                said[meaning] = _READERS.get(meaning, _text)(event, name, cell)
+                read: _Reader = _READERS.get(meaning, _text)
+                said[meaning] = read(event, name, cell)
         if metadata and only is None:
             said[_METADATA] = metadata
         return said
@@ -252,7 +253,8 @@ def _confidence(event: ImportEvent, name: str, cell: Any) -> float:
     return number if 0 <= number <= 1 else _refuse_cell(event, name, cell, "write it from 0 to 1")
 
 
-_READERS: Final[Mapping[str, Callable[[ImportEvent, str, Any], Any]]] = {
+_Reader = Callable[[ImportEvent, str, Any], Any]
+_READERS: Final[Mapping[str, _Reader]] = {
     "valid_at": _moment,
     "invalid_at": _moment,
     "confidence": _confidence,
