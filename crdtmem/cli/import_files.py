@@ -102,12 +102,7 @@ def import_command(
     crdtmem import chatgpt-export.zip --user alice
     crdtmem import facts.csv --column Datum=valid_at --encoding cp1252
     """
-    if spread and space is None and user is None:
-        raise click.UsageError("--spread needs --space")
-    if user is not None and not user.strip():
-        raise click.BadParameter("expected a name", param_hint="--user")
-    if user is not None and restore:
-        raise click.UsageError("--user never restores deleted turns; leave --restore out")
+    _check_options(space, user, restore=restore, spread=spread)
     redirect = space is not None and user is None
     options: dict[str, Any] = {"restore": restore, "about": about, "spread": spread}
     named = dict(_parse_column_option(column) for column in columns)
@@ -139,7 +134,20 @@ def import_command(
                 click.echo(one_line(f"{path}: {_summary(totals)}"))
         return done
 
-    totals = ask(run, **where)
+    _report(paths, ask(run, **where), as_json=as_json)
+
+
+def _check_options(space: str | None, user: str | None, *, restore: bool, spread: bool) -> None:
+    if spread and space is None and user is None:
+        raise click.UsageError("--spread needs --space")
+    if user is not None and not user.strip():
+        raise click.BadParameter("expected a name", param_hint="--user")
+    if user is not None and restore:
+        raise click.UsageError("--user never restores deleted turns; leave --restore out")
+
+
+def _report(paths: tuple[Path, ...], totals: list[ImportTotals], *, as_json: bool) -> None:
+    """Print what follows the files' summaries, and exit with the code of a refused value."""
     if as_json:
         files = [
             {"path": str(path), **each.as_value()} for path, each in zip(paths, totals, strict=True)

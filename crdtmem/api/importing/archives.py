@@ -78,7 +78,7 @@ def _members(archive: PackedFile, stack: ExitStack) -> list[PackedFile]:
     """Return the files in an archive, which stays open as long as the ``stack``."""
     try:
         opened = stack.enter_context(zipfile.ZipFile(stack.enter_context(archive.open())))
-    except (zipfile.BadZipFile, NotImplementedError, UnicodeDecodeError) as error:
+    except (zipfile.BadZipFile, RuntimeError, UnicodeDecodeError) as error:
         raise InvalidValue(
             f"{archive.path} is a zip archive that is damaged or incomplete",
             hint="download it again, or unpack it with another program",
