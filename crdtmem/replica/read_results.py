@@ -188,6 +188,10 @@ class SpaceReader:
         named = policy.resolver_of(predicate or "") or (policy.resolver, policy.resolver_version)
         return named[0] == SUPPORT and find_resolver(*named) is not None
 
+    def follows_validity(self, predicate: str | None) -> bool:
+        """Return whether the resolver for facts is the default of an upgraded cluster."""
+        return (self.policy.resolver_of(predicate or "") or (self.policy.resolver,))[0] == EDITS
+
     def resolve(self, entries: tuple[Entry, ...], predicate: str | None = None) -> Any:
         """Return the resolved (frozen) value, or a tuple of all values for an unknown resolver.
 

@@ -453,6 +453,24 @@ class StagedView:
             stage_stubs(self._stage, (self._table, self.key, field), stubs, metadata)
         return self._append(value, tuple(superseded), field, metadata, NO_BASE)
 
+    def put_outlasting(
+        self,
+        entries: Sequence[Entry],
+        value: Any,
+        superseded: Iterable[int],
+        field: Field,
+        about: Collection[str],
+    ) -> int:
+        """Do as ``put`` with an entry that expires no sooner than any of these."""
+        own, own_us = self._metadata, self._options.expires_at_us
+        if not entries or own_us is None:
+            return self.put(value, superseded, field, about=about)
+        metadata = {name: item for name, item in own.items() if name != EXPIRY}
+        if (last_us := _last_expiry(entries)) is not None:
+            metadata[EXPIRY] = max(own_us, last_us)
+        metadata = self._stage.interned(self._with_subjects(metadata, about) if about else metadata)
+        return self._append(value, tuple(superseded), field, metadata, NO_BASE)
+
     def _has_subjects(self, metadata: Metadata, persons: Collection[str]) -> bool:
         """Return whether an entry with some metadata names all these persons as its subjects."""
         named = metadata.get(SUBJECTS) or self._stage.transaction.metadata.get(SUBJECTS, ())
