@@ -492,7 +492,7 @@ def _delete_all(
             f"linked turns, learned facts and replies that stay: {done.linked_left}", err=True
         )
     if done.kept:
-        click.echo(f"{done.kept} stay: their claims have a higher trust", err=True)
+        click.echo(f"{done.kept} stay: they have claims of higher trust or other sources", err=True)
 
 
 @facts_command.command("resolve")

@@ -10,11 +10,12 @@ from functools import cached_property
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.facts.fact import Claim, Fact
-from crdtmem.crdt.datatypes.fact import ALWAYS, MOST_SUPPORTERS, shown_claim, with_provenance
+from crdtmem.crdt.datatypes.fact import ALWAYS, shown_claim, with_provenance
 from crdtmem.crdt.entries import Entry
 from crdtmem.crdt.findings import TOOL, UNMARKED
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.sides import Record, Side, agreements, is_dispute, sides_of
+from crdtmem.crdt.succession import MOST_SUPPORTERS
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.crdt.votes import Vote, Voter
 from crdtmem.replica.read_results import SpaceReader

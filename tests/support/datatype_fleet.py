@@ -70,6 +70,9 @@ class HarnessReader:
     def hides_any(self, entries: tuple[Entry, ...]) -> bool:
         return is_conflict(entries)
 
+    def follows_validity(self, predicate: str | None) -> bool:
+        return True
+
     def weighs_claims(self, predicate: str | None) -> bool:
         return False
 

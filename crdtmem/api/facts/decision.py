@@ -8,7 +8,6 @@ rules without a model. The decision, its author and its context are stored with 
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal, Protocol
@@ -18,8 +17,6 @@ from crdtmem.crdt.datatypes.fact import SAME_FACT, repeats
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.transaction import Options
-
-_log = logging.getLogger("crdtmem.facts")
 
 Action = Literal["add", "update", "delete", "noop"]
 _ACTIONS: Final = ("add", "update", "delete", "noop")
@@ -38,7 +35,7 @@ class Proposal:
     options: Options = field(default_factory=Options)
     """Its confidence, evidence and expiry, in the form in which they are written."""
     weak: frozenset[str] = frozenset()
-    """The ids of the similar facts that are weak hits, and so may be unrelated to the claim."""
+    """The ids of the weak hits among the similar facts, for a policy with ``weak_hits = True``."""
 
     @property
     def retracts(self) -> bool:
@@ -77,7 +74,7 @@ class DecisionPolicy(Protocol):
         name, version, similar = "one_per_topic", 1, 3
 
         async def decide(self, proposal, held):
-            if held and held[0].id not in proposal.weak:
+            if held:
                 return Decision("update", held[0].id, "it is on the same topic")
             return Decision("add", proposal.id)
 
@@ -90,9 +87,8 @@ class DecisionPolicy(Protocol):
     finds for the proposal's text, except in a transaction. If the chosen fact changes before the
     decision is written, the policy is asked again, eight times at most.
 
-    The similar facts include weak hits, which ``proposal.weak`` names. The attribute ``weak_hits =
-    False`` leaves them out. A policy that updates or deletes a weak hit causes a warning in the
-    log, unless it has ``weak_hits = True``.
+    Weak hits may be unrelated, so they are left out. A policy that compares the texts itself gets
+    them with the attribute ``weak_hits = True``; ``proposal.weak`` then names them.
     """
 
     name: str
@@ -129,18 +125,6 @@ class SameFact:
 
 
 DEFAULT_POLICY: Final = SameFact()
-
-
-def warn_of_weak_target(decision: Decision, policy: DecisionPolicy, proposal: Proposal) -> None:
-    """Log that a policy overwrites a weak hit, unless it has asked for such hits."""
-    overwrites = decision.id in proposal.weak and decision.action != "noop"
-    if overwrites and not getattr(policy, "weak_hits", False):
-        _log.warning(
-            "the policy %s changes the fact %s, a weak hit that may be unrelated. Give the policy "
-            "weak_hits = False to leave such hits out, or True if it compares the texts itself",
-            policy.name,
-            decision.id,
-        )
 
 
 def record_of(

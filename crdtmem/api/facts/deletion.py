@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from crdtmem.api.facts.cuts import Cut, cuts_for, united
@@ -30,6 +30,7 @@ from crdtmem.api.facts.outdated_turns import BY_EVIDENCE
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.facts.verdicts import ending, withdrawals
 from crdtmem.crdt.datatypes.fact import SCOPES, FactType
+from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.crdt.turns import SPEAKERS
@@ -64,7 +65,7 @@ class DeletedFacts:
     deleted: int
     """The number of deleted facts, including the ``linked`` ones."""
     kept: int
-    """The number of facts that stay because they have claims of higher trust."""
+    """The number of facts that stay because they have claims of higher trust or other sources."""
     after: Position | None = None
     """Pass it as ``after`` to continue a call with a ``limit``; ``None`` once all were visited."""
     linked: tuple[str, ...] = field(default=(), compare=False)
@@ -106,6 +107,16 @@ def _may_be_for_traces(error: CrdtmemError) -> bool:
     if isinstance(error, ConditionFailed):
         return is_refused_as_erased(error)
     return isinstance(error, LimitExceeded) or "is_full" in error.details
+
+
+def _claims_by_source(where: Mapping[str, Any], facts: Sequence[Fact]) -> dict[str, frozenset[int]]:
+    """Return the dots of the claims that a filter by source matches, by the ids of their facts.
+
+    Another source may state a fact until its deletion is committed. A turn has only one source.
+    """
+    stated = [one for one in facts if one.claims or one.source not in SPEAKERS]
+    found = FactQuery(None, where).claims_in(map(Fact.as_value, stated))
+    return {name: frozenset(filter(None, map(parse_dot, dots))) for name, dots in found}
 
 
 class Deleter:
@@ -168,14 +179,25 @@ class Deleter:
         """Commit the ``removals`` in few transactions; return the memories without a claim left."""
         return await self._remove(self.removals(named, linked, spared_replies, **noted))
 
-    async def purge(self, named: Sequence[Fact], linked: Sequence[Fact] | None) -> list[Fact]:
-        """Do as ``delete``, but leave neither markers nor holes."""
+    async def purge(
+        self,
+        named: Sequence[Fact],
+        linked: Sequence[Fact] | None,
+        claims: Mapping[str, frozenset[int]] | None = None,
+    ) -> list[Fact]:
+        """Do as ``delete``, but leave neither markers nor holes.
+
+        Of the facts whose ids are in ``claims``, only the claims with those dots are removed.
+        """
         going, planned = {one.id for one in (*(linked or ()), *named)}, list[Removal]()
         for at, fact in enumerate((*(linked or ()), *named)):
             is_linked = at < len(linked or ())
             record = {} if linked is None else deletion_record(fact, going, (), is_linked=is_linked)
             decision = {"action": "delete", **record} if record else None
-            planned.append(Removal(fact, self._step(fact, decision)))
+            step = self._step(fact, decision)
+            if claims and fact.id in claims:
+                step = replace(step, options=Options(claims[fact.id]))
+            planned.append(Removal(fact, step))
         return await self._remove(planned)
 
     async def _remove(self, planned: Sequence[Removal]) -> list[Fact]:
@@ -268,18 +290,22 @@ class Deleter:
         while limit is None or visited < limit:
             size = _PER_PAGE if limit is None else min(limit - visited, _PER_PAGE)
             page = await self._facts.get_all(where=where, after=after, limit=size, ended=True)
+            claims = _claims_by_source(where or {}, page.facts)
+            shared = [o for o in page.facts if o.id in claims and claims[o.id] != o.observed.dots]
+            await self.purge(shared, None, claims)
+            going = [one for one in page.facts if one not in shared]
             # Linked memories share their scopes, so only another filter can separate them.
             linked: list[Fact] | None = []
             unmatched: set[str] = set()
             if where and not where.keys() <= {*SCOPES}:
-                linked = await linked_to(self._facts, page.facts, self._trust)
+                linked = await linked_to(self._facts, going, self._trust)
                 matches = FactQuery(None, where).compiled()
                 unmatched = {one.id for one in linked if not matches(look_up(one.as_value()))}
                 if not takes_linked:
                     left |= unmatched
                     linked = None
-                    await self.commit_with_outdated_turns(page.facts, [])
-            gone = await self.purge(page.facts, linked)
+                    await self.commit_with_outdated_turns(going, [])
+            gone = await self.purge(going, linked, claims)
             along += [one.id for one in gone if one.id in unmatched]
             deleted, visited = deleted + len(gone), visited + len(page) + len(linked or ())
             if (after := page.after) is None:

@@ -84,7 +84,7 @@ class Claim(Tabular):
     about: tuple[str, ...] = ()
     """The persons whose data it is."""
     expires_at_us: int | None = None
-    """When it expires; ``None`` without ``ttl_ms``."""
+    """When it expires; ``None`` without ``ttl_ms``. A fact shows the last of its equal claims."""
     dot: str = ""
     """The name of the write, by which ``Facts.resolve`` chooses this claim."""
 
@@ -262,7 +262,7 @@ class Fact(Claim):
     contested: bool = False
     """Whether another claim differs from the shown one."""
     claims: tuple[Claim, ...] = ()
-    """All claims if there are several, also equal ones of different authors; else empty."""
+    """All claims if there are several, also equal ones of other authors or sources; else empty."""
     tags: tuple[str, ...] = ()
     metadata: dict[str, Any] = field(default_factory=dict)
     decision: dict[str, Any] | None = None

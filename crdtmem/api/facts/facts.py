@@ -5,9 +5,9 @@ on the condition that the facts which it read have not changed; otherwise it sta
 attempts the statement is written beside the others as a conflict, so it is never lost. All methods
 use ``Backend``, so they work alike embedded, over a socket, over HTTP and inside a transaction.
 
-A write supersedes only claims that it read, and an add without a key no other statement. Fields
-that an update does not name keep their values. Facts of a scope can be changed through that scope
-only.
+A write supersedes only claims that it read and is about (see ``crdt.succession``), and an add
+without a key no other statement. Fields that an update does not name keep their values. Facts of a
+scope can be changed through that scope only.
 """
 
 from __future__ import annotations
@@ -28,7 +28,6 @@ from crdtmem.api.facts.decision import (
     DecisionPolicy,
     Proposal,
     record_of,
-    warn_of_weak_target,
 )
 from crdtmem.api.facts.deletion import DeletedFacts, Deleter, steps_of
 from crdtmem.api.facts.extraction import MOST_EVIDENCE, Extract, extracted
@@ -66,7 +65,10 @@ from crdtmem.crdt.fact_ids import (
     is_same_statement,
 )
 from crdtmem.crdt.fact_ids import fact_id as fact_id_of
+from crdtmem.crdt.succession import REVISION, is_outdated
 from crdtmem.crdt.text.spelling import same_text
+from crdtmem.crdt.text.timestamps import as_text
+from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.crdt.verdicts import COMPATIBLE, RELATIONS, REPLACES, SAME
 from crdtmem.crdt.version_vector import (
     AnyObserved,
@@ -351,6 +353,9 @@ class Facts(FactsRead):
         replaced: if the fact was updated since, its first statement becomes a new fact. A statement
         without text and object retracts the fact.
 
+        A statement about an earlier time than the fact's claim does not replace it. A repetition
+        adds its source to those of the fact, and never shortens the fact's lifetime.
+
         A statement that differs only in case replaces the fact's claim, because case matters in a
         code or a name. Without a key, equal triples with different texts are separate facts.
 
@@ -412,7 +417,8 @@ class Facts(FactsRead):
     async def set(self, about: str, name: str, value: Any, /, **said: Unpack[Said]) -> Remembered:
         """Set the only object of a subject and predicate: ``set("alice", "lives_in", "Rome")``.
 
-        The new object replaces the former one. Further fields are those of ``Said``.
+        The new object replaces the former one, unless its ``valid_at`` is earlier. Further fields
+        are those of ``Said``.
         """
         if not (isinstance(about, str) and isinstance(name, str)):
             raise InvalidValue(
@@ -455,11 +461,17 @@ class Facts(FactsRead):
         return proposal.id
 
     async def _propose(
-        self, statement: CheckedStatement, key: str | None, read: Context | None = None
+        self,
+        statement: CheckedStatement,
+        key: str | None,
+        read: Context | None = None,
+        *,
+        revises: bool = False,
     ) -> Remembered:
         """Ask the policy and commit its decision; repeat both if the facts changed meanwhile.
 
-        ``read`` is the context from before a model was asked: see ``Session.made_from``.
+        ``read`` is the context from before a model was asked: see ``Session.made_from``. A
+        statement that ``revises`` replaces the fact whatever its dates, source and lifetime.
         """
         identity = await self._identify(statement, key)
         proposal = self._proposal(statement, identity)
@@ -481,10 +493,13 @@ class Facts(FactsRead):
             if read is None and self.policy is not DEFAULT_POLICY:
                 read = context
             decision = await self.policy.decide(proposal, held)
-            if weak:
-                warn_of_weak_target(decision, self.policy, proposal)
             record = record_of(decision, self.policy, held, context)
             target = next((fact for fact in held if fact.id == decision.id), None)
+            is_planned = self._calls is not None and (self._space, placed) in self._calls.claims
+            if revises and not proposal.retracts and (target or is_planned):
+                decision, record = replace(decision, action="update"), REVISION
+            elif target is not None and (reason := self._why_outdated(proposal.claim, target)):
+                return Remembered(target.id, "noop", reason)
             operation = self._operation_of(statement, proposal, decision, target, record)
             if operation and target and key is None and self.policy is DEFAULT_POLICY:
                 operation = _sparing_other_statements(operation, proposal.claim, target)
@@ -504,6 +519,17 @@ class Facts(FactsRead):
                 return await self._with_state(done) if is_restated else done
             since = written
         raise AssertionError("the last attempt makes no condition")
+
+    def _why_outdated(self, claim: Mapping[str, Any], fact: Fact) -> str:
+        """Return why a statement is too old to change a fact; an empty text if it is not."""
+        if not claim.keys() & {"valid_at_us", "invalid_at_us"} or claim.get("source") in SPEAKERS:
+            return ""
+        now_us = self._backend.now_us()
+        for held in [one for one in fact.claims or (fact,) if one.trust >= self._trust]:
+            if is_outdated(claim, held.as_value(), held.recorded_at_us, now_us):
+                day = as_text(held.valid_at_us or held.recorded_at_us)[:10]
+                return f"it is older than the claim of {day}, which stays; update corrects that one"
+        return ""
 
     async def _with_state(self, done: Remembered) -> Remembered:
         """Add to the reason of a write whether the fact is still outdated, or now in conflict."""
@@ -580,7 +606,7 @@ class Facts(FactsRead):
         own = self._reader_of({**self.scopes, "user": user} if user else self.scopes)
         search = partial(own.recall, text, count=similar, at_least=context)
         found = strong = await search(min_score=0)
-        if getattr(self.policy, "weak_hits", True):
+        if getattr(self.policy, "weak_hits", False):
             found = await search(min_score=WITHOUT_FLOOR)  # This search marks no hit as weak.
         near = [hit.fact for hit in found if hit.fact.id != proposal.id]
         return held + near, frozenset({one.id for one in near} - {hit.fact.id for hit in strong})
@@ -611,10 +637,13 @@ class Facts(FactsRead):
                 return None
             claim = _without_none({**_claim_of(known), **claim})
             agreeing = frozenset(_equal_claims(target, claim))
+            if known.trust < self._trust or known.source not in SPEAKERS:
+                # A statement without a source outlasts the deletion of the known claim's source.
+                claim["source"] = proposal.claim.get("source")
             if known.trust < self._trust:
                 # This author does not vouch for what a less trusted one has added to the statement.
-                unsaid = {"invalid_at_us", "source"} - proposal.claim.keys()
-                claim = {name: value for name, value in claim.items() if name not in unsaid}
+                claim["invalid_at_us"] = proposal.claim.get("invalid_at_us")
+            claim = _without_none(claim)
             beside = (
                 CheckedStatement({**self._qualifiers(known), **statement.said}, self.scopes)
                 .options(0)
@@ -702,7 +731,7 @@ class Facts(FactsRead):
 
         ``kind`` needs the trust of the fact and of its present kind. If the claim stays as it is,
         the facts with the verdict ``same`` get that kind too. ``ttl_ms`` applies to the whole fact,
-        so it replaces the equal claims of other authors that would last longer.
+        so it replaces the equal claims of other authors and sources that would last longer.
 
         The fact keeps its id, so a later ``add`` of the new sentence creates a second fact; use a
         ``key`` to avoid that. A concurrent ``add`` of the old sentence makes the fact contested.
@@ -744,12 +773,14 @@ class Facts(FactsRead):
 
     def _removing_longer_claims(self, fact: Fact, write: Operation) -> list[Operation]:
         """Return the removal of the equal claims that a write would leave, and that outlast it."""
-        end_us = write.options and write.options.expires_at_us
-        equal = _equal_claims(fact, write.arguments[0]["claim"])
+        end_us, claim = write.options and write.options.expires_at_us, write.arguments[0]["claim"]
+        equal, own = _equal_claims(fact, claim), (self._author, claim.get("source"))
         longer = [
             one.order[1]
             for one in fact.claims or (fact,)
-            if one.order[1] in equal and one.author != self._author and one.trust <= self._trust
+            if one.order[1] in equal
+            and (one.author, one.source) != own
+            and one.trust <= self._trust
             if end_us and (one.expires_at_us is None or one.expires_at_us > end_us)
         ]
         removal = replace(write, name="delete", arguments=(), options=Options(frozenset(longer)))
@@ -807,6 +838,8 @@ class Facts(FactsRead):
         )
         if "ttl_ms" not in said:
             options = replace(options, expires_at_us=claim.expires_at_us)
+        if self._in_transaction:
+            changes["decision"] = dict(REVISION)
         return self._operation(fact.id, "write", changes, options=options)
 
     async def delete(
@@ -879,6 +912,9 @@ class Facts(FactsRead):
         call visits; pass the result's ``after`` to continue. Facts that are added meanwhile
         survive, and so do claims of higher trust. The history keeps deleted claims until it
         expires.
+
+        A filter that names ``source`` removes only the matching claims, so a fact stays while
+        another source states it.
 
         Only matches are deleted, so a purge of turns keeps the facts that were learned from them.
         ``linked=True`` also deletes the memories that ``delete`` would take with each match.

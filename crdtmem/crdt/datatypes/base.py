@@ -22,7 +22,16 @@ from __future__ import annotations
 
 import inspect
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Container, Generator, Iterable, Iterator, Mapping
+from collections.abc import (
+    Callable,
+    Collection,
+    Container,
+    Generator,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from itertools import chain
 from typing import Any, ClassVar, Final, Protocol
 
@@ -148,6 +157,20 @@ class WriteView(Protocol):
         """Stage, for each field, the removal of the entries that the operation may supersede."""
 
 
+class ClaimView(WriteView, Protocol):
+    """The view of an operation that writes a claim of a fact."""
+
+    def put_outlasting(
+        self,
+        entries: Sequence[Entry],
+        value: Any,
+        superseded: Iterable[int],
+        field: Field,
+        about: Collection[str],
+    ) -> int:
+        """Do as ``put`` with an entry that expires no sooner than any of these."""
+
+
 class ChangeView(WriteView, Protocol):
     """The view of an operation that changes a part of a value."""
 
@@ -224,6 +247,9 @@ class Reader(Protocol):
 
     def weighs_claims(self, predicate: str | None) -> bool:
         """Return whether the resolver for facts is ``support``, which needs whole claims."""
+
+    def follows_validity(self, predicate: str | None) -> bool:
+        """Return whether the resolver for facts is the default, which skips outdated claims."""
 
     def resolve(self, entries: tuple[Entry, ...], predicate: str | None = None) -> Any:
         """Return the (frozen) value that the space's resolver gives for one or more siblings.

@@ -2,13 +2,14 @@
 
 A fact has one place for its *claims*. A claim is atomic: text, subject, predicate, object, validity
 and source belong to one author's statement and are never mixed. A claim supersedes the claims that
-its author observed, except equal claims of other authors, so that agreeing authors are all listed.
-Each tag, each metadata name and the last decision has its own place and merges separately, and so
-do the verdicts on each other fact (see ``crdt.verdicts``).
+its author observed, as far as it is about them: see ``crdt.succession``. Each tag, each metadata
+name and the last decision has its own place and merges separately, and so do the verdicts on each
+other fact (see ``crdt.verdicts``).
 
 If claims differ in content, those with the highest trust count. The resolver that the space's
 policy names for the predicate, else the space's resolver, picks among their values: the object, or
-the text if there is none. All claims are listed while they differ.
+the text if there is none. The default resolver passes over claims whose time is over. All claims
+are listed while they differ.
 
 Trust orders facts in every space: no write or delete removes claims or labels of higher trust.
 Labels (tags and metadata) do not expire before the claim, and without a claim the fact is absent.
@@ -23,12 +24,12 @@ A fact's user is a subject of every entry that is written to the fact, so an era
 from __future__ import annotations
 
 import unicodedata
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar, Final
 
 from crdtmem.crdt.batch import Segment
 from crdtmem.crdt.codec import SCALARS, check_label, freeze, pack, thaw
-from crdtmem.crdt.datatypes.base import NestedType, Reader, WriteView
+from crdtmem.crdt.datatypes.base import ClaimView, NestedType, Reader, WriteView
 from crdtmem.crdt.entries import (
     CONFIDENCE,
     EVIDENCE,
@@ -46,8 +47,17 @@ from crdtmem.crdt.moves import first_dot, first_position, is_of_move, without_pe
 from crdtmem.crdt.resolvers.base import recency
 from crdtmem.crdt.resolvers.support import best_supported_claim
 from crdtmem.crdt.subjects import persons_of
-from crdtmem.crdt.text.spelling import held_form, same_text
-from crdtmem.crdt.turns import MESSAGE
+from crdtmem.crdt.succession import (
+    REVISION,
+    heirs,
+    is_earlier,
+    is_outdated,
+    lifetime,
+    staying_equals,
+    without_outdated,
+)
+from crdtmem.crdt.text.spelling import held_form
+from crdtmem.crdt.turns import MESSAGE, SPEAKERS
 from crdtmem.crdt.verdicts import (
     COMPATIBLE,
     CONFLICTS,
@@ -99,9 +109,6 @@ CLAIM_NAMES: Final = frozenset(CONTENT) | _ORIGIN
 
 _NAMED: Final = frozenset({"subject", "predicate", *SCOPES})
 """The names whose values are looked up in any Unicode form: see ``FactType.in_held_forms``."""
-
-MOST_SUPPORTERS: Final = 16
-"""The equal claims of other authors that a write leaves of those that it has observed."""
 
 _PARTS: Final = frozenset({CLAIM, "tags", "metadata", VERDICTS, DECISION})
 _LABEL_BYTES: Final = 512
@@ -158,7 +165,7 @@ class FactType(NestedType):
 
     # ------------------------------------------------------------------ writing
 
-    def write(self, view: WriteView, changes: Any) -> int | None:
+    def write(self, view: ClaimView, changes: Any) -> int | None:
         """Write some parts of a fact; returns the dot of the claim, if one was written.
 
         ``changes`` may hold ``claim`` (a dict), ``tags`` (name: whether the fact has the tag),
@@ -220,9 +227,9 @@ class FactType(NestedType):
         trust: int,
         is_alike: Callable[[Entry], bool],
     ) -> bool:
-        """Return whether a write would only repeat live claims and labels of its own author.
+        """Return whether a write only repeats its author's claims and labels, or is outdated.
 
-        The decision is ignored: it is not stored if nothing else changes.
+        The decision is not stored if nothing else changes.
         """
         changes = arguments[0] if operation == "write" and len(arguments) == 1 else None
         if (
@@ -232,36 +239,58 @@ class FactType(NestedType):
             or VERDICTS in changes
         ):
             return False
-        claims = _claims(view)
-        if not claims or not all(
-            _is_held(view.slot(field), value, trust) for field, value in _labels_of(changes)
-        ):
+        if not (claims := _claims(view)):
             return False
-        if CLAIM not in changes:
+        claim = checked_claim(changes[CLAIM]) if CLAIM in changes else None
+        labels = _labels_of(changes)
+        if claim is not None and not _is_revision(view, claim, changes):
+            trusted = [(e[1], e[2].recorded_us) for e in claims if e[2].trust >= trust]
+            if any(is_outdated(claim, *later, view.now_us) for later in trusted):
+                return True
+        if not all(_is_held(view.slot(field), value, trust) for field, value in labels):
+            return False
+        if claim is None:
             return True
-        claim = checked_claim(changes[CLAIM])
         said = _undated(claim)
         own = [entry[0] for entry in claims if is_alike(entry) and _undated(entry[1]) == said]
         displaced = set(_dots(claims)).intersection(self._displaced(view, claim, changes))
         return bool(own) and displaced <= {own[0]}
 
-    def _claim(self, view: WriteView, claim: dict[str, Any], changes: Mapping[str, Any]) -> int:
-        """Stage a claim over the observed claims, except equal ones of other authors."""
-        return view.put(claim, self._displaced(view, claim, changes), CLAIM, about=user_of(claim))
+    def _claim(self, view: ClaimView, claim: dict[str, Any], changes: Mapping[str, Any]) -> int:
+        """Stage a claim over those that it is about, and its copies for their other sources."""
+        displaced, live = self._displaced(view, claim, changes), _claims(view)
+        source, revises = claim.get("source"), _is_revision(view, claim, changes)
+        replaced = [] if view.restores else [entry for entry in live if entry[0] in displaced]
+        staying = _equal_to(claim, [entry for entry in live if entry[0] not in displaced])
+        outlasted: list[Entry] = []
+        for other, entries in heirs(claim, replaced, staying, revises=revises).items():
+            # An author does not vouch for the sources of a less trusted one.
+            if other == source or all(entry[2].trust < view.trust for entry in entries):
+                outlasted += [] if revises else entries
+                continue
+            former = [entry for entry in staying if other is None and "source" not in entry[1]]
+            view.put_outlasting(
+                [] if revises else [*entries, *former],
+                checked_claim({**claim, "source": other}),
+                view.supersede(former),
+                CLAIM,
+                {*user_of(claim), *persons_of(entries)},
+            )
+        return view.put_outlasting(outlasted, claim, displaced, CLAIM, user_of(claim))
 
     def _displaced(
         self, view: WriteView, claim: dict[str, Any], changes: Mapping[str, Any]
     ) -> tuple[int, ...]:
         """Return the dots of the claims that a claim supersedes."""
-        held = view.slot(CLAIM)
-        said = content_of(claim)
-        agreeing = [
-            e for e in held if content_of(e[1]) == said and not same_text(e[2].author, view.author)
-        ]
-        # Only some equal claims stay, so that they never fill the limit on siblings.
-        kept = {entry[0] for entry in sorted(agreeing, key=recency)[-MOST_SUPPORTERS:]}
+        held, live, revises = view.slot(CLAIM), _claims(view), _is_revision(view, claim, changes)
+        staying = staying_equals(claim, view.author, _equal_to(claim, live), revises=revises)
+        if not revises:
+            staying += [
+                entry for entry in live if is_earlier(claim, entry[1], entry[2].recorded_us)
+            ]
         if _is_add_without_key(view, claim, changes.get(DECISION)):
-            kept.update([entry[0] for entry in held if not is_same_statement(claim, entry[1])])
+            staying += [entry for entry in held if not is_same_statement(claim, entry[1])]
+        kept = set(_dots(staying))
         return view.supersede([entry for entry in held if entry[0] not in kept])
 
     def delete(self, view: WriteView, decision: Any = None) -> None:
@@ -333,7 +362,7 @@ class FactType(NestedType):
         ``trust``, ``confidence``, ``evidence``, ``about`` and ``expires_at_us`` of the claim that
         is shown, ``authors`` of all equal claims, ``tags``, ``metadata``, ``decision``,
         ``contested``, ``claims`` if there are several, also equal ones, and ``judged`` if it has
-        verdicts.
+        verdicts. Source and expiry are those of ``jointly``.
         """
         place = without_pending(place)
         entries = reader.live(None if place is None else place.get(CLAIM))
@@ -345,8 +374,9 @@ class FactType(NestedType):
             author = entry[2].author
             shown["authors"], shown["contested"] = [author] if author else [], False
         else:
-            said = content_of(entry[1])
-            agreeing = [e for e in entries if content_of(e[1]) == said]
+            agreeing = _equal_to(entry[1], entries)
+            shown.pop("expires_at_us", None)
+            shown |= {name: one for name, one in jointly(entry, agreeing).items() if one}
             shown["authors"] = sorted({e[2].author for e in agreeing if e[2].author})
             shown["contested"] = len(agreeing) < len(entries)
             shown["claims"] = [with_provenance(e[1], e) for e in sorted(entries, key=first_dot)]
@@ -390,6 +420,31 @@ def _is_add_without_key(view: WriteView, claim: Mapping[str, Any], decision: Any
     if not is_decided and (view.observed is not None or claim.get("created_at_us") in created):
         return False
     return is_id_of_statement(view.key, claim, scopes_in(claim))
+
+
+def _is_revision(view: WriteView, claim: Mapping[str, Any], changes: Mapping[str, Any]) -> bool:
+    """Return whether a write is a revision: see ``crdt.succession``.
+
+    A statement has the decision of a policy if it has read the fact, and else observes nothing.
+    """
+    if view.restores or claim.get("source") in SPEAKERS:
+        return True
+    return changes[DECISION] == REVISION if DECISION in changes else view.observed is not None
+
+
+def _equal_to(claim: Mapping[str, Any], entries: Iterable[Entry]) -> list[Entry]:
+    said = content_of(claim)
+    return [entry for entry in entries if content_of(entry[1]) == said]
+
+
+def jointly(shown: Entry, claims: Sequence[Entry]) -> dict[str, Any]:
+    """Return the last source and the last expiry of the equal claims with a shown one's trust."""
+    peers = [entry for entry in _equal_to(shown[1], claims) if entry[2].trust == shown[2].trust]
+    named = [entry for entry in sorted(peers, key=recency) if "source" in entry[1]]
+    return {
+        "source": shown[1].get("source") or (named[-1][1]["source"] if named else None),
+        "expires_at_us": max([entry[2].expires_at_us for entry in peers], key=lifetime),
+    }
 
 
 def scopes_in(claim: Mapping[str, Any]) -> dict[str, str]:
@@ -532,6 +587,8 @@ def shown_claim(entries: tuple[Entry, ...], reader: Reader) -> tuple[dict[str, A
     if reader.weighs_claims(newest[1].get("predicate")):
         chosen = best_supported_claim(competing)
         return chosen[1], chosen
+    if reader.follows_validity(newest[1].get("predicate")):
+        competing = without_outdated(competing)
     values = tuple([(dot, _value_of(claim), stamp) for dot, claim, stamp in competing])
     resolved = reader.resolve(values, newest[1].get("predicate"))
     packed = pack(resolved)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, cast
 
-from crdtmem.api.facts.claim_input import Said
+from crdtmem.api.facts.claim_input import CheckedStatement, Said
 from crdtmem.api.facts.facts import Facts
 from crdtmem.api.session import MemoryProtocol, OpenTransaction, Session
 from crdtmem.api.space import Space
@@ -186,7 +186,9 @@ class ItemWriter:
             with suppress(UnknownName):
                 await _facts(space, former).delete(key=key)
         if item.value is not None:
-            await space.facts.add(key=key, **said)
+            # The fact mirrors its record, also if a correction has given that an earlier date.
+            statement = CheckedStatement(cast("Said", said), {})
+            await space.facts._stating(statement)._propose(statement, key, revises=True)
         if scopes != former:
             noted = transaction.space(*self._scopes.name, about=self._sink.known_persons(item))
             if scopes:

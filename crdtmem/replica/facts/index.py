@@ -5,7 +5,8 @@ that each published batch names. A query starts from the smallest set that it na
 fact by its claims, and runs in slices, between which writes are served.
 
 In a filter (see ``replica.filters``), a text asks for one item of tags and other lists, and
-``metadata.address.city`` looks into nested maps.
+``metadata.address.city`` looks into nested maps. A filter that names ``source`` matches a fact of
+several sources if it holds for any of the claims.
 
 Equal state, time and query give equal answers. A claim of another scope is neither shown nor
 counted.
@@ -66,6 +67,7 @@ from crdtmem.replica.facts.rows import (
 )
 from crdtmem.replica.facts.users import UserSpaces, lasting_facts
 from crdtmem.replica.facts.views import (
+    BY_SOURCE,
     CLAIMED,
     STAMPED,
     FactView,
@@ -193,7 +195,29 @@ class FactQuery:
 
     def compiled(self) -> Filter:
         """Return the filter; raises ``InvalidValue`` or ``LimitExceeded``."""
-        return compile_filter(thaw(dict(self.where)), _is_known, _NAMES)
+        return self._compiled()[0]
+
+    def _compiled(self) -> tuple[Filter, bool]:
+        """Return the filter, and whether it names ``source``."""
+        names: set[str] = set()
+
+        def is_known(name: str) -> bool:
+            names.add(name)
+            return _is_known(name)
+
+        test = compile_filter(thaw(dict(self.where)), is_known, _NAMES)
+        if "source" not in names:
+            return test, False
+        return lambda look: any(map(test, own)) if (own := look(BY_SOURCE)) else test(look), True
+
+    def claims_in(self, matches: Iterable[Mapping[str, Any]]) -> Iterator[tuple[str, list[str]]]:
+        """Yield the id of each match with the dots of its matching claims, if sources count."""
+        test, is_by_source = self._compiled()
+        for fact in matches if is_by_source else ():
+            if looks := look_up(fact)(BY_SOURCE):
+                yield fact["id"], [look("dot") for look in looks if test(look)]
+            else:
+                yield fact["id"], [claim["dot"] for claim in fact.get("claims") or (fact,)]
 
     @property
     def needs_siblings(self) -> bool:
@@ -209,6 +233,12 @@ def look_up(fact: Mapping[str, Any]) -> Lookup:
             return nested_value(fact.get("metadata", {}).get, name.removeprefix("metadata."))
         if name == "conflict":
             return bool(fact.get("contested") or fact.get("heads_conflict"))
+        if name == BY_SOURCE:
+            claims = fact.get("claims", ())
+            if len({claim.get("source") for claim in claims}) < 2:
+                return None
+            rest = {n: one for n, one in fact.items() if n not in (*CLAIMED, *STAMPED, "claims")}
+            return [look_up({**rest, **claim}) for claim in claims]
         return fact.get(name)
 
     return look

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, Final
 
 from crdtmem.crdt.datatypes.fact import (
     CLAIM,
     FactType,
     claim_digest,
+    jointly,
     metadata_of,
     shown_claim,
     tags_of,
@@ -44,6 +46,10 @@ STAMPED: Final[Mapping[str, Callable[[Entry], Any]]] = {
     "about": lambda entry: entry[2].metadata.get(SUBJECTS),
     "evidence": lambda entry: entry[2].metadata.get(EVIDENCE),
 }
+
+
+BY_SOURCE: Final = "$by_source"
+"""The name of a fact's claims, each as a ``Lookup``, if their sources differ."""
 
 
 def nested_value(look: Lookup, name: str) -> Any:
@@ -120,6 +126,12 @@ class FactView:
         """Return the fact's value under a name."""
         if name in CLAIMED:
             return self._claim.get(name)
+        if name == BY_SOURCE:
+            entries = self._entries
+            differ = len(entries) > 1 and len({e[1].get("source") for e in entries}) > 1
+            return [partial(self._look_at, entry) for entry in entries] if differ else None
+        if name == "expires_at_us" and len(self._entries) > 1:
+            return jointly(self._entry, self._entries)[name]
         stamped = STAMPED.get(name)
         if stamped is not None:
             return stamped(self._entry)
@@ -139,6 +151,12 @@ class FactView:
         return nested_value(
             lambda label: metadata_of(place, label, reader), name[len("metadata.") :]
         )
+
+    def _look_at(self, claim: Entry, name: str) -> Any:
+        """Return the value that the fact would have under a name, if it showed a claim."""
+        if name in CLAIMED:
+            return claim[1].get(name)
+        return STAMPED[name](claim) if name in STAMPED else self.look(name)
 
     def _shown(self) -> dict[Any, Any]:
         """Return the fact's fields with just these claims."""

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import count
+from math import inf
 from typing import Any, NamedTuple
 
 Identity = tuple[str, str, str, int]
@@ -52,8 +53,43 @@ def statement(claim: Mapping[str, Any]) -> Any:
     return claim["text"].rstrip("."), claim.get("valid_at_us")
 
 
+def _source(word: Word) -> str | None:
+    return word.value.get("source")
+
+
+def _value(claim: Mapping[str, Any]) -> str:
+    return claim["text"].lower().rstrip(".")
+
+
+def _last(expiries: list[int | None]) -> int | None:
+    return None if None in expiries else max(filter(None, expiries))
+
+
+def _is_earlier(claim: Mapping[str, Any], word: Word) -> bool:
+    """Return whether a claim begins before another; the tests' dates precede all writes."""
+    if "valid_at_us" not in claim:
+        return False
+    if "valid_at_us" not in word.value:
+        return _value(claim) != _value(word.value)
+    return claim["valid_at_us"] < word.value["valid_at_us"]
+
+
+def _jointly(shown: Word, claims: list[Word]) -> dict[str, Any]:
+    """Return the source and the expiry of a fact: the last of its equal claims of one trust."""
+    peers = [
+        word
+        for word in claims
+        if (statement(word.value), word.speaker.trust)
+        == (statement(shown.value), shown.speaker.trust)
+    ]
+    return {
+        "source": next(filter(None, map(_source, peers[::-1])), None),
+        "expires_at_us": _last([word.expires_at_us for word in peers]),
+    }
+
+
 def _has_text(word: Word, text: str) -> bool:
-    return word.value["text"].lower().rstrip(".") == text
+    return _value(word.value) == text
 
 
 @dataclass
@@ -92,9 +128,13 @@ class Model:
         return self.holding(region, fact, "claim")
 
     def shown(self, region: str, fact: Identity) -> Word | None:
-        """Return the claim that a reader sees: the last of the most trusted ones."""
+        """Return the claim that a reader sees: the last of the most trusted, unless outdated."""
         claims = self.claims(region, fact)
-        return max(claims, key=lambda word: (word.speaker.trust, word.number), default=None)
+        trust = max([word.speaker.trust for word in claims], default=0)
+        claims = [word for word in claims if word.speaker.trust == trust]
+        since_us = max([word.value.get("valid_at_us", 0) for word in claims], default=0)
+        present = [word for word in claims if word.value.get("valid_at_us", since_us) == since_us]
+        return present[-1] if present else None
 
     def labels(self, region: str, fact: Identity) -> dict[str, Any]:
         """Return the labels of a fact: of several values the most trusted, then the last."""
@@ -127,7 +167,7 @@ class Model:
             "trust": shown.speaker.trust,
             "region": shown.region,
             "recorded_at_us": shown.at_us,
-            "expires_at_us": shown.expires_at_us,
+            **_jointly(shown, claims),
             "authors": sorted({word.speaker.name for word in same}),
             "contested": len(same) < len(claims),
             "claims": sorted(word.at_us for word in claims),
@@ -167,6 +207,10 @@ class Model:
             say.claim({**claim, "created_at_us": self.now_us}, (), expires_at_us)
             say.label(labels)
             return "add"
+        # A statement about an earlier time leaves the later claims, or is not stored at all.
+        later = [word for word in held if _is_earlier(claim, word)]
+        if any("valid_at_us" in w.value and w.speaker.trust >= speaker.trust for w in later):
+            return "noop"
         if fact[1] == "text":
             # Without a key, no other statement is replaced.
             held = [word for word in held if _has_text(word, fact[2])]
@@ -178,15 +222,14 @@ class Model:
             said = max(own or known, key=_trust_then_time)
             given, claim = claim, {**_as_said_by(speaker, said), **claim}
         same = [word for word in held if statement(word.value) == statement(claim)]
-        if known and said.speaker.trust < speaker.trust:
-            # A speaker does not vouch for the source or the end that a less trusted one has named.
-            unsaid = {"source", "invalid_at_us"} - given.keys()
-            claim = {name: value for name, value in claim.items() if name not in unsaid}
+        if known and "source" not in given:
+            claim.pop("source", None)
         action = "noop" if known else "update"
         claim = {**claim, "created_at_us": shown.value["created_at_us"]}
-        if say.repeats(claim, same or held, expires_at_us, labels):
+        seen = [word for word in same or held if not _is_earlier(claim, word)]
+        if say.repeats(claim, seen, expires_at_us, labels):
             return "noop"
-        say.claim(claim, same or held, expires_at_us)
+        say.claim(claim, seen, expires_at_us)
         say.label({**labels, "decision": action})
         return action
 
@@ -233,10 +276,11 @@ class Model:
         """Change fields of the shown claim. ``expect``: only if exactly these words hold."""
         claims, shown = self._expected(region, fact, expect), self.shown(region, fact)
         assert shown is not None
-        say = _Saying(self, region, speaker, fact)
+        say = _Saying(self, region, speaker, fact, revises=True)
         if changes or expires_at_us is not None:
-            until_us = shown.expires_at_us if expires_at_us is None else expires_at_us
-            claim = {**_as_said_by(speaker, shown), **changes}
+            joint = _jointly(shown, claims)
+            until_us = joint["expires_at_us"] if expires_at_us is None else expires_at_us
+            claim = {**_as_said_by(speaker, shown), "source": joint["source"], **changes}
             if say.repeats(claim, claims, until_us, labels):
                 return
             say.claim(claim, claims, until_us, ends_fact=expires_at_us is not None)
@@ -256,11 +300,24 @@ class Model:
         claims = self._expected(region, fact, None)
         base = chosen or self.shown(region, fact)
         assert base is not None
-        say = _Saying(self, region, speaker, fact)
+        say = _Saying(self, region, speaker, fact, revises=True)
         evidence = tuple(word.number for word in claims)
-        claim = {**_as_said_by(speaker, base), **changes, "evidence": evidence}
-        if not say.repeats(claim, claims, base.expires_at_us, {}):
-            say.claim(claim, claims, base.expires_at_us)
+        joint = _jointly(base, [base] if chosen else claims)
+        claim = {**_as_said_by(speaker, base), "source": joint["source"], **changes}
+        claim["evidence"] = evidence
+        if not say.repeats(claim, claims, joint["expires_at_us"], {}):
+            say.claim(claim, claims, joint["expires_at_us"])
+
+    def delete_source(self, region: str, speaker: Speaker, user: str, source: str) -> None:
+        """Delete one source's claims of a user's facts."""
+        for fact in [one for one in self.facts(region) if one[0] == user]:
+            claims = self.claims(region, fact)
+            own = [word for word in claims if _source(word) == source]
+            if gone := [word for word in own if word.speaker.trust <= speaker.trust]:
+                if gone == claims:
+                    self.delete(region, speaker, fact)
+                else:
+                    _Saying(self, region, speaker, fact).end("claim", gone)
 
     def _expected(self, region: str, fact: Identity, expect: frozenset[int] | None) -> list[Word]:
         claims = self.claims(region, fact)
@@ -274,7 +331,10 @@ class Model:
 class _Saying:
     """One author's write to a fact, in one region."""
 
-    def __init__(self, model: Model, region: str, speaker: Speaker, fact: Identity) -> None:
+    def __init__(
+        self, model: Model, region: str, speaker: Speaker, fact: Identity, *, revises: bool = False
+    ) -> None:
+        self._revises = revises
         self._model = model
         self._region = region
         self._speaker = speaker
@@ -296,8 +356,8 @@ class _Saying:
     ) -> None:
         """Write a claim that replaces the observed ones, as far as the author's trust allows.
 
-        Equal claims of other authors stay, because a fact keeps all its authors. With ``ends_fact``
-        they stay only if they expire in time.
+        Equal claims of other authors and sources stay; with ``ends_fact`` only if they expire in
+        time. Each other source of a replaced value that the claim continues gets a copy.
         """
         longer = [
             word
@@ -305,16 +365,37 @@ class _Saying:
             if word.speaker.trust <= self._speaker.trust
             and (word.expires_at_us is None or word.expires_at_us > until_us)
         ]
-        self._say("claim", claim, self._ended(claim, seen) + longer, until_us)
+        ended, own = self._ended(claim, seen), claim.get("source")
+        staying = [word for word in self._equal(claim) if word not in ended]
+        values = [_value(w.value) for w in (*staying, *ended[::-1]) if _source(w) == own]
+        if not self._revises or _value(claim) in values:
+            values = [_value(claim)]
+        continued = [word for word in ended[::-1] if _value(word.value) in values[:1]]
+        outlasted = []
+        for source in dict.fromkeys(map(_source, continued)):
+            words = [word for word in continued if _source(word) == source]
+            if source != own and source in map(_source, staying):
+                continue
+            if source == own or all(word.speaker.trust < self._speaker.trust for word in words):
+                outlasted += words
+            else:
+                self._say("claim", {**claim, "source": source}, (), self._until(until_us, words))
+        self._say("claim", claim, ended + longer, self._until(until_us, outlasted))
+
+    def _until(self, until_us: int | None, outlasted: list[Word]) -> int | None:
+        return _last([until_us, *[word.expires_at_us for word in outlasted if not self._revises]])
+
+    def _equal(self, claim: Any) -> list[Word]:
+        claims = self._model.claims(self._region, self._fact)
+        return [word for word in claims if statement(word.value) == statement(claim)]
 
     def _ended(self, claim: Any, seen: Iterable[Word]) -> list[Word]:
-        speaker = self._speaker
-        return [
-            word
-            for word in seen
-            if word.speaker.trust <= speaker.trust
-            and (word.speaker.name == speaker.name or statement(word.value) != statement(claim))
-        ]
+        speaker, equal, own = self._speaker, self._equal(claim), claim.get("source")
+        staying = [word for word in equal if word.speaker.name != speaker.name]
+        if not self._revises or own in map(_source, equal):
+            ranked = sorted(equal, key=lambda w: (w.speaker.trust, w.expires_at_us or inf))
+            staying += {_source(word): word for word in ranked if _source(word) != own}.values()
+        return [w for w in seen if w.speaker.trust <= speaker.trust and w not in staying]
 
     def repeats(
         self, claim: Any, seen: Iterable[Word], until_us: int | None, labels: Mapping[str, Any]

@@ -70,9 +70,9 @@ def test_claim_starts_without_the_confidence_of_another_author(memory: SyncMemor
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("looks", "weak_hits", "count"),
-    [(True, None, 2), (False, False, 2), (False, True, 1), (False, None, 1)],
+    [(True, True, 2), (False, False, 2), (False, True, 1), (False, None, 2)],
 )
-def test_policy_can_tell_or_exclude_weak_hits(caplog, looks, weak_hits, count):
+def test_policy_gets_weak_hits_only_on_request(looks, weak_hits, count):
     class UpdatesBest:
         name, version, similar = "best", 1, 3
 
@@ -88,4 +88,3 @@ def test_policy_can_tell_or_exclude_weak_hits(caplog, looks, weak_hits, count):
         for text in ("Drinks green tea.", "Drinks black tea.", "Owns a grey cat."):
             facts.add(text)
         assert facts.count() == count
-    assert ("weak_hits = False" in caplog.text) == (not looks and weak_hits is None)

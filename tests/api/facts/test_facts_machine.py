@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Coroutine
 from itertools import count
 from typing import Any
@@ -64,6 +65,8 @@ filters = st.sampled_from(
         {},
         {"text": {"icontains": "O"}},
         {"contested": True},
+        {"source": "mail"},
+        {"source": {"ne": "chat"}, "author": "ada"},
         {"NOT": {"tags": {"contains": "a"}}, "trust": {"lt": 5}},
         {"OR": [{"metadata.m": {"in": [1, [1, "x"]]}}, {"confidence": {"gte": 0.7}}]},
         {"author": {"ne": "ada"}, "region": {"nin": ["eu"]}},
@@ -280,6 +283,20 @@ class Facing(RuleBasedStateMachine):
             lambda: self.model.delete(region, speaker, fact, seen),
         )
 
+    @rule(
+        region=regions,
+        speaker=speakers,
+        user=st.sampled_from(USERS),
+        source=st.sampled_from(["chat", "mail"]),
+    )
+    def delete_source(self, region: str, speaker: Speaker, user: str, source: str) -> None:
+        if any(word.expires_at_us for word in self.model.words if word.fact[0] == user):
+            return  # ``delete_all`` also visits expired claims, which the model does not store.
+        self.pass_time(1_000)
+        self.touched.add(region)
+        self.model.delete_source(region, speaker, user, source)
+        asyncio.run(self.facts(region, speaker, user).delete_all(where={"source": source}))
+
     @rule(region=regions, speaker=speakers, choice=choices, text=st.sampled_from((None, *TEXTS)))
     def resolve(self, region: str, speaker: Speaker, choice: int, text: str | None) -> None:
         """Settle a conflict, if there is one: by one of the claims, or by a word of one's own."""
@@ -305,7 +322,8 @@ class Facing(RuleBasedStateMachine):
     def dot_of(self, facts: Facts, identity: Identity, word: Word) -> str:
         fact = finish(facts.get(self.ids[identity]))
         assert fact is not None
-        (dot,) = (claim.dot for claim in fact.claims if claim.recorded_at_us == word.at_us)
+        wanted = word.at_us, word.value.get("source")
+        (dot,) = (one.dot for one in fact.claims if (one.recorded_at_us, one.source) == wanted)
         return dot
 
     # ------------------------------------------------------------------ time and distance
@@ -392,7 +410,16 @@ class Facing(RuleBasedStateMachine):
             view = self.expected(region, fact)
             assert view is not None
             record = view | {f"metadata.{name}": value for name, value in view["metadata"].items()}
-            if user in (None, fact[0]) and holds(where, record):
+            claims = self.model.claims(region, fact)
+            records = [record]
+            if "source" in str(where) and len({word.value.get("source") for word in claims}) > 1:
+                records = [
+                    record
+                    | {"source": word.value.get("source"), "author": word.speaker.name}
+                    | {"expires_at_us": word.expires_at_us}
+                    for word in claims
+                ]
+            if user in (None, fact[0]) and any(holds(where, one) for one in records):
                 wanted.append(view)
         assert [self.seen(fact) for fact in found] == wanted
 

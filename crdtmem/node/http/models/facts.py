@@ -383,7 +383,7 @@ class DeletedFactsAnswer(AnswerModel):
     """The number of deleted facts; if there is a ``cursor``, more remain."""
 
     deleted: int
-    kept: int = Field(description="Facts that remain because of claims of higher trust.")
+    kept: int = Field(description="Facts that remain for claims of higher trust or other sources.")
     cursor: str | None
     linked: list[str] = Field([], description=_LINKED_IDS)
     linked_left: int = Field(0, description="Linked memories that stay, since linked was not set.")
