@@ -79,8 +79,8 @@ def _jointly(shown: Word, claims: list[Word]) -> dict[str, Any]:
     peers = [
         word
         for word in claims
-        if (statement(word.value), word.speaker.trust)
-        == (statement(shown.value), shown.speaker.trust)
+        if statement(word.value) == statement(shown.value)
+        if word.speaker.trust == shown.speaker.trust
     ]
     return {
         "source": next(filter(None, map(_source, peers[::-1])), None),

@@ -40,10 +40,10 @@ def test_equal_statement_with_more_fields_is_written(memory: SyncMemory, said: A
     home = ada.set("alice", "lives_in", "Rome")
     assert ada.set("alice", "lives_in", "Rome", **said).committed.count > 0
     fact = ada.get(home.id)
-    assert (fact.confidence, fact.tags, fact.expires_at_us is None) == (
+    assert (fact.confidence, fact.tags, fact.expires_at_us) == (
         said.get("confidence"),
         tuple(said.get("tags", ())),
-        "ttl_ms" not in said,
+        None,
     )
 
 

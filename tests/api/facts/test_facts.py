@@ -34,7 +34,7 @@ def test_equal_statements_of_two_authors_are_one_fact() -> None:
             "ada": 0.9,
             "bob": None,
         }
-        assert (await ada.add("Alice lives in Rome.")).action == "noop"
+        assert (await ada.add("Alice lives in Rome.", source="chat")).action == "noop"
         assert len(required(await ada.get(first.id)).claims) == 2
 
     with_memory(fresh_url(), body)

@@ -172,7 +172,9 @@ def test_resolver_of_the_predicate_picks_a_claim_or_fills_the_latest(name, chose
         entry(2, 2, shared | {name: "b", "source": "last"}),
     )
     reader = SimpleNamespace(
-        resolve=lambda _, predicate: {"p": chosen}[predicate], weighs_claims=lambda _: False
+        resolve=lambda _, predicate: {"p": chosen}[predicate],
+        weighs_claims=lambda _: False,
+        follows_validity=lambda _: False,
     )
     expected = shared | {"source": source} | ({name: chosen} if chosen else {})
     assert FACT.resolved(claims, reader) == expected

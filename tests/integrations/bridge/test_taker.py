@@ -183,6 +183,20 @@ def test_events_keep_their_times_origins_and_the_persons_of_the_session() -> Non
     with_memory(fresh_url(), body)
 
 
+def test_fact_follows_a_row_whose_date_is_corrected() -> None:
+    def row(home: str, year: int) -> SourceItem:
+        return SourceItem("1", {"text": home, "valid_at": f"{year}-01-01T00:00Z"})
+
+    async def body(memory: Memory) -> None:
+        source = Rows(row("Oslo", 2024))
+        await take(memory, source, "facts")
+        source.add(row("Rome", 2019), row("Paris", 2015))
+        await take(memory, source, "facts")
+        assert await taken(memory, "facts") == ["Paris"]
+
+    with_memory(fresh_url(), body)
+
+
 def test_fact_of_a_user_follows_its_row_to_another_user_and_to_its_deletion() -> None:
     async def body(memory: Memory) -> None:
         source = Rows(

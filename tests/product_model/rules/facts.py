@@ -146,6 +146,30 @@ def confirm_fact(step: Step) -> None:
 
 
 @rule
+def delete_one_of_two_sources(step: Step) -> None:
+    """A second source mentions a lasting fact with a lifetime, and is deleted."""
+    kept, dropped = "the handbook", "a newsletter"
+    fact_id, facts = add_fact(step, "gets refunds in five days.", source=kept), facts_of(step)
+    step.write(facts.add(_held(step)[fact_id][0], source=dropped, ttl_ms=86_400_000))
+    step.expect(step.read(facts.get(fact_id)).expires_at_us, None)
+    for source in (kept, dropped):
+        found = step.read(facts.get_all(where={"source": source, "id": fact_id}))
+        step.expect([fact.id for fact in found], [fact_id])
+    step.write(facts.delete_all(where={"source": dropped}))
+    step.expect(step.read(facts.get(fact_id)).source, kept)
+
+
+@rule
+def backfill_fact(step: Step) -> None:
+    """A statement about an earlier time leaves the fact under its key."""
+    change = step.one_of(*changes_of(step.user))
+    fact_id = add_fact(step, change.after, key="job", valid_at="2024-05-01T12:00:00Z")
+    old = step.write(facts_of(step).add(change.before, key="job", valid_at="2019-05-01T12:00:00Z"))
+    step.expect((old["id"], old["action"]), (fact_id, "noop"))
+    check_facts(step, step.labels, step.user)
+
+
+@rule
 def update_or_delete_fact(step: Step) -> None:
     fact_id = step.one_of(*(_plain_facts(step) or [add_fact(step, "has a dog.")]))
     if step.one_of(True, False):
