@@ -256,12 +256,7 @@ class Model:
         say = _Saying(self, region, speaker, fact)
         say.end("claim", gone)
         if len(gone) == len(claims):
-            parts = self.labels(region, fact).keys() - {"decision"}
-            labels = [word for part in parts for word in self.holding(region, fact, part)]
-            # Labels that were written without a claim do not name the user, so a decision does.
-            claimed = {word.at_us for word in self.words if word.part == "claim"}
-            is_noted = fact[0] and labels and not any(word.at_us in claimed for word in labels)
-            say.label({"decision": "delete" if is_noted else None})
+            say.label({"decision": None})
 
     def update(
         self,
