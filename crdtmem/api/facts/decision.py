@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal, Protocol
 
-from crdtmem.api.facts.fact import Fact
+from crdtmem.api.facts.fact import Claim, Fact
 from crdtmem.crdt.datatypes.fact import SAME_FACT, repeats
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
@@ -119,12 +119,26 @@ class SameFact:
             return Decision("add", proposal.id)
         if proposal.retracts:
             return Decision("delete", same.id, "it was retracted")
-        if any(repeats(proposal.claim, claim.as_value()) for claim in (same, *same.claims)):
+        if repeated_claims(same, proposal.claim):
             return Decision("noop", same.id, "it is already known")
         return Decision("update", same.id, "it states something else")
 
 
 DEFAULT_POLICY: Final = SameFact()
+
+
+def repeated_claims(fact: Fact, claim: Mapping[str, Any]) -> list[Claim]:
+    """Return the claims that a statement repeats: the shown one, then by trust and time.
+
+    A statement without a date is about the present, so it repeats no claim whose time is over.
+    """
+    others = sorted(fact.claims, key=lambda held: (held.trust, held.recorded_at_us), reverse=True)
+    known = [held for held in (fact, *others) if repeats(claim, held.as_value())]
+    begins = [held.valid_at_us for held in others if held.valid_at_us is not None]
+    if "valid_at_us" in claim or not begins:
+        return known
+    last_us = max(begins)
+    return [held for held in known if held.valid_at_us in (None, last_us)]
 
 
 def record_of(

@@ -28,6 +28,7 @@ from crdtmem.api.facts.decision import (
     DecisionPolicy,
     Proposal,
     record_of,
+    repeated_claims,
 )
 from crdtmem.api.facts.deletion import DeletedFacts, Deleter, steps_of
 from crdtmem.api.facts.extraction import MOST_EVIDENCE, Extract, extracted
@@ -1347,8 +1348,7 @@ def _repeated_claim(fact: Fact, claim: Mapping[str, Any], author: str) -> Claim 
 
     Of several it is the author's own, else the one that is shown, else the most trusted.
     """
-    claims = sorted(fact.claims, key=lambda held: (held.trust, held.recorded_at_us), reverse=True)
-    known = [held for held in (fact, *claims) if repeats(claim, held.as_value())]
+    known = repeated_claims(fact, claim)
     own = (held for held in known if held.author == author)
     return next(own, known[0] if known else None)
 

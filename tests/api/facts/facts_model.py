@@ -217,6 +217,9 @@ class Model:
         # What is left out counts as said, but for how sure one is: who says less of the same
         # takes nothing away.
         known = [w for w in held if statement({**w.value, **claim}) == statement(w.value)]
+        if "valid_at_us" not in claim:
+            last_us = max([word.value.get("valid_at_us", 0) for word in held], default=0)
+            known = [word for word in known if word.value.get("valid_at_us", last_us) == last_us]
         if known:
             own = [word for word in known if word.speaker.name == speaker.name]
             said = max(own or known, key=_trust_then_time)

@@ -252,6 +252,7 @@ def test_regions_show_the_later_of_concurrent_values(is_upgraded: bool, shown: s
     here.memory.hear(there.memory)
     there.memory.hear(here.memory)
     assert [one.fact().object for one in (here, there)] == [shown, shown]
+    assert (there.lives("Rome").action, homes(there.fact())) == ("update", ["Rome"])
 
 
 # ------------------------------------------------------------------ other ways to write
