@@ -1078,6 +1078,9 @@ class SyncFacts(SyncFactsRead):
         replaced: if the fact was updated since, its first statement becomes a new fact. A statement
         without text and object retracts the fact.
 
+        A statement about an earlier time than the fact's claim does not replace it. A repetition
+        adds its source to those of the fact, and never shortens the fact's lifetime.
+
         A statement that differs only in case replaces the fact's claim, because case matters in a
         code or a name. Without a key, equal triples with different texts are separate facts.
 
@@ -1096,7 +1099,8 @@ class SyncFacts(SyncFactsRead):
     def set(self, about: str, name: str, value: Any, /, **said: Unpack[Said]) -> Remembered:
         """Set the only object of a subject and predicate: ``set("alice", "lives_in", "Rome")``.
 
-        The new object replaces the former one. Further fields are those of ``Said``.
+        The new object replaces the former one, unless its ``valid_at`` is earlier. Further fields
+        are those of ``Said``.
         """
 
     def update(
@@ -1111,7 +1115,7 @@ class SyncFacts(SyncFactsRead):
 
         ``kind`` needs the trust of the fact and of its present kind. If the claim stays as it is,
         the facts with the verdict ``same`` get that kind too. ``ttl_ms`` applies to the whole fact,
-        so it replaces the equal claims of other authors that would last longer.
+        so it replaces the equal claims of other authors and sources that would last longer.
 
         The fact keeps its id, so a later ``add`` of the new sentence creates a second fact; use a
         ``key`` to avoid that. A concurrent ``add`` of the old sentence makes the fact contested.
@@ -1164,6 +1168,9 @@ class SyncFacts(SyncFactsRead):
         call visits; pass the result's ``after`` to continue. Facts that are added meanwhile
         survive, and so do claims of higher trust. The history keeps deleted claims until it
         expires.
+
+        A filter that names ``source`` removes only the matching claims, so a fact stays while
+        another source states it.
 
         Only matches are deleted, so a purge of turns keeps the facts that were learned from them.
         ``linked=True`` also deletes the memories that ``delete`` would take with each match.
