@@ -9,9 +9,10 @@ from functools import cached_property
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.facts.fact import Claim, Fact
-from crdtmem.crdt.datatypes.fact import ALWAYS, MOST_SUPPORTERS, with_provenance
+from crdtmem.crdt.datatypes.fact import ALWAYS, with_provenance
 from crdtmem.crdt.findings import UNMARKED
 from crdtmem.crdt.sides import Record, Side, is_dispute
+from crdtmem.crdt.succession import MOST_SUPPORTERS
 from crdtmem.crdt.tally import Tally, leading_rule, rules_among
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.crdt.votes import Vote, Voter
