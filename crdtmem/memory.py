@@ -872,6 +872,10 @@ class Memory(MemoryBase):
         finally:
             engine.forget(ticket)
 
+    async def _held_spaces(self, names: Sequence[SpaceName]) -> list[SpaceName]:
+        self.runtime.check_alive()
+        return self.engine.replica.names.held_among(names)
+
     async def _is_upgraded(self, space: SpaceName) -> bool:
         return self.engine.replica.policies.is_upgraded
 

@@ -8,12 +8,15 @@ work of a turn is in ``turn``. Programs also import the names of ``conversation`
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final, Literal, Self
 
 from crdtmem.agent.background_work import BackgroundWork
 from crdtmem.agent.conversation import Conversation
+from crdtmem.agent.layout import KnownLayout
 from crdtmem.agent.link import MemoryLink
 from crdtmem.agent.memories import Place, check_place
 from crdtmem.agent.memory_tools import ToolSpec, user_tool_specs
@@ -28,17 +31,19 @@ from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.places import space_name
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.space_names import parse_space
+from crdtmem.crdt.space_names import parse_space, space_text
 from crdtmem.crdt.text.timestamps import Moment
 from crdtmem.errors import InvalidValue
 from crdtmem.learning.authors import PreferredAuthor
 from crdtmem.learning.counts import Learned
 from crdtmem.learning.extractor import Extractor
 from crdtmem.learning.failed_turns import FailedTurn, failed_turns
-from crdtmem.learning.relearning import relearn
+from crdtmem.learning.relearning import queue_turn, relearn
 from crdtmem.synchronous.reach import AdapterMemory, AnyMemory, sync_method
 from crdtmem.teams.answers import UndoneAgent, undo_agent
 from crdtmem.teams.team import Team, team_of
+
+_log = logging.getLogger("crdtmem.agent")
 
 _INTERRUPTS: Final = (KeyboardInterrupt, asyncio.CancelledError)
 
@@ -57,12 +62,13 @@ class AgentMemory:
 
     - ``memory`` is the URL of a store or node, a ``Shared``, or an open memory or session.
     - ``extractor``, such as a ``ModelExtractor``, learns facts from the user's turns in the
-      background, with at most ``calls_per_hour``. Without one, turns are stored and recalled; pass
-      ``learn=True`` if a node or ``crdtmem learn`` has the extractor.
+      background, with at most ``calls_per_hour``. Without one, turns are stored and recalled, and a
+      node or ``crdtmem learn`` that learns in the space learns from them. ``learn=True`` queues
+      them for a learner that has not run yet, or for the extractor of another program.
     - ``space`` holds the turns and facts: labels, or a text such as ``"team/support"``.
-    - ``spread=True`` divides the users among spaces below ``space``, and so among shards, as
-      ``Space.spread_facts`` does. All programs that share the memories have to pass it.
-    - ``facts_per_user=True`` turns that policy of ``space`` on, so that idle users can be packed.
+    - ``spread=True`` makes ``space`` a spread one, as ``Space.spread_facts`` does: its new users
+      are divided among spaces below it, and so among shards. Other programs find that out.
+    - ``facts_per_user`` has no effect: each new user gets a table, which is packed when idle.
     - ``author`` is that of turns, answers and the tool ``remember``, unless a session or an API key
       has one.
     - ``budget_tokens`` limits the memories in a prompt, and the answer of the tool ``recall``.
@@ -123,11 +129,8 @@ class AgentMemory:
             )
         options = AgentOptions(
             space=parse_space(space) if isinstance(space, str) else space_name(tuple(space)),
-            spread=spread,
-            facts_per_user=facts_per_user,
             author=author,
             agent_authors=agent_authors or team is not None,
-            learns=learn or extractor is not None,
             budget_tokens=budget_tokens,
             if_unreachable=if_unreachable,
             timeout_ms=timeout_ms,
@@ -142,14 +145,14 @@ class AgentMemory:
             None if team is None else TeamState(team_of(team), budget_tokens, timeout_ms, rerank)
         )
         self._memory = AdapterMemory(memory, key=key)
-        self._spaces = options.groups or [options.space]
+        layout = KnownLayout(options.space, spread=spread, learns=learn or extractor is not None)
         self._work = BackgroundWork(
-            self._memory, options.space, options.groups, extractor, calls_per_hour, in_team,
+            self._memory, options.space, layout.spaces, extractor, calls_per_hour, in_team,
             is_on_program_loop=isinstance(memory, Session),
         )  # fmt: skip
         link = MemoryLink(self._memory, options, self._work)
         self.parts = AgentParts(
-            options, link, OpenTurns(), PreferredAuthor(author), in_team, self._work
+            options, link, OpenTurns(), PreferredAuthor(author), in_team, self._work, layout
         )
         """The collaborators that this object's conversations share."""
 
@@ -233,23 +236,51 @@ class AgentMemory:
         That includes the waiting turns of other programs. If one of those fails, or a turn that was
         stored or queued here, the result is false once; ``failed_turns`` goes on listing that turn.
         After 1,000 turns without a wait, any failed turn of the space counts for the next wait.
+
+        The last 1,000 turns that were stored here before the space had a learner are queued now.
+        While it has none, the result is false at once.
         """
 
         async def wait(memory: Any) -> bool:
+            spaces = await self._spaces(memory)
             self._work.start(memory)
-            return await self._work.wait(timeout_ms, memory, self._spaces)
+            are_queued = await self._queue_earlier_turns(self._memory.writer(memory))
+            return await self._work.wait(timeout_ms, memory, spaces) and are_queued
 
         return await self._memory.ask(wait)
 
     wait_for_learning = sync_method(await_learning)
     """Do the same as ``await_learning``, and block."""
 
+    async def _spaces(self, memory: Any) -> list[SpaceName]:
+        """Return the spaces that have turns now."""
+        await self.parts.layout.look(self._memory.writer(memory))
+        self._work.learn_in(spaces := self.parts.layout.spaces)
+        return spaces
+
+    async def _queue_earlier_turns(self, session: Session) -> bool:
+        """Queue the turns that were stored without a task; return false if they lack a learner."""
+        turns = self._work.unqueued
+        for space, name in [*turns]:
+            if not await self.parts.layout.learns_in(session, space):
+                _log.warning("no learner works in %s: pass an extractor", space_text(self.space))
+                return False
+            if task := await queue_turn(session, space, name):
+                self._work.old_tasks.append((space, task.id))
+            with suppress(ValueError):  # Another wait has queued it too.
+                turns.remove((space, name))
+        return True
+
     async def afailed_turns(self, *, limit: int = 1_000) -> list[FailedTurn]:
         """Return at most ``limit`` turns that any learner has set aside, with the reasons.
 
         ``relearn`` queues them again. See ``docs/learning.md#when-learning-fails`` for the causes.
         """
-        return await self._memory.ask(lambda memory: failed_turns(memory, self._spaces, limit))
+
+        async def find(memory: Any) -> list[FailedTurn]:
+            return await failed_turns(memory, await self._spaces(memory), limit)
+
+        return await self._memory.ask(find)
 
     failed_turns = sync_method(afailed_turns)
     """Do the same as ``afailed_turns``, and block."""
@@ -262,11 +293,12 @@ class AgentMemory:
         """
 
         async def queue(memory: Any) -> int:
+            spaces = await self._spaces(memory)
             self._work.start(memory)
             session = self._memory.writer(memory)
             return await relearn(
                 session,
-                self._spaces,
+                spaces,
                 user=user,
                 all_turns=all_turns,
                 note_task=self._work.old_tasks.append,

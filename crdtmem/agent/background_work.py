@@ -83,7 +83,7 @@ class BackgroundWork:
         self._extractor = extractor
         self._calls_per_hour = calls_per_hour
         self._team = team
-        self._kind = (space, bool(groups), extractor is None, team and team.team.space)
+        self._kind = (space, extractor is None, team and team.team.space)
         self._is_closed = self._is_stopped = False
         self._may_claim = True
         self.counts = Learned()
@@ -91,6 +91,8 @@ class BackgroundWork:
         """The tasks of the turns that were stored here or handed over, until they are awaited."""
         self.old_tasks: deque[tuple[SpaceName, str]] = deque(maxlen=_AWAITED_TASKS)
         """The tasks that ``relearn`` has queued here; a program that ends leaves them waiting."""
+        self.unqueued: deque[tuple[SpaceName, str]] = deque(maxlen=_AWAITED_TASKS)
+        """The turns that were stored here while their space had no learner."""
         self.after_fork()
         in_children(self)
 
@@ -107,6 +109,7 @@ class BackgroundWork:
         self._has_stopped = threading.Event()
         self.tasks.clear()
         self.old_tasks.clear()
+        self.unqueued.clear()
         self._has_dropped_tasks = False
         _LEARNING.discard(self)
 
@@ -133,6 +136,14 @@ class BackgroundWork:
             if age >= _MOST_ALIKE or former._retiring is not None:
                 del self._alike[former]
                 former._hand_over(self)
+
+    def learn_in(self, spaces: Sequence[SpaceName]) -> None:
+        """Let the learner go on in other spaces, after the turns that it is learning."""
+        if spaces != self._groups:
+            self._groups = spaces
+            if self._learner is not None and not (self._is_closed or self._stop.is_set()):
+                self._stop.set()
+                self.start(self._opened)
 
     async def store(
         self, session: Session, space: SpaceName, user: str, write: StoreTurns

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Protocol
 
 from crdtmem.agent.course import Course
+from crdtmem.agent.layout import Look
 from crdtmem.agent.memories import Memories
 from crdtmem.agent.memory_tools import ToolSpec
 from crdtmem.agent.message_lists import TURN_GOES_ON, said_in, unanswered, without_blocked
@@ -196,7 +197,9 @@ class Conversation:
             ids := [message_ids] if isinstance(message_ids, str) else [*message_ids]
         ):
             with speaker.parts.link.unless_read_only():
-                await speaker.ask(partial(MessageStore(speaker).withdraw, ids=ids), None)
+                await speaker.ask(
+                    partial(MessageStore(speaker).withdraw, ids=ids), None, Look.FRESH
+                )
 
     async def afind(self, question: str) -> list[Fact]:
         """Return the facts and turns that the tool ``recall`` would list, the best first."""
@@ -204,7 +207,7 @@ class Conversation:
         if not (speaker.user and question.strip()):
             return []
         found: list[Fact] = await speaker.ask(
-            partial(UserTools(speaker, None).find, question=question), []
+            partial(UserTools(speaker, None).find, question=question), [], Look.FRESH
         )
         return Results(found)
 
@@ -225,7 +228,7 @@ class Conversation:
         if text and not kept:
             return
         write = partial(remember, text=kept, kind=kind, conversation=speaker.conversation)
-        await speaker.ask(lambda session: speaker.change_facts(session, write), "")
+        await speaker.ask(lambda session: speaker.change_facts(session, write), "", Look.FRESH)
 
     async def aforget(self, memory_id: str) -> None:
         """Delete a memory of the user as the tool ``forget`` does, if there is one with this id.
@@ -240,7 +243,9 @@ class Conversation:
                 await facts.delete(fact.id)
 
         if speaker.user and isinstance(memory_id, str) and memory_id.strip():
-            await speaker.ask(lambda session: speaker.change_facts(session, delete), None)
+            await speaker.ask(
+                lambda session: speaker.change_facts(session, delete), None, Look.FRESH
+            )
 
     def _in_team(self) -> TeamMember:
         return TeamMember(self._speaker, self._current().began)

@@ -1,61 +1,149 @@
-"""``Layout``: sets up how an agent's space stores its users, and warns of a wrong ``spread``."""
+"""``KnownLayout``: what an agent knows of its space: the places of the users, and the learners.
+
+A turn needs no request for it. Its first step names what the agent has assumed, and the node does
+nothing if that is out of date: the agent then looks, and takes the step again. What no step can
+confirm, such as the groups on other shards, is looked up again after a minute.
+"""
 
 from __future__ import annotations
 
-import logging
-from typing import Final
+from enum import Enum
+from typing import Final, NamedTuple
 
-from crdtmem.api.facts import Facts
-from crdtmem.api.facts.other_layout import note_on_other_layout
-from crdtmem.api.policies import find_policy, turn_on_facts_per_user
+from crdtmem.api.facts.layout import (
+    Layout,
+    common_place,
+    find_layout,
+    is_divided,
+    place_of_user,
+    unless_away,
+)
+from crdtmem.api.facts.turn_step import Assumed
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.space_names import space_text
-from crdtmem.errors import Forbidden
+from crdtmem.crdt.user_groups import group_of, groups_of
+from crdtmem.learning.presence import has_learner
+from crdtmem.recall.shared_cache import SharedCache
 
-_CHECKS: Final = 100
-"""The empty prompts that cost a further read. A wrong ``spread`` shows at the first known user."""
-
-_CHECK_SHARE: Final = 0.1
-"""The share of a turn's time-out that such a read may take."""
-
-_log = logging.getLogger("crdtmem.agent")
+_KEPT_US: Final = 60_000_000
+_USERS_KEPT: Final = 10_000
 
 
-class Layout:
-    """The part of ``AgentMemory`` that looks after the layout of its space."""
+class Look(Enum):
+    """How a call makes sure of its user's place."""
 
-    def __init__(self, space: SpaceName, *, facts_per_user: bool, timeout_ms: int) -> None:
-        self._space = space
-        self._needs_policy = facts_per_user
-        self._checks_left = _CHECKS
-        self._wait_s = timeout_ms / 1_000 * _CHECK_SHARE
+    BY_STEP = "The call begins with a step that checks the assumptions."
+    KEPT = "The call goes on with a turn."
+    FRESH = "The call stands alone, so it asks the space."
 
-    async def prepare(self, session: Session, used: SpaceName) -> None:
-        """Turn ``facts_per_user`` on before the first call, if the program has asked for it."""
-        if self._needs_policy:
-            # The shard of a user's group knows the policy too, so no other has to answer.
-            policy, _ = await find_policy(session._backend, used)
-            if not policy.facts_per_user:
-                await self._turn_policy_on(session)
-            self._needs_policy = False
 
-    async def _turn_policy_on(self, session: Session) -> None:
-        try:
-            await turn_on_facts_per_user(session._backend, self._space)
-        except Forbidden as error:
-            name = space_text(self._space)
-            raise Forbidden(
-                f"the agent's API key may not turn facts_per_user on in {name}",
-                hint=f"run `crdtmem policy {name} --facts-per-user` as an admin",
-            ) from error
+class Placed(NamedTuple):
+    """The space of a user, whether its turns get tasks, and what a step has to check for that."""
 
-    async def check_empty_prompt(self, facts: Facts) -> None:
-        """Warn if the user has facts in the other layout. A warning or failure ends the checks."""
-        if self._checks_left:
-            self._checks_left -= 1
-            note = await note_on_other_layout(facts, "spread=True", self._wait_s)
-            if note != "":
-                self._checks_left = 0
-            if note:
-                _log.warning("a prompt is empty, but %s", note)
+    space: SpaceName
+    learns: bool
+    assumed: Assumed | None = None
+
+
+class _Sign(NamedTuple):
+    has_learner: bool
+    is_own: bool
+    """Whether the answer is that of the user's space, and not of the space above a group."""
+    at_us: int
+
+
+class KnownLayout:
+    """The knowledge of one ``AgentMemory``. With ``learns``, every turn gets a task."""
+
+    def __init__(self, space: SpaceName, *, spread: bool, learns: bool) -> None:
+        self._space, self._spread, self._learns = space, spread, learns
+        self._layout = Layout(has_own=not spread)
+        self._looked_us: int | None = None
+        self._signs: dict[SpaceName, _Sign] = {}
+        # By a hash, so that no user's name stays here after an erasure.
+        self._in_group = SharedCache[int, bool](_USERS_KEPT)
+
+    @property
+    def spaces(self) -> list[SpaceName]:
+        """The spaces that may have turns."""
+        layout = self._layout
+        if not (self._spread or layout.is_spread is not False):
+            return [self._space]
+        return groups_of(self._space) + [self._space] * bool(layout.has_own)
+
+    def likely(self, user: str) -> Placed:
+        """Return the place of a user as far as it is known, without a request."""
+        usual = group_of(self._space, user) if self._spread else self._space
+        space = self._known_space(user) or usual
+        sign = self._signs.get(space)
+        return Placed(space, self._learns or (sign is not None and sign.has_learner))
+
+    def _known_space(self, user: str) -> SpaceName | None:
+        if space := common_place(self._space, user, self._layout, spread=self._spread):
+            return space
+        if (is_in_group := self._in_group.get(hash((user,)))) is None:
+            return None
+        return group_of(self._space, user) if is_in_group else self._space
+
+    async def place(self, session: Session, user: str, look: Look) -> Placed:
+        """Return the place of a user, with as few requests as ``look`` allows."""
+        backend, layout = session._backend, self._layout
+        now_us = backend.now_us()
+        is_plain = not (self._spread or layout.has_groups)
+        is_old = not _is_recent(self._looked_us, now_us)
+        if look is Look.BY_STEP and is_plain and not await is_divided(backend, self._space):
+            guessed = self.likely(user)
+            learner = None if self._learns else guessed.learns
+            return guessed._replace(assumed=Assumed(True, learner, is_guess=is_old))
+        if is_old or (look is Look.FRESH and not layout.has_groups):
+            await self.look(session)
+        if (space := self._known_space(user)) is None:
+            facts = session.space(*self._space).facts
+            space = await place_of_user(facts, user, spread=self._spread, layout=self._layout)
+            self._in_group[hash((user,))] = space != self._space
+        if self._learns:
+            return Placed(space, True)
+        sign = self._signs.get(space)
+        is_doubted = sign is not None and look is Look.FRESH and not sign.has_learner
+        if sign is None or is_doubted or not _is_recent(sign.at_us, now_us):
+            sign = self._signs[space] = await self._sign(session, space)
+        assumed = Assumed(False, sign.has_learner) if sign.is_own else None
+        return Placed(space, sign.has_learner, assumed)
+
+    async def look(self, session: Session) -> None:
+        """Ask the space for its layout."""
+        layout = await find_layout(session.space(*self._space).facts, spread=self._spread)
+        if layout != self._layout or None in layout:
+            self._in_group = SharedCache[int, bool](_USERS_KEPT)
+        self._layout, self._looked_us = layout, session._backend.now_us()
+
+    async def learns_in(self, session: Session, space: SpaceName) -> bool:
+        """Ask whether a space has a learner now."""
+        return (await self._sign(session, space)).has_learner
+
+    async def _sign(self, session: Session, space: SpaceName) -> _Sign:
+        backend, now_us = session._backend, session._backend.now_us()
+        if await has_learner(backend, space):
+            return _Sign(True, True, now_us)
+        # The learner of a space comes to the groups only once these have turns.
+        is_coming = (
+            space != self._space
+            and not await is_divided(backend, self._space)
+            and bool(await unless_away(has_learner(backend, self._space)))
+        )
+        return _Sign(is_coming, not is_coming, now_us)
+
+    def confirm(self, placed: Placed, now_us: int) -> None:
+        """Note that a node has found the assumptions of a step true."""
+        if placed.assumed is not None and placed.assumed.is_plain:
+            self._layout, self._looked_us = Layout(), now_us
+            self._signs[placed.space] = _Sign(placed.learns, True, now_us)
+
+    def forget(self) -> None:
+        """Let the next call look, since an assumption was out of date."""
+        self._looked_us = None
+        self._signs.clear()
+
+
+def _is_recent(at_us: int | None, now_us: int) -> bool:
+    return at_us is not None and abs(now_us - at_us) < _KEPT_US

@@ -10,7 +10,6 @@ from typing import Any, Final, TypeVar
 from weakref import finalize
 
 from crdtmem.agent.background_work import BackgroundWork
-from crdtmem.agent.layout import Layout
 from crdtmem.agent.open_turns import enclosing_turn, part_of_turn
 from crdtmem.agent.options import AgentOptions
 from crdtmem.api.facts.cross_encoder import load_cross_encoder
@@ -38,9 +37,6 @@ class MemoryLink:
     """The connection of an ``AgentMemory``. Its background work retires when it is dropped."""
 
     def __init__(self, memory: AdapterMemory, options: AgentOptions, work: BackgroundWork) -> None:
-        self.layout = Layout(
-            options.space, facts_per_user=options.facts_per_user, timeout_ms=options.timeout_ms
-        )
         self._memory = memory
         self._options = options
         self._work = work
@@ -59,8 +55,6 @@ class MemoryLink:
         async def started(memory: Any) -> T:
             self._work.start(memory)
             session = self._memory.writer(memory)
-            if user:
-                await self.layout.prepare(session, space)
             # The learner has no durability: it goes on in a partition, and learns lost facts again.
             if options.durability is not None:
                 wait_ms = int(options.timeout_ms * _WAIT_SHARE)

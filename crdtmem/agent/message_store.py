@@ -16,6 +16,7 @@ from typing import Any
 from crdtmem.agent.answer_origins import AnswerOrigins, turns_of_parts
 from crdtmem.agent.blocked_messages import BlockedMessages
 from crdtmem.agent.course import Course
+from crdtmem.agent.layout import Look
 from crdtmem.agent.open_turns import OpenTurn, Stored, mark_of
 from crdtmem.agent.participant import Participant
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
@@ -197,7 +198,7 @@ class MessageStore:
             metadata[CARRIED], dormant = place, await carrying(speaker.facts(session), place)
         if metadata:
             options["metadata"] = metadata
-        options |= {"learn": agent.options.learns, "note_turn": agent.work.note_turn}
+        options |= {"learn": speaker.placed.learns, "note_turn": agent.work.note_turn}
         write = partial(store_turns, space=speaker.space, scopes=self._scopes)
         store = partial(steps.store if steps else write, parts=parts, **options)
         # Undoing an agent must leave the user's own words.
@@ -222,6 +223,8 @@ class MessageStore:
         if stored and message.role == USER:
             self._new += [one.id for one in stored]
             self._turns.note_deleted(self._scopes, mark, False)
+        if message.role == USER:
+            agent.work.unqueued.extend([(speaker.space, one.id) for one in stored if not one.task])
         for task in [one.task for one in stored if one.task is not None]:
             agent.tasks.append((speaker.space, task.id))
 
@@ -277,7 +280,8 @@ class MessageStore:
                 asked = next((one for one in said[index::-1] if one.role == USER and one.id), None)
                 await self.store(writer, [said[index]], None, mark_of(said[:index]), asked)
 
-        given, said = said, await speaker.ask(prepare, said) if said else said
+        look = Look.FRESH if turn is None else Look.KEPT
+        given, said = said, await speaker.ask(prepare, said, look) if said else said
         known, asked = self._turns.calls_of(turn).basis(), self._turns.asked(self._scopes, turn)
         for index, message in enumerate(said):
             if message.role == USER and (index == 0 or said[index - 1].role != USER):

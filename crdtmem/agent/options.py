@@ -11,7 +11,6 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 from crdtmem.agent.memories import Place, check_place
 from crdtmem.api.facts.reranking import Reranker, check_reranker
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.user_groups import group_of, groups_of
 from crdtmem.errors import InvalidValue
 from crdtmem.synchronous.reach import check_durability
 
@@ -24,11 +23,8 @@ class AgentOptions:
     """The options that all conversations of an agent share. Raises ``InvalidValue``."""
 
     space: SpaceName
-    spread: bool
-    facts_per_user: bool
     author: str
     agent_authors: bool
-    learns: bool
     budget_tokens: int
     if_unreachable: str
     timeout_ms: int
@@ -56,15 +52,6 @@ class AgentOptions:
         check_durability(self.durability)
         if self.rerank is not None:
             check_reranker(self.rerank)
-
-    @property
-    def groups(self) -> list[SpaceName]:
-        """The spaces among which the users are spread; empty if they are not."""
-        return groups_of(self.space) if self.spread else []
-
-    def space_of(self, user: str) -> SpaceName:
-        """Return the space with a user's turns and facts."""
-        return group_of(self.space, user) if self.spread else self.space
 
     def offset_minutes(self, user: str, at_us: int) -> int | None:
         """Return how far a user's zone is east of UTC at a time; ``None`` if it is not known."""

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 from crdtmem.agent.background_work import BackgroundWork
+from crdtmem.agent.layout import KnownLayout, Look
 from crdtmem.agent.link import MemoryLink
 from crdtmem.agent.open_turns import OpenTurn, OpenTurns, earliest
 from crdtmem.agent.options import AgentOptions
@@ -23,6 +25,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
 from crdtmem.learning.authors import PreferredAuthor
+from crdtmem.learning.message_steps import OutdatedLayout
 from crdtmem.learning.turns import check_length
 from crdtmem.recall.embedders.choice import REMOTE
 from crdtmem.teams.handover import without_tokens
@@ -30,6 +33,10 @@ from crdtmem.teams.handover import without_tokens
 T = TypeVar("T")
 
 _ANY_WORD: Final = "memory"
+
+
+class _OtherPlace(Exception):
+    """Ends an attempt that was begun for another space than that of its user."""
 
 
 class AgentParts(NamedTuple):
@@ -42,6 +49,7 @@ class AgentParts(NamedTuple):
     """The author of the users' messages, and of agents without a name."""
     team: TeamState | None
     work: BackgroundWork
+    layout: KnownLayout
 
     @property
     def tasks(self) -> deque[tuple[SpaceName, str]]:
@@ -60,15 +68,46 @@ class Participant:
         self.conversation = scopes.get("session", "")
         self.agent = author or parts.options.author
         self.author = PreferredAuthor(author) if author else parts.author
-        self.space = parts.options.space_of(self.user)
-        self.spaces = [self.space] if self.user else []
-        """The spaces that a prompt reads."""
-        if parts.team is not None:
-            self.spaces.append(parts.team.team.space)
+        self.placed = parts.layout.likely(self.user)
+        """The place of the user, which ``ask`` brings up to date."""
 
-    async def ask(self, call: Callable[[Session], Awaitable[T]], instead: T) -> T:
-        """Call a function with a session: see ``MemoryLink.ask``."""
-        return await self.parts.link.ask(call, instead, self.user, self.spaces[0])
+    @property
+    def space(self) -> SpaceName:
+        """The space with the user's turns and facts."""
+        return self.placed.space
+
+    @property
+    def spaces(self) -> list[SpaceName]:
+        """The spaces that a prompt reads."""
+        team = self.parts.team
+        return [self.space] * bool(self.user) + ([] if team is None else [team.team.space])
+
+    async def ask(
+        self, call: Callable[[Session], Awaitable[T]], instead: T, look: Look = Look.KEPT
+    ) -> T:
+        """Call a function with a session, at the user's place: see ``MemoryLink.ask``."""
+        layout = self.parts.layout
+
+        async def at_place(expected: SpaceName, session: Session) -> T:
+            nonlocal look
+            placed = await layout.place(session, self.user, look)
+            self.placed = placed if look is Look.BY_STEP else placed._replace(assumed=None)
+            self.parts.work.learn_in(layout.spaces)
+            if placed.space != expected:
+                look = Look.KEPT
+                raise _OtherPlace
+            return await call(session)
+
+        while True:
+            space = self.spaces[0]
+            work = partial(at_place, space) if self.user else call
+            try:
+                return await self.parts.link.ask(work, instead, self.user, space)
+            except _OtherPlace:
+                continue  # The link has to know the space, for the user's last writes there.
+            except OutdatedLayout:
+                layout.forget()
+                look = Look.KEPT
 
     def facts(self, session: Session) -> Facts:
         """Return the user's facts, from all conversations."""

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from crdtmem.agent.course import Course
+from crdtmem.agent.layout import Look
 from crdtmem.agent.memories import HEADING, Memories
 from crdtmem.agent.message_store import MessageStore
 from crdtmem.agent.open_turns import OpenTurn, enclosing_turn, mark_of
@@ -74,7 +75,9 @@ class Recall:
         has_token = has_team and any(one.text != without_tokens(one.text) for one in said)
         unreached = Memories(lacks_handover=has_token)
         try:
-            memories = await speaker.ask(recall, unreached)
+            # Several messages are stored before the step.
+            look = Look.FRESH if course.is_accepted and len(new) > 1 else Look.BY_STEP
+            memories = await speaker.ask(recall, unreached, look)
         finally:
             if speaker.user and course.opened is None:
                 # The memory has not answered. An older context lets no erasure of the turn pass.
@@ -109,7 +112,8 @@ class Recall:
         step = Step(
             speaker.scopes, wanted if wanted.is_for_node else None, course.opened is None, resent
         )
-        steps = MessageSteps(speaker.space, step)
+        placed = speaker.placed
+        steps = MessageSteps(placed.space, step._replace(assumed=placed.assumed))
         try:
             if stores:
                 await messages.store_message(
@@ -120,6 +124,8 @@ class Recall:
             if steps.began is not None:
                 course.opened = self._turns.begin(speaker.scopes, self._said, steps.began)
         assert course.opened is not None
+        if outcome.is_as_assumed:
+            speaker.parts.layout.confirm(placed, session._backend.now_us())
         if outcome.is_new:
             course.known_new = resent or course.known_new
         elif stores:
@@ -133,7 +139,7 @@ class Recall:
             built = await prompt_unless_kept(session.space(*speaker.space).facts, self._request())
         if not course.memories and (outcome.has_holds or (built and outcome.prompt is None)):
             await self._find_left_over(session)
-        prompt = self._kept if built is None else await self._checked(session, built, course.opened)
+        prompt = self._kept if built is None else self._checked(built, course.opened)
         assert prompt is not None
         text = prompt.text and f"{HEADING}\n{prompt.text}\n{self._date_line(session)}"
         return Memories(text, prompt, place=speaker.parts.options.place, withdrawn=self._withdrawn)
@@ -187,7 +193,7 @@ class Recall:
             without=self._course.writes.outdated,
         )
 
-    async def _checked(self, session: Session, built: Assembled, turn: OpenTurn) -> Assembled:
+    def _checked(self, built: Assembled, turn: OpenTurn) -> Assembled:
         """Warn of what a new prompt lacks, since the user of an adapter sees no ``Memories``."""
         link = self._speaker.parts.link
         if built.standing_left_out:
@@ -198,6 +204,4 @@ class Recall:
                 self._speaker.user,
                 about=self._speaker.user,
             )
-        if not built.text:
-            await link.layout.check_empty_prompt(self._speaker.facts(session))
         return replace(built, context=built.context or turn.began)

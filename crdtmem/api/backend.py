@@ -481,6 +481,10 @@ class InternalBackend(Backend, Protocol):
         """
 
     @abstractmethod
+    async def _held_spaces(self, names: Sequence[SpaceName]) -> list[SpaceName]:
+        """Return those of some spaces that hold entries, and that the caller may see."""
+
+    @abstractmethod
     async def _is_upgraded(self, space: SpaceName) -> bool:
         """Return whether all members that hold a space run this release: see ``crdt.features``."""
 

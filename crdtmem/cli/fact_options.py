@@ -19,10 +19,10 @@ from crdtmem.cli.base import ask, find_space, limit_option, node_options
 from crdtmem.cli.durations import Duration
 from crdtmem.cli.exit_codes import print_json
 from crdtmem.cli.tables import print_table
-from crdtmem.cli.terminal import one_line
 from crdtmem.cli.times import find_moment, local_time, moment_field
 from crdtmem.client.client import Client
 from crdtmem.crdt.datatypes.fact import SCOPES
+from crdtmem.crdt.space_names import parse_space
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.facts.index import FOUND_AT_MOST
@@ -39,7 +39,7 @@ _MOST: Final = 100_000
 
 def scopes(command: F) -> F:
     """Add ``--user``, ``--agent``, ``--session``, ``--run`` and ``--spread``."""
-    about = "With --user: the users of the space are spread over shards."
+    about = "With --user: give a new user a group, which makes the space a spread one."
     command = click.option("--spread", is_flag=True, help=about)(command)
     for name in reversed(SCOPES):
         about = (
@@ -154,22 +154,20 @@ def ask_facts(
     writer = {name: given.pop(name) for name in ("author", "trust", "durability") if name in given}
 
     async def open_and_work(client: Client) -> T:
+        from crdtmem.api.facts.layout import place_of_user
+
         session = client.session(**writer, timeout_ms=given["timeout_ms"])
         to_read = not writer and as_of is None
-        place = session.space(*await find_space(client, space, to_read=to_read and not spread))
-        facts = place.spread_facts.of(**named) if spread else place.facts
+        labels = parse_space(space)
+        if "user" in named:
+            labels = await place_of_user(session.space(*labels).facts, named["user"], spread=spread)
+        if labels == parse_space(space):
+            await find_space(client, space, to_read=to_read)
+        facts = session.space(*labels).facts
         past = {} if as_of is None else {"as_of": await find_moment(client, facts._space, as_of)}
         return await work(facts.of(**named) if named else facts, **past)
 
     return ask(open_and_work, **given)
-
-
-async def mention_other_layout(facts: Facts) -> None:
-    """Say on standard error if an answer may be empty because of a wrong ``--spread``."""
-    from crdtmem.api.facts.other_layout import note_on_other_layout
-
-    if note := await note_on_other_layout(facts, "--spread"):
-        click.echo(one_line(note), err=True)
 
 
 def list_facts(space: str, given: dict[str, Any], look: Callable[..., Awaitable[Found]]) -> None:
@@ -186,8 +184,6 @@ def list_facts(space: str, given: dict[str, Any], look: Callable[..., Awaitable[
             gathered += page.facts
             if (after := page.after) is None:
                 break
-        if not gathered:
-            await mention_other_layout(facts)
         return gathered
 
     show_facts(ask_facts(space, given, gather), limit, as_json=as_json)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -11,10 +12,10 @@ from crdtmem.cli.base import ask, node_options, parse_space, write_options
 from crdtmem.cli.exit_codes import json_text
 from crdtmem.cli.fact_options import model_headers_option, model_options
 from crdtmem.crdt.text.counted import counted
-from crdtmem.crdt.user_groups import groups_of
 from crdtmem.learning.counts import Learned
 from crdtmem.learning.learner import Learner
 from crdtmem.learning.model_extractor import ModelExtractor
+from crdtmem.learning.presence import serve, spaces_with_turns
 
 if TYPE_CHECKING:
     from crdtmem.client.client import Client
@@ -41,7 +42,7 @@ KEY_VARIABLE: Final = "LEARN_API_KEY"
     help="The most calls of the model at once.",
 )
 @click.option(
-    "--spread", is_flag=True, help="Learn from agents that spread the users of SPACE over shards."
+    "--spread", is_flag=True, help="Begin in the groups of SPACE, before these have any user."
 )
 @click.option(
     "--provider-temperature",
@@ -53,10 +54,10 @@ KEY_VARIABLE: Final = "LEARN_API_KEY"
 def learn_command(space: str, url: str, model: str, as_json: bool, **given: Any) -> None:
     """Learn facts from the turns that agents store in SPACE, until interrupted.
 
-    Agents leave a task for each turn with AgentMemory(…, learn=True); `crdtmem tasks counts
-    SPACE/learning` shows how many wait. An interrupted run loses nothing, and any number of these
-    commands may run. The author of the facts is `extractor`, unless --author or an API key names
-    one. `crdtmem undo` takes them back.
+    From the first run until a week after the last, agents leave a task for each turn; `crdtmem
+    tasks counts SPACE/learning` shows how many wait. An interrupted run loses nothing, and any
+    number of these commands may run. The author of the facts is `extractor`, unless --author or an
+    API key names one. `crdtmem undo` takes them back.
 
     \b
     crdtmem learn --url http://127.0.0.1:11434/v1 --model llama3.2
@@ -77,7 +78,8 @@ def learn_command(space: str, url: str, model: str, as_json: bool, **given: Any)
         session, labels = client.session(**writer), parse_space(space)
         learner = Learner(session, labels, extractor, calls_per_hour=calls, progress=report)
         report(learner.counts)
-        await learner.run(concurrency=concurrency, groups=groups_of(labels) if spread else ())
+        find_spaces = partial(spaces_with_turns, client, labels, spread=spread)
+        await serve(learner, session, find_spaces, concurrency=concurrency)
 
     ask(learn, **given)
 

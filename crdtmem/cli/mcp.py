@@ -68,7 +68,7 @@ def memory_options(command: F) -> F:
         click.option(
             "--spread",
             is_flag=True,
-            help="With --user: the users of the space are spread over shards.",
+            help="With --user: give a new user a group, which makes the space a spread one.",
         ),
         click.option(
             "--tasks",

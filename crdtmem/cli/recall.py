@@ -24,7 +24,6 @@ from crdtmem.cli.fact_options import (
     everybody_option,
     filter_of,
     marked_text,
-    mention_other_layout,
     past_option,
     scopes,
     where_option,
@@ -133,10 +132,7 @@ def recall_command(
     }
 
     async def recall(facts: Facts, as_of: Context | None = None) -> Recalled:
-        found = await facts.recall(question, as_of=as_of, **asked)
-        if not found.hits:
-            await mention_other_layout(facts)
-        return found
+        return await facts.recall(question, as_of=as_of, **asked)
 
     found = ask_facts(space, given, recall, as_of=as_of)
     prompt = assembled(found, budget or sys.maxsize)
@@ -190,10 +186,7 @@ def prompt_command(
         raise click.UsageError("a prompt is made for one user: pass --user")
 
     async def build(facts: Facts) -> Assembled:
-        made = await facts._prompt(PromptRequest.of(messages, conversation, budget, rerank))
-        if not made.text:
-            await mention_other_layout(facts)
-        return made
+        return await facts._prompt(PromptRequest.of(messages, conversation, budget, rerank))
 
     prompt = ask_facts(space, given, build)
     if as_json:

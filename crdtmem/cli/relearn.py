@@ -10,8 +10,8 @@ from crdtmem.cli.base import ask, node_options, parse_space
 from crdtmem.cli.exit_codes import print_json
 from crdtmem.cli.terminal import one_line
 from crdtmem.crdt.text.counted import counted
-from crdtmem.crdt.user_groups import groups_of
 from crdtmem.learning.failed_turns import failed_turns
+from crdtmem.learning.presence import spaces_with_turns
 from crdtmem.learning.relearning import relearn
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ _LISTED: Final = 1_000
 @click.option("--list", "lists", is_flag=True, help="Only show up to 1,000 failed turns.")
 @click.option("--all", "all_turns", is_flag=True, help="Also queue the turns that have not failed.")
 @click.option("--user", help="Queue only the turns of this user.")
-@click.option("--spread", is_flag=True, help="The agents spread the users of SPACE over shards.")
+@click.option("--spread", is_flag=True, help="Not needed: the groups of SPACE are found.")
 @node_options
 def relearn_command(space: str, lists: bool, all_turns: bool, as_json: bool, **where: Any) -> None:
     """Queue the turns of SPACE that could not be learned, for the next learner.
@@ -44,7 +44,7 @@ def relearn_command(space: str, lists: bool, all_turns: bool, as_json: bool, **w
 
     async def carry_out(client: Client) -> Any:
         labels = parse_space(space)
-        spaces = groups_of(labels) if spread else [labels]
+        spaces = await spaces_with_turns(client, labels, spread=spread)
         if not lists:
             return {"queued": await relearn(client, spaces, user=user, all_turns=all_turns)}
         return [

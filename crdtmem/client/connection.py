@@ -49,7 +49,7 @@ from crdtmem.api.wire.framing import (
 from crdtmem.api.wire.values import decode_error
 from crdtmem.client.serving_process import unresponsive_process_hint
 from crdtmem.client.tcp_counts import TcpCounts
-from crdtmem.crdt.features import PREVIOUS_FEATURES
+from crdtmem.crdt.features import PREVIOUS_FEATURES, THIS_RELEASE
 from crdtmem.errors import (
     Closed,
     CrdtmemError,
@@ -273,6 +273,7 @@ class NodeConnection:
         self.error: CrdtmemError | None = None
         self.lost = False
         self.greeting: dict[str, Any] = {}
+        self.is_of_this_release = False
         self.author = ""
         """The author that the node gives to writes with this API key."""
         self.role = ""
@@ -307,6 +308,7 @@ class NodeConnection:
 
     def _check_version(self, greeting: dict[str, Any]) -> None:
         """Raise ``ProtocolMismatch`` unless a greeting has all features of the previous release."""
+        self.is_of_this_release = THIS_RELEASE in greeting.get("features", ())
         if not PREVIOUS_FEATURES.issubset(greeting.get("features", ())):
             server = "the program that hosts the store" if "store" in greeting else "the node"
             raise ProtocolMismatch(

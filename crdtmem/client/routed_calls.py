@@ -338,20 +338,27 @@ class RoutedCalls(Router):
 
     async def _spaces(self, ask: Work[Any], *body: Any) -> list[Any]:
         if len(body) == 1:
-            return [held for name in body[0] for held in await self._held(tuple(name))]
+            return await self._held([*map(tuple, body[0])])
         listed = await self.each(self.below(tuple(body[0]) if len(body) == 3 else ()), ask)
         names = sorted({name for names in listed.values() for name in names})
         return names[: body[1]] if len(body) == 2 else names
 
-    async def _held(self, name: SpaceName) -> list[Any]:
-        """Return a list with the space if it exists. Only the space's own shard sees its name."""
+    async def _held(self, names: list[SpaceName]) -> list[Any]:
+        """Return those of some spaces that exist. Only a space's own shard sees its name."""
+        owned: dict[int, list[SpaceName]] = {}
 
-        def owner(known: ShardMap) -> list[int]:
-            self.require_open(number := known.placement.owner(name))
-            return [number]
+        def owners(known: ShardMap) -> list[int]:
+            owned.clear()
+            for name in names:
+                self.require_open(number := known.placement.owner(name))
+                owned.setdefault(number, []).append(name)
+            return [*owned]
 
-        answers = await self.each(owner, methodcaller("call", "spaces", ([name],)))
-        return [*chain(*answers.values())]
+        def ask(client: ShardClient) -> Awaitable[Any]:
+            own = next(some for number, some in owned.items() if self.client(number) is client)
+            return client.call("spaces", (own,))
+
+        return [*chain(*(await self.each(owners, ask)).values())]
 
     async def export(
         self, space: SpaceName | None, about: str, *, history: bool, words: Iterable[str]

@@ -27,7 +27,7 @@ class StepCall:
 
     def __init__(self, calls: Calls, space: SpaceName, step: Step) -> None:
         self._calls = calls
-        self._body = space, encode_step(step)
+        self._space, self._step = space, step
         self._outcome: StepOutcome | None = None
         self._was_sent = False
 
@@ -52,7 +52,9 @@ class StepCall:
         with traced as span, suppress(_NotCommitted):
             parent = "" if span is None else parent_of(span)
             committed = await send_by(self._carry, transaction, options, parent)
-            outcome = self._outcome or StepOutcome(True, committed.context)
+            outcome = self._outcome
+            if outcome is None or outcome.is_as_assumed is False:  # An earlier attempt has done it.
+                outcome = StepOutcome(True, committed.context)
             return outcome._replace(is_new=True, committed=committed)
         return self._outcome
 
@@ -68,9 +70,16 @@ class StepCall:
 
     async def _call(self, to: NodeConnection, commit: Any, deadline_s: float) -> Any:
         """Make one attempt; return the plain outcome of the commit, if the node has made it."""
-        self._outcome = None
+        self._outcome, step = None, self._step
+        if step.assumed is not None and not to.is_of_this_release:
+            # That node checks no assumption, so the agent has to look for itself.
+            if step.assumed.is_guess:
+                self._outcome = StepOutcome(False, is_as_assumed=False)
+                return None
+            step = step._replace(assumed=None)
         try:
-            outcome, committed, context = await to.call("turn", (*self._body, commit), deadline_s)
+            body = self._space, encode_step(step), commit
+            outcome, committed, context = await to.call("turn", body, deadline_s)
         except FrameTooLarge:
             return None  # Nothing was sent, and the step's single requests are smaller.
         self._calls._saw(context)

@@ -19,7 +19,7 @@ from crdtmem.crdt.file_keys import file_of
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.streams.summary import is_summary
 from crdtmem.crdt.table_index import JOBS_LABEL, REQUEST_PREFIX, TASK_PREFIX, TASKS_LABEL
-from crdtmem.crdt.turns import FEED_LEASE, LEARNING
+from crdtmem.crdt.turns import FEED_LEASE, LEARNER_SIGN, LEARNING
 
 BLOB: Final = "$blob"
 """The only name of the dict that describes a blob."""
@@ -51,7 +51,7 @@ LEAVES: Final = "/leaves"
 _OF_BRIDGES: Final = frozenset({(BRIDGES, "parts"), (BRIDGES, "scopes")})
 _PREFIXES_BY_LABEL: Final = {
     TASKS_LABEL: (TASK_PREFIX, REQUEST_PREFIX, RETRY_RECORD_PREFIX),
-    LEARNING: (FEED_LEASE, FAILED_TURN, PAUSED_TURN),
+    LEARNING: (FEED_LEASE, LEARNER_SIGN, FAILED_TURN, PAUSED_TURN),
     COMPARING: (FINDER_CURSOR,),
 }
 _THREAD_LABELS: Final = 4

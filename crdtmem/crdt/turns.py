@@ -60,6 +60,11 @@ TENTATIVE: Final = "_tentative"
 PART: Final = "_part"
 """The metadata of each part of a long message, with the id of the first part."""
 
+OWN_TABLE: Final = "_own_table"
+"""The metadata whose removal asks that a new user's first fact begins a table of that user.
+
+A removal stores nothing, and every release accepts it. A turn needs no such hint."""
+
 OFFSET: Final = "_offset"
 """The metadata of a turn and its facts with the minutes by which the user's zone is east of UTC."""
 
@@ -74,6 +79,9 @@ LEARNING: Final = "learning"
 
 FEED_LEASE: Final = "following "
 """The prefix of the keys in that subspace that say which learner follows the changes."""
+
+LEARNER_SIGN: Final = "has a learner"
+"""The key in that subspace by which agents know that their turns need tasks."""
 
 LEARNED: Final = "_learned"
 """The metadata of a turn that lists the ``facts`` learned from it, and their ``digests``."""

@@ -172,7 +172,7 @@ class Learner:
         parts = self._extractor, self.counts, self._budget, self._author
         comparers = {one: TurnComparer(self._session, one, *parts) for one in spaces}
         slots = asyncio.Semaphore(concurrency)
-        each = min(concurrency, _TASKS_PER_GROUP) if groups else concurrency
+        each = min(concurrency, _TASKS_PER_GROUP) if len(spaces) > 1 else concurrency
         workers = [asyncio.create_task(self._work(space, slots, each, stop)) for space in spaces]
         try:
             async with (

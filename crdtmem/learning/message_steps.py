@@ -20,6 +20,10 @@ from crdtmem.learning.turns import StoredTurn, store_turns
 from crdtmem.replica.transaction import Committed, Transaction
 
 
+class OutdatedLayout(Exception):
+    """Ends a call whose step has done nothing, since its assumptions were out of date."""
+
+
 class MessageSteps:
     """The attempts at one step. ``outcome`` is ``None`` until one of them has succeeded."""
 
@@ -47,6 +51,8 @@ class MessageSteps:
             if BEGAN in error.details:
                 self.began = Context.parse(error.details.pop(BEGAN))
             raise
+        if self.outcome.is_as_assumed is False:
+            raise OutdatedLayout
         if step.begins:
             self.began = self.outcome.began
         return self.outcome

@@ -67,6 +67,14 @@ async def relearn(
     return count
 
 
+async def queue_turn(session: Session, space: SpaceName, turn_id: str) -> Task | None:
+    """Give a task to a turn that was stored without one, unless it has gone or is learned."""
+    turn = await session.space(*space).facts._reaching(everybody=True).get(turn_id)
+    if turn is None or LEARNED in turn.metadata:
+        return None
+    return await _queue(session, space, turn, FAILED_TURNS)
+
+
 async def _turns_of(facts: Facts, user: str | None) -> list[Fact]:
     facts = facts if user is None else facts.of(user=user)
     return [turn async for turn in facts.every(where={"source": USER_TURN}, everybody=user is None)]

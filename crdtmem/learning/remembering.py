@@ -19,7 +19,7 @@ from crdtmem.api.facts.claim_input import CheckedStatement
 from crdtmem.api.facts.kinds import KINDS, stored_kind, without_kind
 from crdtmem.api.facts.linked import highest_trust, is_learned
 from crdtmem.crdt.fact_ids import is_id_of_statement, normalised
-from crdtmem.crdt.turns import NO_TURNS, ORIGINS, TENTATIVE, TOLD, origins_in
+from crdtmem.crdt.turns import NO_TURNS, ORIGINS, OWN_TABLE, TENTATIVE, TOLD, origins_in
 from crdtmem.crdt.verdicts import SAME
 from crdtmem.errors import ConditionFailed, LimitExceeded, UnknownName
 from crdtmem.learning.echoes import tells
@@ -76,11 +76,12 @@ class Sentence:
         """The id of the sentence's fact in its scope."""
         return CheckedStatement({"text": self._text}, self.own.scopes).identities(None)[0]
 
-    def origins(self, heard: Heard) -> dict[str, Any]:
-        """Return the metadata by which a new fact names the turn that tells it."""
+    def labels(self, heard: Heard) -> dict[str, Any]:
+        """Return the metadata of a new fact, which names the turn that tells it."""
         user = self._facts.scopes.get("user", "")
         told = [name for name, text in heard if not self.equal and tells(text, self._text, user)]
-        return {ORIGINS: {told[0]: TOLD}} if told else {}
+        origins = {ORIGINS: {told[0]: TOLD}} if told else {}
+        return origins if self.equal else {**origins, OWN_TABLE: None}
 
     async def store(self, heard: Heard = ()) -> str:
         """Write the fact and its mark, and merge the copies of other conversations into it."""
@@ -89,7 +90,7 @@ class Sentence:
             await facts.update(fact.id, kind=self._kind)
         if self.marked_id:
             return self.marked_id
-        name = (await self.own.add(self._text, kind=self.new_kind, metadata=self.origins(heard))).id
+        name = (await self.own.add(self._text, kind=self.new_kind, metadata=self.labels(heard))).id
         for known in [one for one in self.equal if one.id == name and ORIGINS in one.metadata]:
             if origins_in(known.metadata).keys().isdisjoint([turn for turn, _ in heard]):
                 await facts.update(name, metadata={ORIGINS: None})

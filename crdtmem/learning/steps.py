@@ -17,7 +17,8 @@ from typing import Final
 
 from crdtmem.api.facts import Assembled, Fact, Facts
 from crdtmem.api.facts.holds import about_to_go, hidden_by_holds
-from crdtmem.api.facts.turn_step import PromptRequest, Statements, Step, StepOutcome
+from crdtmem.api.facts.layout import is_divided, possible_groups
+from crdtmem.api.facts.turn_step import Assumed, PromptRequest, Statements, Step, StepOutcome
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import joined_at
 from crdtmem.crdt.batch import SpaceName
@@ -26,6 +27,7 @@ from crdtmem.errors import CrdtmemError
 from crdtmem.learning.deleted_messages import deleted_among
 from crdtmem.learning.edits import replaces_turns
 from crdtmem.learning.overlap import stored_questions
+from crdtmem.learning.presence import has_learner
 from crdtmem.learning.turns import was_stored
 from crdtmem.replica.transaction import Committed, Transaction
 
@@ -60,7 +62,24 @@ async def take_step(
 
 
 async def run_step(facts: Facts, step: Step, commit: Commit | None) -> StepOutcome:
-    """Carry out a step on the facts of a whole space."""
+    """Carry out a step on the facts of a whole space, unless its assumptions are out of date."""
+    if step.assumed is None:
+        return await _run(facts, step, commit)
+    if not await _holds(facts, step.assumed):
+        return StepOutcome(False, is_as_assumed=False)
+    return (await _run(facts, step, commit))._replace(is_as_assumed=True)
+
+
+async def _holds(facts: Facts, assumed: Assumed) -> bool:
+    backend, space = facts._backend, facts._space
+    if assumed.is_plain and (
+        await is_divided(backend, space) or await backend._held_spaces(possible_groups(space))
+    ):
+        return False
+    return assumed.has_learner is None or assumed.has_learner == await has_learner(backend, space)
+
+
+async def _run(facts: Facts, step: Step, commit: Commit | None) -> StepOutcome:
     began = await joined_at(facts._backend, facts._space) if step.begins else None
     try:
         if not await _is_new(facts.of(**step.scopes), step):

@@ -48,7 +48,7 @@ class TentativeFact(NamedTuple):
         if sentence.marked_id or await facts.get(name) is not None:
             stand_in = await _stand_in(sentence.own, text, kind)
             return cls(name, text, kind, conversation, stand_in, heard=heard)
-        labels = {TENTATIVE: True, **sentence.origins(heard)}
+        labels = {TENTATIVE: True, **sentence.labels(heard)}
         added = await sentence.own.add(text, kind=sentence.new_kind, metadata=labels)
         return cls(added.id, text, kind, conversation, added, not sentence.equal, heard)
 

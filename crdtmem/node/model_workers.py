@@ -165,24 +165,22 @@ class NodeLearners(_SpaceWorkers):
         self._key, self._headers = settings.key(), settings.headers()
 
     def _holds(self, space: SpaceName) -> bool:
-        shard = self._memory.engine.replica.shard
-        if self._settings.spread:
-            return bool(self._own_groups(space))
-        return shard is None or set(shard.map.placement.owners_below(space)) == {shard.number}
+        return bool(self._own_spaces(space))
 
     def _own_spaces(self, space: SpaceName) -> list[SpaceName]:
-        return (self._own_groups(space) if self._settings.spread else []) or [space]
+        return self._on_this_shard([space, *groups_of(space)])
 
-    def _own_groups(self, space: SpaceName) -> list[SpaceName]:
-        """Return the groups on this shard. A worker ends when one leaves, and is started again."""
+    def _on_this_shard(self, spaces: list[SpaceName]) -> list[SpaceName]:
+        """Return the spaces on this shard. A worker ends when one leaves, and is started again."""
         shard = self._memory.engine.replica.shard
-        return [group for group in groups_of(space) if shard is None or shard.owns(group)]
+        return [one for one in spaces if shard is None or shard.owns(one)]
 
     async def _work(self, space: SpaceName, job: Job) -> None:
         # Imported late, so that a node is ready sooner.
         from crdtmem.learning.failed_turns import failed_summary
         from crdtmem.learning.learner import Learner
         from crdtmem.learning.model_extractor import ModelExtractor
+        from crdtmem.learning.presence import serve, spaces_with_turns
 
         settings = self._settings
         learner = Learner(
@@ -199,12 +197,16 @@ class NodeLearners(_SpaceWorkers):
             calls_per_hour=settings.calls_per_hour,
             progress=lambda counts: self._failures.update({space: counts.failure}),
         )
-        groups = self._own_groups(space) if settings.spread else []
+
+        async def find_spaces() -> list[SpaceName]:
+            found = await spaces_with_turns(self._memory, space, spread=settings.spread)
+            return self._on_this_shard(found) or [space]
+
         self._counts[space] = learner.counts
-        running = asyncio.create_task(learner.run(stop=asyncio.Event(), groups=groups))
+        running = asyncio.create_task(serve(learner, self._memory, find_spaces))
         try:
             while not running.done():
-                self._set_aside[space] = await failed_summary(self._memory, groups or [space])
+                self._set_aside[space] = await failed_summary(self._memory, await find_spaces())
                 await asyncio.wait([running], timeout=_COUNT_S)
         finally:
             del self._counts[space]

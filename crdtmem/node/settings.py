@@ -414,8 +414,8 @@ class LearnSettings(Section):
     """The spaces whose turns are learned from, such as memories or mem0."""
 
     spread: bool = False
-    """Whether the users of learn.spaces are spread over shards. The node then learns from the users
-    on its own shard."""
+    """Whether the node learns in the groups of learn.spaces before these have any user. It finds
+    the groups that have users by itself."""
 
     calls_per_hour: Annotated[int, Field(ge=1, le=1_000_000)] = 1_000
     """Most calls of the model by this node within an hour, for each of learn.spaces. Further turns

@@ -7,7 +7,7 @@ reaches the name that exists; writes of other replicas keep their form. ASCII na
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from functools import lru_cache
 from typing import Any
@@ -51,6 +51,16 @@ class HeldNames:
     def is_held(self, space: SpaceName) -> bool:
         """Return whether a space has entries or a policy, under any form of its name."""
         return self._holds(self.space(space))
+
+    def held_among(self, spaces: Iterable[SpaceName]) -> list[SpaceName]:
+        """Return the held spaces among some, at little cost for those that never had an entry."""
+        known, users = self._state.in_space, self._facts.users
+        return [
+            space
+            for space in spaces
+            if (space in known or users.include(space) or not "".join(space).isascii())
+            and self.is_held(space)
+        ]
 
     def key(self, space: SpaceName, datatype: int, key: str) -> str:
         """Return the stored form of a key, or the given form if no form is stored."""

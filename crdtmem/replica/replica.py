@@ -566,7 +566,7 @@ class Replica(ReadSide):
             return True
         if not batch.has_room(transaction.weight, transaction.size, self.limits):
             return False
-        route_facts(transaction, self.facts.users, flight.overlay, self.policy)
+        route_facts(transaction, self.facts, flight.overlay, self.policy)
         stage = TransactionStage(batch, flight.overlay, transaction, stamps, self.policy)
         stage.users, stage.policies = self.facts.users, self._policies
         if transaction.check_growth is not None:

@@ -1,6 +1,7 @@
-"""Notices that a user's facts were stored with another ``spread`` than a reader has asked for.
+"""Notices that a user's facts lie in another space than the one that a reader has named.
 
-The layout is an argument of each program, so a reader with the wrong one finds nothing. Interfaces
+``Space.facts``, ``Space.spread_facts`` and HTTP's paths address one layout exactly, unlike the
+interfaces that ask ``api.facts.layout``. They
 call this module after an empty answer. The result is only advice: the other layout may lie on a
 shard that is away or outside an API key's spaces, and neither may fail the reader's call.
 """
@@ -45,5 +46,5 @@ async def note_on_other_layout(
         return ""
     return (
         f"the user has facts in {space_text(other)}, which are only read "
-        f"{'without' if is_spread else 'with'} {option}: all programs of a space must agree on it"
+        f"{'without' if is_spread else 'with'} {option}"
     )

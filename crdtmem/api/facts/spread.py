@@ -53,10 +53,9 @@ class SpreadFacts:
     handles one turn per group at a time, and makes one small write per group every minute when
     idle.
 
-    If a result is empty and the user has facts in the other layout, ``Facts.prompt``, the command
-    line and MCP say so, and the searches of HTTP and mem0 add a ``note``. ``AgentMemory`` checks
-    its first 100 empty prompts and warns once. The check is one extra read of at most half a
-    second.
+    Its first fact makes the space a spread one for ``AgentMemory``, MCP, mem0 and the commands. If
+    a user's ``Facts.prompt``, or a search of HTTP, is empty although the user has facts in the
+    other layout, the answer says so. That check is one extra read of at most half a second.
 
     mem0's ids begin with the group, as in ``users-17.ID``, and its memories without a user share
     one group. HAProxy sends ``/mem0-spread`` to the first shard, which forwards it; point clients
@@ -65,6 +64,7 @@ class SpreadFacts:
 
     def __init__(self, facts: Facts) -> None:
         self._facts = facts
+        self._also: list[SpaceName] = []
         check_space(group_of(facts._space, None), facts._backend.limits)
 
     def __repr__(self) -> str:
@@ -87,12 +87,19 @@ class SpreadFacts:
         check_scopes({"user": plain(user)})
         return group_of(self._facts._space, user)
 
+    def _with_own(self) -> SpreadFacts:
+        """Return these facts together with those of the space itself, for calls without ``of``."""
+        both = SpreadFacts(self._facts)
+        both._also = [self._facts._space]
+        return both
+
     def _groups(self, where: Mapping[str, Any] | None) -> list[SpaceName]:
         """Return the groups that may have facts for a filter."""
         space, scopes = self._facts._space, self._facts.scopes
         is_open = self._facts._has_all_users
         users = named_users(plain_recursively(where)) if is_open else [scopes.get("user")]
-        return sorted({group_of(space, user) for user in users}) if users else groups_of(space)
+        groups = sorted({group_of(space, user) for user in users}) if users else groups_of(space)
+        return groups + self._also
 
     async def _answers(
         self, where: Mapping[str, Any] | None, ask: Callable[[Facts], Awaitable[T]]

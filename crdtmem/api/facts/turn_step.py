@@ -65,6 +65,17 @@ class PromptRequest(NamedTuple):
         return self.rerank is None and not self.without
 
 
+class Assumed(NamedTuple):
+    """What an agent believes of a step's space: see ``agent.layout``."""
+
+    is_plain: bool
+    """Whether the step relies on the space having no groups."""
+    has_learner: bool | None
+    """``None`` if the step does not depend on it."""
+    is_guess: bool = False
+    """Whether the step must not be taken unchecked. A node does not get this field."""
+
+
 class Step(NamedTuple):
     """A prompt to build, and the conditions under which a conversation's message counts as new."""
 
@@ -81,6 +92,7 @@ class Step(NamedTuple):
     """The keys of turns that must not be stored."""
     unseen: Sequence[str] = ()
     """The keys of turns that the history must not have."""
+    assumed: Assumed | None = None
 
 
 class StepOutcome(NamedTuple):
@@ -95,3 +107,5 @@ class StepOutcome(NamedTuple):
     """Whether the earlier prompt still holds."""
     has_holds: bool = False
     """Whether the step has built a first prompt, and found holds in force."""
+    is_as_assumed: bool | None = None
+    """Whether ``Step.assumed`` holds, if it was checked. If it does not, nothing was done."""

@@ -3,7 +3,8 @@
 A step is ``[scopes, prompt or nil, begins, resent, absent, unseen]``, and its prompt is ``[scopes,
 messages, conversation, budget, kept or nil]``. The ids of a reranker follow if there are any. A
 message is ``[role, text, id]``, the last two as bytes, since programs pass texts that are not valid
-Unicode. The texts of tools and of the system stay in the client.
+Unicode. A step with assumptions ends with ``[is plain, has a learner or nil]``. The texts of
+tools and of the system stay in the client.
 
 The answer has the prompt and its facts as maps of the fields that differ from their defaults. A
 reader ignores unknown names, so a later version may add fields.
@@ -20,7 +21,7 @@ from typing import Any, Final
 from crdtmem.api.facts.fact import Claim, Fact, Verdict
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
 from crdtmem.api.facts.prompt import Assembled, left_out_of
-from crdtmem.api.facts.turn_step import PromptRequest, Step, StepOutcome
+from crdtmem.api.facts.turn_step import Assumed, PromptRequest, Step, StepOutcome
 from crdtmem.api.wire.values import checked, decode_context, encode_context, require
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.version_vector import Context
@@ -62,18 +63,28 @@ def encode_step(step: Step) -> tuple[Any, ...]:
         reranked = (tuple(wanted.reranked),) if wanted.reranked else ()
         prompt = _encode_scopes(wanted.scopes), *said, wanted.budget_tokens, kept, *reranked
     conditions = _encode_messages(step.resent), tuple(step.absent), tuple(step.unseen)
-    return _encode_scopes(step.scopes), prompt, step.begins, *conditions
+    assumed = () if step.assumed is None else (step.assumed[:2],)
+    return _encode_scopes(step.scopes), prompt, step.begins, *conditions, *assumed
 
 
 @checked
 def decode_step(body: Any) -> Step:
     """Rebuild a step. Raises ``MalformedFrame``."""
-    scopes, prompt, begins, resent, absent, unseen = body
+    scopes, prompt, begins, resent, absent, unseen, *later = body
     wanted = None if prompt is None else _decode_request(*prompt)
     conditions = _decode_messages(resent), _texts(absent), _texts(unseen)
-    step = Step(_decode_scopes(scopes), wanted, begins, *conditions)
+    step = Step(_decode_scopes(scopes), wanted, begins, *conditions, _decode_assumed(*later))
     require(type(begins) is bool and fits_request(step), "a step within its limits")
     return step
+
+
+def _decode_assumed(sent: Any = None) -> Assumed | None:
+    if sent is None:
+        return None
+    is_plain, has_learner = sent
+    is_valid = type(is_plain) is bool and type(has_learner) in (bool, type(None))
+    require(is_valid, "the assumptions of a step")
+    return Assumed(is_plain, has_learner)
 
 
 def _decode_request(
@@ -187,7 +198,8 @@ _PROMPT: Final = _Record(
 def encode_outcome(outcome: StepOutcome) -> tuple[Any, ...]:
     """Return the outcome of a step as plain values, without that of its commit."""
     prompt = None if outcome.prompt is None else _PROMPT.encode(outcome.prompt)
-    return outcome.is_new, _flat(outcome.began), prompt, outcome.is_kept, outcome.has_holds
+    flags = outcome.is_kept, outcome.has_holds, outcome.is_as_assumed
+    return outcome.is_new, _flat(outcome.began), prompt, *flags
 
 
 @checked
@@ -195,4 +207,6 @@ def decode_outcome(body: Any) -> StepOutcome:
     """Rebuild the outcome of a step. Raises ``MalformedFrame``."""
     is_new, began, prompt, is_kept, *later = body
     made = None if prompt is None else _PROMPT.decode(prompt)
-    return StepOutcome(is_new, decode_context(began), None, made, is_kept, any(later[:1]))
+    return StepOutcome(
+        is_new, decode_context(began), None, made, is_kept, any(later[:1]), *later[1:2]
+    )

@@ -318,6 +318,9 @@ class VerbReads(InternalBackend):
         self._saw(context)
         return list(missed)
 
+    async def _held_spaces(self, names: Sequence[SpaceName]) -> list[SpaceName]:
+        return [*map(tuple, await self._answer("spaces", tuple(names)))]
+
     async def _is_upgraded(self, space: SpaceName) -> bool:
         try:
             return bool(await self._answer("is_upgraded", space))

@@ -546,7 +546,8 @@ _DECLARED: Final = (
          "`degraded`, `filtered` and `trusted`]", asked_by="facts_recall"),
     Verb("turn", Access.SPACE, Routing.SPACE, _SPACE, Arg("step"), Arg("commit"),
          answer="[[whether the message is new, the turn's first context, prompt or nil, whether "
-         "the earlier prompt holds, whether the user has holds], "
+         "the earlier prompt holds, whether the user has holds, whether the step's assumptions "
+         "hold or nil], "
          "outcome or nil, context]; `commit` is nil or the body of that "
          "verb, and needs its rights", no_route="it only saves a client round trips"),
     Verb("team_survey", Access.SPACE, Routing.SPACE, _SPACE, Arg("question", TEXT), context_at=1,

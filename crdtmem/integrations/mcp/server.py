@@ -35,10 +35,10 @@ from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from crdtmem.api.export import to_json
+from crdtmem.api.facts.layout import place_of_user
 from crdtmem.api.lost_writes import goes_on
-from crdtmem.api.session import MemoryProtocol
+from crdtmem.api.session import MemoryProtocol, Session
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.user_groups import group_of
 from crdtmem.errors import CrdtmemError
 from crdtmem.integrations.mcp.graph import KnowledgeGraph
 from crdtmem.integrations.mcp.tasks import AgentTasks
@@ -95,14 +95,15 @@ class ServedSpace:
     tasks: str = "common"
     """Which tasks the agent gets: see ``AgentTasks``."""
     spread: bool = False
-    """Whether the user's memories and events lie in a group: see ``crdt.user_groups``."""
+    """Whether a new user gets a group even if the space is not spread yet."""
     team: str = ""
     """The team whose findings the agent shares: see ``ServedTeam``."""
 
-    @property
-    def memories(self) -> SpaceName:
-        """The space with the memories and events."""
-        return group_of(self.space, self.scopes.get("user")) if self.spread else self.space
+    async def memories(self, session: Session) -> SpaceName:
+        """Return the space with the memories and events."""
+        if (user := self.scopes.get("user")) is None:
+            return self.space
+        return await place_of_user(session.space(*self.space).facts, user, spread=self.spread)
 
 
 class MemoryServer:
@@ -198,12 +199,13 @@ class MemoryServer:
         memory, served = await self._opened(), self._served
         own = memory.options.author or served.author or _client_name(ctx)
         session = memory.session(author=own, about=served.scopes.get("user", ()))
+        place = await served.memories(session)
         graph = KnowledgeGraph(
-            session, served.memories, served.scopes, self._turns, everybody=served.everybody
+            session, place, served.scopes, self._turns, everybody=served.everybody
         )
         # Names of streams outlast an erasure, so a user has a pseudonym there.
         scopes = [_pseudonym(one) if name == "user" else one for name, one in served.scopes.items()]
-        stream = session.space(*served.memories).stream("/".join(["events", *scopes]))
+        stream = session.space(*place).stream("/".join(["events", *scopes]))
         reach = "all" if served.everybody else served.tasks
         tasks = AgentTasks(memory, own, served.space, served.scopes.get("user"), reach)
         return to_json(
@@ -262,7 +264,8 @@ class MemoryServer:
         is_lost = False
         while True:
             try:
-                feed = await (await self._opened()).changes(self._served.memories)
+                memory = await self._opened()
+                feed = await memory.changes(await self._served.memories(memory.session()))
                 try:
                     begun.set()
                     if is_lost:

@@ -20,7 +20,6 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 from crdtmem.api.facts import Claim, Fact, Facts, Remembered
 from crdtmem.api.facts.graph_keys import OBSERVATION
 from crdtmem.api.facts.hits import Recalled
-from crdtmem.api.facts.other_layout import note_on_other_layout
 from crdtmem.api.facts.outdated_turns import changes_of, with_changes
 from crdtmem.api.facts.reader import note_on_gaps
 from crdtmem.api.facts.tokens import about_tokens
@@ -400,8 +399,7 @@ async def _recall(caller: ToolContext, given: Any) -> Any:
     marks: list[dict[str, Any]] = [{"weak": True} if hit.weak else {} for hit in found.hits]
     shown = [_shown(hit.fact) for hit in found.hits]
     marked = [{**one, **mark} for one, mark in zip(shown, marks, strict=True)]
-    note = {} if found.hits else await _other_layout(caller)
-    return {**_within_tokens(marked), **note, **_degradation(found)}
+    return {**_within_tokens(marked), **_degradation(found)}
 
 
 async def _prompt(caller: ToolContext, given: Any) -> Any:
@@ -414,15 +412,7 @@ async def _prompt(caller: ToolContext, given: Any) -> Any:
         PromptRequest.of(given.messages, given.conversation, given.budget_tokens)
     )
     notes = {"standing_left_out": made.standing_left_out, "degraded": made.degraded}
-    if not (made.text or made.degraded):
-        notes |= await _other_layout(caller)
     return {"text": made.text, **{name: note for name, note in notes.items() if note}}
-
-
-async def _other_layout(caller: ToolContext) -> dict[str, str]:
-    """Return a note if an answer may be empty because of a wrong ``--spread``."""
-    note = await note_on_other_layout(caller.facts, "--spread")
-    return {"degraded": note} if note else {}
 
 
 def _degradation(found: Recalled) -> dict[str, str]:

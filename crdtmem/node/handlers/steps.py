@@ -1,8 +1,8 @@
 """Carries out a step of an agent's turn for a client: see ``learning.steps``.
 
-The verb ``turn`` is checked as a read of its space, and reads no other. Its commit goes to the
-caller's own handler of ``commit``, so the API key's role, spaces, author, trust and rate of bytes
-apply, as do the audit log and the refusal of a read-only copy.
+The verb ``turn`` is checked as a read of its space, and reads only that and those below it. Its
+commit goes to the caller's own handler of ``commit``, so the API key's role, spaces, author, trust
+and rate of bytes apply, as do the audit log and the refusal of a read-only copy.
 """
 
 from __future__ import annotations

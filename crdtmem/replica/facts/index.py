@@ -434,6 +434,15 @@ class FactIndex:
         sets = [self._rows(one).sets for one in spaces]
         return held_form(scope, lambda form: any((AS_WRITTEN + name, form) in one for one in sets))
 
+    def may_have_user(self, space: SpaceName, user: str) -> bool:
+        """Return whether a space's own table has a user's facts; true until it is indexed."""
+        table = self._state.find(space, FACT)
+        if table is None or not table.size:
+            return False
+        if next(self._catch_up(space), _DONE) is not _DONE:
+            return True
+        return bool(self._rows(space).ids(("user", composed(user))))
+
     def find(
         self, space: SpaceName, query: FactQuery, reader_of: ReaderOf, *, ids_only: bool = False
     ) -> Generator[None, None, FactPage]:

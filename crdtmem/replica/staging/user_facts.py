@@ -5,6 +5,8 @@ on a fact the space for its new entries:
 
 * A fact that has claims stays where they lie, in a user's space rather than in the main space.
 * A new fact with a user goes to that user's space if the policy has ``facts_per_user``.
+* Unless somebody has chosen that setting, it goes there too if that space has facts, or if it is
+  the first fact of a user and comes from an agent: a turn, or a write with ``OWN_TABLE``.
 * A claim never goes to the space of another user.
 
 An operation that names a user's space itself is left as it is. If other tables hold entries of the
@@ -26,11 +28,15 @@ from crdtmem.crdt.moves import BESIDE_WRITE, MOVING, as_if_unmoved, first_dot, h
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.slices import finish
 from crdtmem.crdt.table import Overlay, Table
+from crdtmem.crdt.turns import ASSISTANT_TURN, OWN_TABLE, USER_TURN
 from crdtmem.crdt.user_spaces import main_space_of, user_space
 from crdtmem.errors import InvalidValue
+from crdtmem.replica.facts.index import FactIndex
 from crdtmem.replica.facts.users import Place, UserSpaces, united
 from crdtmem.replica.staging.stage import TransactionStage
 from crdtmem.replica.transaction import OVERWRITTEN, Operation, Transaction
+
+_TURNS: Final = (USER_TURN, ASSISTANT_TURN)
 
 _UNITED_INTERNALS: Final = frozenset({"_collect", "_remove"})
 """The internal operations that depend on other entries of the fact than those they remove."""
@@ -38,19 +44,25 @@ _UNITED_INTERNALS: Final = frozenset({"_collect", "_remove"})
 
 def route_facts(
     transaction: Transaction,
-    users: UserSpaces,
+    facts: FactIndex,
     overlay: Overlay,
     policy_of: Callable[[SpaceName], Policy],
 ) -> None:
     """Address each operation on a fact to the space that gets its new entries."""
+    users = facts.users
     for index, step in enumerate(transaction.steps):
         if step.datatype != FACT or type(step) is not Operation or step.name.startswith("_"):
             continue
         space = main_space = main_space_of(step.space)
         if step.space != main_space:
             space = step.space
-        elif (is_on := policy_of(main_space).facts_per_user) or users.of(main_space):
-            space = _target(step, users, overlay, is_on=is_on)
+        else:
+            policy = policy_of(main_space)
+            is_on = policy.facts_per_user or (
+                "facts_per_user" not in policy.chosen and _has_own_table(step, facts, overlay)
+            )
+            if is_on or users.of(main_space):
+                space = _target(step, users, overlay, is_on=is_on)
         if space == main_space:
             continue
         users.note_staged(space, step.key)
@@ -58,6 +70,20 @@ def route_facts(
             routed = Operation(space, FACT, step.key, step.name, step.arguments, step.options)
             # Steps that were gathered before still name the main space.
             transaction.steps[index], transaction.gathered = routed, None
+
+
+def _has_own_table(step: Operation, facts: FactIndex, overlay: Overlay) -> bool:
+    """Return whether the user of an operation's claim has a table, or gets one with this claim."""
+    claim = claim_of(step)
+    if claim is None or type(user := claim.get("user")) is not str:
+        return False
+    if facts.users.of(step.space):
+        table = overlay.state.find(user_space(step.space, user), FACT)
+        if table is not None and table.size:
+            return True
+    labels = step.arguments[-1].get("metadata") if type(step.arguments[-1]) is dict else None
+    is_of_agent = claim.get("source") in _TURNS or (type(labels) is dict and OWN_TABLE in labels)
+    return is_of_agent and not facts.may_have_user(step.space, user)
 
 
 def _target(step: Operation, users: UserSpaces, overlay: Overlay, *, is_on: bool) -> SpaceName:

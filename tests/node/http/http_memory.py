@@ -684,6 +684,9 @@ class HttpMemory(MemoryBase):
     async def _catch_up(self, space: SpaceName, timeout_ms: int) -> NoReturn:
         raise AssertionError("only a saver asks, which needs a client")
 
+    async def _held_spaces(self, names: Sequence[SpaceName]) -> NoReturn:
+        raise AssertionError("only a turn asks, which needs a client")
+
     async def _is_upgraded(self, space: SpaceName) -> NoReturn:
         raise AssertionError("only a turn asks, which needs a client")
 

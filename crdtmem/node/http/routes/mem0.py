@@ -4,8 +4,9 @@
 *entity* a user, agent, app or run that memories name, and a project is a space. Rights, limits and
 replication are those of facts, because each operation calls the node's verbs through ``api.facts``.
 
-Under ``/mem0-spread`` the memories are ``Space.spread_facts``. A call by id names no user, so there
-a memory's id begins with the label of its group, as in ``users-17.ID``.
+In a spread space, memories lie in groups: see ``api.facts.layout``. ``/mem0-spread`` makes a space
+such a one. A call by id names no user, so the id of a memory in a group begins with that group's
+label, as in ``users-17.ID``.
 
 What needs a language model, an account or a webhook is refused: ``_UNSERVED`` lists these
 operations, each with what to use instead. Errors have the media type ``application/json``: mem0's
@@ -25,8 +26,8 @@ from aiohttp import web
 
 from crdtmem.api.facts import Facts, Remembered, missing
 from crdtmem.api.facts.fact import Fact
+from crdtmem.api.facts.layout import find_layout, is_divided, place_of_user
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, dated, time_us
-from crdtmem.api.facts.other_layout import note_on_other_layout
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.facts.spread import SpreadFacts
 from crdtmem.api.facts.unreplaced import unreplaced_hits, unreplaced_page
@@ -100,14 +101,21 @@ def _is_spread(exchange: HttpExchange) -> bool:
     return exchange.route.path.startswith(_SPREAD)
 
 
-def _space_of_user(exchange: HttpExchange, user: str | None) -> SpaceName:
-    space = space_in_host(exchange)
-    return group_of(space, user) if _is_spread(exchange) else space
+def _named_facts(exchange: HttpExchange) -> Facts:
+    """Return the facts of the space in the host, for reads that wait for no ``X-Context``."""
+    return facts_of(exchange.lasting(), space_in_host(exchange))
 
 
-def _shown_id(exchange: HttpExchange, user: str | None, identity: str) -> str:
-    """Return the id of a memory, for that of a user's fact."""
-    return f"{_space_of_user(exchange, user)[-1]}.{identity}" if _is_spread(exchange) else identity
+async def _space_of_user(exchange: HttpExchange, user: str | None) -> SpaceName:
+    """Return the space for a user's memories, once it has joined ``X-Context``."""
+    space = await place_of_user(_named_facts(exchange), user, spread=_is_spread(exchange))
+    await _join_context(exchange, [space])
+    return space
+
+
+def _shown_id(exchange: HttpExchange, space: SpaceName, identity: str) -> str:
+    """Return the id of a memory, for that of a fact in a space."""
+    return identity if space == space_in_host(exchange) else f"{space[-1]}.{identity}"
 
 
 async def _join_context(exchange: HttpExchange, spaces: list[SpaceName]) -> None:
@@ -120,28 +128,36 @@ async def _join_context(exchange: HttpExchange, spaces: list[SpaceName]) -> None
 async def _located(exchange: HttpExchange, memory_id: str) -> tuple[Facts, str]:
     """Return the facts among which a memory is, and its id there. Raises ``UnknownName``."""
     space = space_in_host(exchange)
-    if not _is_spread(exchange):
-        return facts_of(exchange, space), memory_id
     label, _, identity = memory_id.partition(".")
-    if label not in group_labels() or not identity:
-        exchange.require("facts", (space,))
-        raise missing(memory_id)
-    await _join_context(exchange, [(*space, label)])
-    return facts_of(exchange, (*space, label)), identity
+    if label in group_labels() and identity:
+        space, memory_id = (*space, label), identity
+    await _join_context(exchange, [space])
+    return facts_of(exchange, space), memory_id
 
 
 async def _scoped_facts(
-    exchange: HttpExchange, scopes: dict[str, str], where: Any = None, *, everybody: bool = False
+    exchange: HttpExchange,
+    scopes: dict[str, str],
+    where: Any = None,
+    *,
+    everybody: bool = False,
+    whole: bool = False,
 ) -> Facts | SpreadFacts:
     """Return the facts of some scopes, which a spread space may have in several groups.
 
     The filter ``where`` may name users, and so limit the groups that have to join ``X-Context``.
+    Among shards, only one is asked for a user, unless the ``whole`` of the facts is needed.
     """
     facts = facts_of(exchange, space_in_host(exchange))
     facts = (facts.of(**scopes) if scopes else facts)._reaching(everybody=everybody)
-    if not _is_spread(exchange):
+    if "user" in scopes and not whole and await is_divided(facts._backend, facts._space):
+        return facts._with(await _space_of_user(exchange, scopes["user"]))
+    layout = await find_layout(_named_facts(exchange), spread=_is_spread(exchange))
+    if not _is_spread(exchange) and layout.is_spread is False:
         return facts
     spread = SpreadFacts(facts)
+    if layout.has_own or (layout.has_own is None and not _is_spread(exchange)):
+        spread = spread._with_own()
     await _join_context(exchange, _spaces_of(spread, where))
     return spread
 
@@ -197,11 +213,24 @@ async def _facts_and_filter(
         # An alternative that names only an agent must not add other users' memories.
         where = {**where, "OR": [{"user": None}, *users]}
     where = where if turns else {"AND": [where, NO_TURNS]}
-    where = _without_groups(where) if _is_spread(exchange) else where
-    return await _scoped_facts(exchange, scopes, where, everybody=bool(users)), {"where": where}
+    where = _without_groups(where)
+    facts = await _scoped_facts(exchange, scopes, where, everybody=bool(users), whole=turns)
+    return facts, {"where": where}
 
 
-def _memory_of(exchange: HttpExchange, fact: Fact) -> dict[str, Any]:
+async def _memory_among(
+    exchange: HttpExchange, facts: Facts | SpreadFacts, fact: Fact
+) -> dict[str, Any]:
+    """Return the memory for a fact that was found among others, in whichever space it lies."""
+    if isinstance(facts, Facts):
+        return _memory_of(exchange, facts._space, fact)
+    space = space_in_host(exchange)
+    own = await facts_of(exchange, space)._without_verdicts(fact.id) if facts._also else None
+    is_own = own is not None and own.dot == fact.dot
+    return _memory_of(exchange, space if is_own else group_of(space, fact.user), fact)
+
+
+def _memory_of(exchange: HttpExchange, space: SpaceName, fact: Fact) -> dict[str, Any]:
     """Return a fact as mem0 shows a memory, without the metadata by which answers are cut."""
     created_us = fact.created_at_us if fact.valid_at_us is None else fact.valid_at_us
     metadata = {name: one for name, one in fact.metadata.items() if name not in (ORIGINS, CUT)}
@@ -209,9 +238,9 @@ def _memory_of(exchange: HttpExchange, fact: Fact) -> dict[str, Any]:
     if last_day is None and fact.expires_at_us is not None:
         # A fact with an expiry ends just after the midnight that ends its last day.
         last_day = as_text(fact.expires_at_us - _MINUTE_US)[:10]
-    newer = [_shown_id(exchange, fact.user, one) for one in fact.replaced_by]
+    newer = [_shown_id(exchange, space, one) for one in fact.replaced_by]
     return {
-        "id": _shown_id(exchange, fact.user, fact.id),
+        "id": _shown_id(exchange, space, fact.id),
         "memory": str(fact),
         **{name: getattr(fact, scope) for name, scope in SCOPE_NAMES.items()},
         "metadata": metadata or None,
@@ -237,11 +266,16 @@ async def _ping(exchange: HttpExchange) -> web.StreamResponse:
 
 async def _get(exchange: HttpExchange) -> web.StreamResponse:
     """Return one memory."""
-    return exchange.reply(_memory_of(exchange, await _require_fact(exchange, _id_of(exchange))))
+    return exchange.reply(await _memory_with_id(exchange, _id_of(exchange)))
 
 
 def _id_of(exchange: HttpExchange) -> str:
     return text_of(exchange.target.variables[-1])
+
+
+async def _memory_with_id(exchange: HttpExchange, identity: str) -> dict[str, Any]:
+    facts, _ = await _located(exchange, identity)
+    return _memory_of(exchange, facts._space, await _require_fact(exchange, identity))
 
 
 async def _require_fact(exchange: HttpExchange, identity: str) -> Fact:
@@ -272,8 +306,7 @@ async def _find(exchange: HttpExchange) -> web.StreamResponse:
         "count": count,
         "next": url_of(asked.page + 1) if first + asked.page_size < count else None,
         "previous": url_of(asked.page - 1) if asked.page > 1 else None,
-        "results": [_memory_of(exchange, fact) for fact in found],
-        **({} if count else await _layout_note(exchange, body.conditions())),
+        "results": [await _memory_among(exchange, facts, fact) for fact in found],
     })  # fmt: skip
 
 
@@ -308,21 +341,12 @@ async def _search(exchange: HttpExchange) -> web.StreamResponse:
         min_score=body.threshold or WITHOUT_FLOOR,
         **wanted,
     )
-    rows = [{**_memory_of(exchange, hit.fact), "score": hit.score} for hit in recalled.hits]
+    rows = [
+        {**await _memory_among(exchange, facts, hit.fact), "score": hit.score}
+        for hit in recalled.hits
+    ]
     degraded = {"degraded": recalled.degraded} if recalled.degraded else {}
-    note = {} if rows else await _layout_note(exchange, body.conditions())
-    return exchange.reply({"results": rows, **degraded, **note})
-
-
-async def _layout_note(exchange: HttpExchange, conditions: dict[str, Any]) -> dict[str, str]:
-    """Return the ``note`` of an empty answer, if the user has memories in the other layout."""
-    scopes, _ = scoped(conditions)
-    if "user" not in scopes:
-        return {}
-    # By a copy of the request, so that its context does not wait for the other layout's shard.
-    facts = facts_of(exchange.lasting(), _space_of_user(exchange, scopes["user"])).of(**scopes)
-    note = await note_on_other_layout(facts, f"{_SPREAD} in the host")
-    return {"note": note} if note else {}
+    return exchange.reply({"results": rows, **degraded})
 
 
 def _spaces_of(facts: Facts | SpreadFacts, where: Any) -> list[SpaceName]:
@@ -365,10 +389,8 @@ async def _add(exchange: HttpExchange) -> web.StreamResponse:
     scopes, where = scoped(body.conditions())
     if where:
         raise InvalidValue("a new memory has no filter", hint="name its user, agent, app or run")
-    user = scopes.get("user")
-    if _is_spread(exchange):
-        await _join_context(exchange, [_space_of_user(exchange, user)])
     check_scopes(scopes)
+    space = await _space_of_user(exchange, scopes.get("user"))
     # A memory that is added again without a date no longer expires.
     metadata = {EXPIRATION: None, **body.metadata}
     if body.expiration_date is not None:
@@ -381,13 +403,12 @@ async def _add(exchange: HttpExchange) -> web.StreamResponse:
     for message in messages:
         if message.role in _PREFIXES:
             check_length(message)
-    node = exchange.face.node
-    is_learned = space_in_host(exchange) in node.learners.spaces
-    if body.infer and is_learned and node.settings.learn.spread == _is_spread(exchange):
-        return exchange.reply(await _infer(exchange, messages, scopes, said) | _role_note(messages))
+    if body.infer and await _is_learned(exchange, space):
+        learned = await _infer(exchange, space, messages, scopes, said)
+        return exchange.reply(learned | _role_note(messages))
 
     async def add(message: Message, writer: Session) -> Remembered:
-        facts = writer.space(*_space_of_user(exchange, user)).facts.of(**scopes)
+        facts = writer.space(*space).facts.of(**scopes)
         added: Remembered = await facts.add(message.text, **said | dated(message.at_us, now_us()))
         return added
 
@@ -395,9 +416,17 @@ async def _add(exchange: HttpExchange) -> web.StreamResponse:
     for spoken in [one for one in messages if one.role in _PREFIXES and one.text.strip()]:
         message = spoken._replace(text=_PREFIXES[spoken.role] + spoken.text)
         if done := await unless_erased(session, message.at_us, partial(add, message)):
-            identity = _shown_id(exchange, user, done.id)
+            identity = _shown_id(exchange, space, done.id)
             rows.append({"id": identity, "memory": message.text, "event": _EVENTS[done.action]})
     return exchange.reply({"results": rows, **_role_note(messages)})
+
+
+async def _is_learned(exchange: HttpExchange, place: SpaceName) -> bool:
+    """Return whether nodes learn in a user's place: see ``presence.spaces_with_turns``."""
+    space = space_in_host(exchange)
+    if space not in exchange.face.node.learners.spaces:
+        return False
+    return place != space or not await is_divided(RequestBackend(exchange), space)
 
 
 def _role_note(messages: list[Message]) -> dict[str, str]:
@@ -410,14 +439,14 @@ def _role_note(messages: list[Message]) -> dict[str, str]:
 
 
 async def _infer(
-    exchange: HttpExchange, messages: list[Message], scopes: dict[str, str], said: dict[str, Any]
+    exchange: HttpExchange,
+    space: SpaceName,
+    messages: list[Message],
+    scopes: dict[str, str],
+    said: dict[str, Any],
 ) -> dict[str, Any]:
     """Store the messages as turns, and return the facts that are learned within the time-out."""
-    backend, space, options = (
-        RequestBackend(exchange),
-        _space_of_user(exchange, scopes.get("user")),
-        exchange.write_options(),
-    )
+    backend, options = RequestBackend(exchange), exchange.write_options()
     # A retry has the same keys. The request's operation id would allow only one commit.
     drawn = int.from_bytes(options.operation_id) if options.operation_id else backend.draw_number()
     session, tasks = Session(backend, replace(options, operation_id=None)), []
@@ -438,7 +467,7 @@ async def _infer(
         status = "FAILED" if "error" in ended.result else status
         for identity in ended.result["facts"]:
             if fact := await facts_of(exchange, space).get(identity):
-                shown = _shown_id(exchange, fact.user, identity)
+                shown = _shown_id(exchange, space, identity)
                 rows.append({"id": shown, "memory": str(fact), "event": "ADD"})
     return {"results": rows, "status": status}
 
@@ -448,7 +477,7 @@ async def _update(exchange: HttpExchange) -> web.StreamResponse:
     body: UpdateMemory = await exchange.body()
     identity = _id_of(exchange)
     await _change(exchange, identity, body)
-    return exchange.reply(_memory_of(exchange, await _require_fact(exchange, identity)))
+    return exchange.reply(await _memory_with_id(exchange, identity))
 
 
 async def _change(exchange: HttpExchange, identity: str, body: UpdateMemory) -> None:
@@ -482,9 +511,8 @@ async def _delete_each(exchange: HttpExchange, ids: list[str]) -> dict[str, list
     linked: list[str] = []
     for identity in ids:
         facts, fact_id = await _located(exchange, identity)
-        fact = await facts._without_verdicts(fact_id)
-        done, user = await facts.delete(fact_id), fact.user if fact else None
-        linked += [_shown_id(exchange, user, name) for name in done.linked]
+        done = await facts.delete(fact_id)
+        linked += [_shown_id(exchange, facts._space, name) for name in done.linked]
     return {"linked": linked} if linked else {}
 
 
@@ -522,7 +550,9 @@ async def _entities(exchange: HttpExchange) -> web.StreamResponse:
     """Return the users, agents, apps and runs that have memories, all on one page."""
     exchange.query()
     space, ids = space_in_host(exchange), project_of(exchange)
-    spaces = groups_of(space) if _is_spread(exchange) else [space]
+    layout = await find_layout(_named_facts(exchange), spread=_is_spread(exchange))
+    has_groups = _is_spread(exchange) or layout.is_spread is not False
+    spaces = groups_of(space) + [space] * (layout.has_own is not False) if has_groups else [space]
     with concerning(spaces):
         context = await exchange.wait_for_context()
     try:
@@ -580,7 +610,7 @@ async def _delete_entity(exchange: HttpExchange) -> web.StreamResponse:
         )
     # An entity without memories is no error: the client deletes entities one by one, and an earlier
     # one may have had the same memories.
-    done = await (await _scoped_facts(exchange, {scope: name})).delete_all()
+    done = await (await _scoped_facts(exchange, {scope: name}, whole=True)).delete_all()
     return exchange.reply({"message": f"{done.deleted} memories deleted successfully!"})
 
 

@@ -1,0 +1,164 @@
+"""Finds the space with a user's facts: the named one, or the user's group (``crdt.user_groups``).
+
+Nothing records that a space is spread but its groups, so every store, export and backup shows it.
+Invariant: a user who has facts stays where they are. A new user gets a group if the space is
+spread, or if the caller asks for that.
+
+Where a placement divides a space among shards, a user who has facts needs only their own shard.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Sequence
+from functools import lru_cache
+from typing import Final, NamedTuple, TypeVar
+
+from crdtmem.api.backend import InternalBackend
+from crdtmem.api.facts.fact import Fact
+from crdtmem.api.facts.facts import Facts
+from crdtmem.api.shards.tenants import placement_of, tenant_of
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.space_names import space_text
+from crdtmem.crdt.user_groups import group_of, groups_of
+from crdtmem.errors import CrdtmemError, Forbidden
+
+T = TypeVar("T")
+
+_MOST_LABELS: Final = 8
+_SAMPLED_GROUPS: Final = 3
+_OTHER_SHARD_S: Final = 0.5
+
+_log = logging.getLogger("crdtmem.facts")
+
+
+class Layout(NamedTuple):
+    """The places in which a space keeps its users; ``None`` if a shard has not answered."""
+
+    has_groups: bool = False
+    """Whether a space with the name of a group may hold anything."""
+    is_spread: bool | None = False
+    has_own: bool | None = True
+    """Whether the space itself may hold facts."""
+
+
+async def is_divided(backend: InternalBackend, space: SpaceName) -> bool:
+    """Return whether a placement may put the groups of a space on other shards than the space."""
+    if backend._placement is None:
+        await placement_of(backend, space)
+    return tenant_of(backend, space) != tenant_of(backend, group_of(space, None))
+
+
+@lru_cache(maxsize=256)
+def possible_groups(space: SpaceName) -> tuple[SpaceName, ...]:
+    """Return the groups of a space; none if its name has no room for a further label."""
+    return tuple(groups_of(space)) if len(space) < _MOST_LABELS else ()
+
+
+async def unless_away(call: Awaitable[T]) -> T | None:
+    """Return the answer of another shard; ``None`` if it is away, or closed to the caller."""
+    try:
+        async with asyncio.timeout(_OTHER_SHARD_S):
+            return await call
+    except (CrdtmemError, TimeoutError) as error:
+        _log.debug("a shard has not told the layout of a space: %r", error)
+        return None
+
+
+async def find_layout(facts: Facts, *, spread: bool = False) -> Layout:
+    """Return the layout of the space of some facts, for a caller that may want to ``spread`` it."""
+    backend, space = facts._backend, facts._space
+
+    async def of_groups() -> tuple[bool, bool]:
+        groups = await backend._held_spaces(possible_groups(space))
+        return bool(groups), await _are_groups(facts, groups)
+
+    async def has_own() -> bool:
+        return bool(await backend._held_spaces([space]) and await _newest(facts, space))
+
+    if await is_divided(backend, space):
+        found, own = await asyncio.gather(unless_away(of_groups()), unless_away(has_own()))
+        return Layout(*found or (True, None), own)
+    has_groups, is_spread = await of_groups()
+    return Layout(has_groups, is_spread, await has_own() if is_spread or spread else True)
+
+
+async def _newest(facts: Facts, space: SpaceName) -> Sequence[Fact]:
+    return (await facts._with(space, scopes={}).get_all(limit=1, everybody=True)).facts
+
+
+async def _are_groups(facts: Facts, held: list[SpaceName]) -> bool:
+    """Tell groups from a program's own spaces with such names, by the users of their facts."""
+    matches = 0
+    for group in held:
+        for fact in await _newest(facts, group):
+            if group_of(facts._space, fact.user) != group:
+                return False
+            matches += 1
+        if matches == _SAMPLED_GROUPS:
+            break
+    return matches > 0
+
+
+def common_place(
+    space: SpaceName, user: str | None, layout: Layout, *, spread: bool
+) -> SpaceName | None:
+    """Return the space of a user if the layout alone tells it."""
+    if not spread and layout.is_spread is False:
+        return space
+    is_all_spread = layout.has_own is False and (spread or layout.is_spread)
+    return group_of(space, user) if is_all_spread else None
+
+
+async def place_of_user(
+    facts: Facts, user: str | None, *, spread: bool = False, layout: Layout | None = None
+) -> SpaceName:
+    """Return the space for a user's facts, or for those without a user.
+
+    ``facts`` are those of the named space. ``spread`` gives a new user a group in any case. A user
+    with facts in both places gets the group with ``spread`` or among shards, and else the place
+    with more of them.
+    """
+    backend, space = facts._backend, facts._space
+    if layout is not None and (place := common_place(space, user, layout, spread=spread)):
+        return place
+    group, is_apart = group_of(space, user), await is_divided(backend, space)
+
+    def count(place: SpaceName) -> Awaitable[int]:
+        return _count(facts._with(place, scopes={} if user is None else {"user": user}))
+
+    if spread and await count(group):
+        return group
+    in_group = 0 if spread else None
+    if is_apart and not spread and (in_group := await unless_away(count(group))):
+        return group
+    layout = layout or await find_layout(facts, spread=spread)
+    if place := common_place(space, user, layout, spread=spread):
+        return place
+    if spread and layout.has_own is None:
+        return group
+    in_own = await count(space)
+    if in_group is None and not (is_apart and in_own):
+        in_group = await count(group)
+    if in_own and in_group:
+        _warn_of_both(space)
+    if in_own > (in_group or 0):
+        return space
+    return group if in_group or spread or layout.is_spread else space
+
+
+async def _count(facts: Facts) -> int:
+    try:
+        return await facts.count()
+    except Forbidden:
+        return 0  # The API key covers only the other place.
+
+
+@lru_cache(maxsize=1_000)
+def _warn_of_both(space: SpaceName) -> None:
+    _log.warning(
+        "a user has facts both in %s and in a group below it, and only the place with more of them "
+        "is read: `crdtmem import --spread` copies an export of the space into the groups",
+        space_text(space),
+    )

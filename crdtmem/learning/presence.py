@@ -1,0 +1,103 @@
+"""Lets a space know that it has a learner, so that agents leave a task for each turn there.
+
+A node or a command that learns keeps a *sign* beside the tasks: a register that it renews daily.
+The sign outlasts a restart or an outage of its learner, whose turns wait meanwhile. It expires a
+week or so after the last learner has gone, so that tasks do not pile up for ever.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from crdtmem.api.backend import InternalBackend
+from crdtmem.api.facts.layout import find_layout, is_divided
+from crdtmem.api.session import Session
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.turns import LEARNER_SIGN, LEARNING
+from crdtmem.crdt.user_groups import groups_of
+from crdtmem.errors import Closed, CrdtmemError
+
+if TYPE_CHECKING:
+    from crdtmem.learning.learner import Learner
+
+_KEPT_MS: Final = 8 * 86_400_000
+_RENEW_US: Final = 86_400_000_000
+_LOOK_S: Final = 1.0
+_MOST_LABELS: Final = 8
+
+_log = logging.getLogger("crdtmem.learning")
+
+
+async def has_learner(backend: InternalBackend, space: SpaceName) -> bool:
+    """Return whether a space has the sign of a learner."""
+    if len(space) >= _MOST_LABELS:
+        return False
+    return (await backend.get_many((*space, LEARNING), [LEARNER_SIGN]))[0] is not None
+
+
+async def spaces_with_turns(session: Session, space: SpaceName, *, spread: bool) -> list[SpaceName]:
+    """Return the spaces in which the users of a space may have tasks.
+
+    A space that is divided among shards has none itself: its queue would be another tenant.
+    """
+    if await is_divided(session._backend, space):
+        return groups_of(space)
+    is_spread = spread or (await find_layout(session.space(*space).facts)).is_spread
+    return [*groups_of(space), space] if is_spread else [space]
+
+
+async def serve(
+    learner: Learner,
+    session: Session,
+    find_spaces: Callable[[], Awaitable[Sequence[SpaceName]]],
+    *,
+    concurrency: int = 4,
+) -> None:
+    """Learn in some spaces and keep their signs, until cancelled; follow a space that is spread."""
+    while True:
+        spaces, stop = await find_spaces(), asyncio.Event()
+        signs = _Signs(session, spaces)
+        await signs.renew()
+        running = asyncio.create_task(
+            learner.run(concurrency=concurrency, stop=stop, groups=spaces)
+        )
+        try:
+            while not (await asyncio.wait([running], timeout=_LOOK_S))[0]:
+                await signs.renew()
+                if len(spaces) == 1 and await _tolerating(find_spaces) not in (None, spaces):
+                    stop.set()
+        finally:
+            running.cancel()
+            await asyncio.wait([running])
+        running.result()
+
+
+class _Signs:
+    """The signs of one learner."""
+
+    def __init__(self, session: Session, spaces: Sequence[SpaceName]) -> None:
+        self._session = session.session(author="", about=())
+        self._due_us = dict.fromkeys(spaces, 0)
+
+    async def renew(self) -> None:
+        """Write the signs that are due. One that is refused stays due."""
+        now_us = self._session._backend.now_us()
+        for space in [one for one, due_us in self._due_us.items() if due_us <= now_us]:
+            put = partial(self._session.space(*space, LEARNING).put, ttl_ms=_KEPT_MS)
+            if await _tolerating(partial(put, LEARNER_SIGN, True)) is None:
+                return
+            self._due_us[space] = now_us + _RENEW_US
+
+
+async def _tolerating(call: Callable[[], Awaitable[object]]) -> object:
+    try:
+        return await call()
+    except Closed:
+        raise
+    except CrdtmemError as error:
+        _log.info("a learner looks after its space again in a second: %s", error)
+        return None
