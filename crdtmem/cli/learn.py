@@ -77,9 +77,9 @@ def learn_command(space: str, url: str, model: str, as_json: bool, **given: Any)
     async def learn(client: Client) -> None:
         session, labels = client.session(**writer), parse_space(space)
         learner = Learner(session, labels, extractor, calls_per_hour=calls, progress=report)
-        report(learner.counts)
+        started = partial(report, learner.counts)
         find_spaces = partial(spaces_with_turns, client, labels, spread=spread)
-        await serve(learner, session, find_spaces, concurrency=concurrency)
+        await serve(learner, session, find_spaces, concurrency=concurrency, on_start=started)
 
     ask(learn, **given)
 

@@ -56,12 +56,17 @@ async def serve(
     find_spaces: Callable[[], Awaitable[Sequence[SpaceName]]],
     *,
     concurrency: int = 4,
+    on_start: Callable[[], object] = lambda: None,
 ) -> None:
-    """Learn in some spaces and keep their signs, until cancelled; follow a space that is spread."""
+    """Learn in some spaces and keep their signs, until cancelled; follow a space that is spread.
+
+    Turns that are stored after the call of ``on_start`` get tasks.
+    """
     while True:
         spaces, stop = await find_spaces(), asyncio.Event()
         signs = _Signs(session, spaces)
         await signs.renew()
+        on_start()
         running = asyncio.create_task(
             learner.run(concurrency=concurrency, stop=stop, groups=spaces)
         )

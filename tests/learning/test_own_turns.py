@@ -11,6 +11,7 @@ import pytest
 from crdtmem import AgentMemory, DurabilityTimeout, NewFact, Unreachable, connect
 from crdtmem.api.tasks.tasks import Tasks
 from crdtmem.crdt.turns import NO_TURNS
+from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.learning.turn_worker import TurnWorker
 from crdtmem.replica.tasks import claimed
 from crdtmem.testing import Regions
@@ -76,7 +77,10 @@ async def spaces_of_commits(memory, agent):
 
     class Commits:
         def push(self, batches):
-            commits.extend(sorted({one.space[-1] for one in batch.segments}) for batch in batches)
+            commits.extend(
+                sorted({main_space_of(one.space)[-1] for one in batch.segments})
+                for batch in batches
+            )
 
         def close(self):
             pass

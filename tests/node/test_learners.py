@@ -35,7 +35,7 @@ def learn_settings(url):
 def test_agent_in_america_answers_with_what_europe_has_learned(tmp_path, model):
     europe, america = make_cluster(tmp_path, ["eu", "us"])
     europe.arguments += learn_settings(model.url)
-    with europe, america, patient_agent(europe.url, learn=True) as told:
+    with europe, america, patient_agent(europe.url) as told:
         told.of("alice", "may").before("I moved to Oslo.")
         with patient_agent(america.url) as asked, connect_sync(america.url) as memory:
             chat = asked.of("alice", "june")
@@ -53,7 +53,7 @@ def test_agent_in_america_answers_with_what_europe_has_learned(tmp_path, model):
 def test_node_raises_an_alarm_while_its_model_fails_and_learns_afterwards(tmp_path, model):
     working, model.reply = model.reply, lambda _: (401, {}, {})
     node = NodeProcess(tmp_path, *learn_settings(model.url))
-    with node, patient_agent(node.url, learn=True) as agent, connect_sync(node.url) as memory:
+    with node, patient_agent(node.url) as agent, connect_sync(node.url) as memory:
         agent.of("alice").before("I have a cat.")
         wait_until(lambda: "learning" in str(memory.call("health", ())["alarms"]), "the alarm")
         model.reply = working
@@ -70,7 +70,7 @@ def test_operator_sees_a_refused_turn_and_has_it_learned_again(tmp_path, model):
     refusal = 400, {"error": {"code": "content_filter", "message": "The prompt was filtered."}}, {}
     working, model.reply = model.reply, lambda _: refusal
     node = NodeProcess(tmp_path, *learn_settings(model.url))
-    with node, patient_agent(node.url, learn=True) as agent, connect_sync(node.url) as memory:
+    with node, patient_agent(node.url) as agent, connect_sync(node.url) as memory:
         agent.of("alice").before("I have a cat.")
         assert not agent.wait_for_learning()
         assert "1 turn could not be learned in memories" in command("doctor")
@@ -82,14 +82,16 @@ def test_operator_sees_a_refused_turn_and_has_it_learned_again(tmp_path, model):
 
 
 @pytest.mark.slow
-def test_command_learns_the_waiting_turns_and_ends_at_sigterm(tmp_path, model):
+@pytest.mark.parametrize("is_queued", [False, True])
+def test_command_learns_the_waiting_turns_and_ends_at_sigterm(tmp_path, model, is_queued):
     store = f"sqlite:///{tmp_path}/agents.db"
-    with patient_agent(store, learn=True) as agent:
+    with patient_agent(store, learn=is_queued) as agent:
         agent.of("alice").before("I have a cat.")
         learn = "learn", "--url", model.url, "--model", "tiny", "--node", store, "--json"
         command = [sys.executable, "-m", "crdtmem", *learn]
         with subprocess.Popen(command, stdout=subprocess.PIPE) as learning:
             try:
+                assert learning.stdout.readline()
                 assert agent.wait_for_learning()
             finally:
                 learning.terminate()

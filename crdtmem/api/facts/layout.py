@@ -126,7 +126,7 @@ async def place_of_user(
     group, is_apart = group_of(space, user), await is_divided(backend, space)
 
     def count(place: SpaceName) -> Awaitable[int]:
-        return _count(facts._with(place, scopes={} if user is None else {"user": user}))
+        return _count(facts._with(place, scopes={}), user)
 
     if spread and await count(group):
         return group
@@ -148,9 +148,11 @@ async def place_of_user(
     return group if in_group or spread or layout.is_spread else space
 
 
-async def _count(facts: Facts) -> int:
+async def _count(facts: Facts, user: str | None) -> int:
     try:
-        return await facts.count()
+        if user is None:
+            return await facts.count(where={"user": None}, everybody=True)
+        return await facts.of(user=user).count()
     except Forbidden:
         return 0  # The API key covers only the other place.
 

@@ -29,11 +29,13 @@ def test_note_names_the_layout_that_has_the_users_facts():
 
 @pytest.mark.deep
 @pytest.mark.parametrize("command", ["recall app tea", "prompt app tea", "facts list app"])
-def test_command_with_empty_answer_names_the_other_layout(tmp_path, command):
+@pytest.mark.parametrize("spread", [False, True])
+def test_command_finds_a_user_in_either_layout(tmp_path, command, spread):
     with attach_sync(store := f"sqlite:///{tmp_path}/app.db") as memory:
-        memory.space("app").facts.of(user="alice").add("Alice likes tea.")
-        done = crdtmem(*command.split(), "--user", "alice", "--spread", "--node", store)
-    assert "only read without --spread" in done.stderr
+        app = memory.space("app")
+        (app.facts if spread else app.spread_facts).of(user="alice").add("Alice likes tea.")
+        done = crdtmem(*command.split(), "--user", "alice", *["--spread"] * spread, "--node", store)
+    assert "Alice likes tea." in done.stdout
 
 
 @pytest.mark.slow
@@ -50,13 +52,11 @@ def test_only_an_empty_prompt_names_the_other_layout(tmp_path, opened):
 
 @pytest.mark.slow
 def test_empty_http_answer_names_the_other_layout_if_the_key_reaches_it(tmp_path):
-    group, filters = "/v1/spaces/app,users-17/facts", {"filters": {"user_id": "alice"}}
+    group = "/v1/spaces/app,users-17/facts"
     requests = {
         f"{group}/recall": {"user": "alice", "question": "tea"},
         f"{group}/assemble": {"user": "alice", "question": "tea", "budget_tokens": 99},
         f"{group}/prompt": {"user": "alice", "messages": "tea"},
-        "/mem0-spread/app/v3/memories/": filters,
-        "/mem0-spread/app/v3/memories/search/": {"query": "tea", **filters},
     }
 
     async def scene(served):
@@ -74,5 +74,32 @@ def test_empty_http_answer_names_the_other_layout_if_the_key_reaches_it(tmp_path
             assert "facts in app, which are only read without" in answer["note"]
             assert not answer.get("degraded")
         assert not any("note" in answer for answer in await answers("app", "users-17"))
+
+    run(tmp_path, scene)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("host", ["/mem0/app", "/mem0-spread/app"])
+def test_mem0_reaches_the_users_of_both_layouts(tmp_path, host):
+    async def scene(served):
+        app = served.node.memory.space("app")
+        await app.facts.of(user="alice", agent="bot").add("Alice likes tea.")
+        await app.spread_facts.of(user="bruno", agent="bot").add("Bruno likes rain.")
+        for user in ("alice", "bruno", "chen"):
+            body = {"messages": [{"role": "user", "content": "Bees."}], "user_id": user}
+            await served.good("POST", f"{host}/v3/memories/add/", body)
+        counts = [
+            await app.facts.count(everybody=True),
+            await app.spread_facts.count(everybody=True),
+        ]
+        assert counts == [2, 3]
+        everybody = {"filters": {"user_id": "*"}}
+        listed = await served.good("POST", f"{host}/v3/memories/", everybody)
+        assert listed["count"] == 5
+        for row in listed["results"]:
+            assert await served.good("GET", f"{host}/v1/memories/{row['id']}/") == row
+        await app.facts.of(user="bruno").add("Bruno is in both places.")
+        await served.good("DELETE", f"{host}/v1/memories/?user_id=bruno")
+        assert (await served.good("POST", f"{host}/v3/memories/", everybody))["count"] == 3
 
     run(tmp_path, scene)

@@ -114,7 +114,7 @@ def test_policy_off_again_hides_nothing_and_puts_only_new_facts_into_the_main_sp
         alice = app.facts.of(user="alice")
         await app.set_policy(PER_USER)
         old = await alice.set("alice", "lives_in", "Rome")
-        await app.set_policy(Policy())
+        await app.set_policy(Policy(facts_per_user=False))
         await alice.set("alice", "lives_in", "Oslo")
         new = await alice.add("Alice likes tea.")
         assert ids_in(memory, user_space(APP, "alice")) == [old.id]
