@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 from crdtmem.api.backend import InternalBackend
 from crdtmem.api.facts.layout import find_layout, is_divided
 from crdtmem.api.session import Session
+from crdtmem.api.working import StopFlag
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.turns import LEARNER_SIGN, LEARNING
 from crdtmem.crdt.user_groups import groups_of
@@ -56,14 +57,15 @@ async def serve(
     find_spaces: Callable[[], Awaitable[Sequence[SpaceName]]],
     *,
     concurrency: int = 4,
+    stop: StopFlag | None = None,
     on_start: Callable[[], object] = lambda: None,
 ) -> None:
-    """Learn in some spaces and keep their signs, until cancelled; follow a space that is spread.
+    """Do as ``Learner.run`` and keep the signs; begin again when a space has been spread.
 
     Turns that are stored after the call of ``on_start`` get tasks.
     """
     while True:
-        spaces, stop = await find_spaces(), asyncio.Event()
+        spaces = await find_spaces()
         signs = _Signs(session, spaces)
         await signs.renew()
         on_start()
@@ -74,11 +76,12 @@ async def serve(
             while not (await asyncio.wait([running], timeout=_LOOK_S))[0]:
                 await signs.renew()
                 if len(spaces) == 1 and await _tolerating(find_spaces) not in (None, spaces):
-                    stop.set()
+                    break
+            else:
+                return running.result()
         finally:
             running.cancel()
             await asyncio.wait([running])
-        running.result()
 
 
 class _Signs:

@@ -203,7 +203,9 @@ class NodeLearners(_SpaceWorkers):
             return self._on_this_shard(found) or [space]
 
         self._counts[space] = learner.counts
-        running = asyncio.create_task(serve(learner, self._memory, find_spaces))
+        running = asyncio.create_task(
+            serve(learner, self._memory, find_spaces, stop=asyncio.Event())
+        )
         try:
             while not running.done():
                 self._set_aside[space] = await failed_summary(self._memory, await find_spaces())

@@ -1306,10 +1306,9 @@ class SyncSpreadFacts(Shell):
     handles one turn per group at a time, and makes one small write per group every minute when
     idle.
 
-    If a result is empty and the user has facts in the other layout, ``Facts.prompt``, the command
-    line and MCP say so, and the searches of HTTP and mem0 add a ``note``. ``AgentMemory`` checks
-    its first 100 empty prompts and warns once. The check is one extra read of at most half a
-    second.
+    Its first fact makes the space a spread one for ``AgentMemory``, MCP, mem0 and the commands. If
+    a user's ``Facts.prompt``, or a search of HTTP, is empty although the user has facts in the
+    other layout, the answer says so. That check is one extra read of at most half a second.
 
     mem0's ids begin with the group, as in ``users-17.ID``, and its memories without a user share
     one group. HAProxy sends ``/mem0-spread`` to the first shard, which forwards it; point clients

@@ -34,7 +34,8 @@ def regions():
 @asynccontextmanager
 async def learning(memory):
     find_spaces = partial(spaces_with_turns, memory, SPACE, spread=False)
-    running = asyncio.create_task(serve(Learner(memory, SPACE, Model()), memory, find_spaces))
+    learner = Learner(memory, SPACE, Model())
+    running = asyncio.create_task(serve(learner, memory, find_spaces, stop=asyncio.Event()))
     await eventually_answered(lambda: has_learner(memory, SPACE), "the sign")
     yield
     running.cancel()

@@ -36,7 +36,7 @@ def visit(place, name, site: Site, user, text, memory=None):
 
 
 def as_in_the_readme(site: Site, user, text):
-    memory = CrdtMemory(site.node.url, place="message", facts_per_user=True)
+    memory = CrdtMemory(site.node.url, place="message")
     with memory.memory:
         return visit("configurable", "user_id", site, user, text, memory)
 

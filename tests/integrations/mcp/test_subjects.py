@@ -94,10 +94,11 @@ def test_spread_server_keeps_its_user_in_that_users_group(tmp_path: Path) -> Non
             await result_of(client, "log_event", text="Alice called.")
             assert len((await result_of(client, "as_of", moment="now"))["memories"]) == 1
         async with connected("--node", url, "--user", "alice") as client:
-            assert "--spread" in (await result_of(client, "recall", question="tea"))["degraded"]
+            assert "Alice likes tea." in str(await result_of(client, "recall", question="tea"))
+            await result_of(client, "remember", text="Alice keeps bees.")
         async with await attach(url) as memory:
             spread = memory.space("memory").spread_facts
-            assert await spread.of(user="alice").count() == 1
+            assert await spread.of(user="alice").count() == 2
             assert await memory.spaces() == [spread.group_of("alice")]
 
     run(body)
