@@ -79,7 +79,7 @@ async def find_layout(facts: Facts, *, spread: bool = False) -> Layout:
 
     if await is_divided(backend, space):
         found, own = await asyncio.gather(unless_away(of_groups()), unless_away(has_own()))
-        return Layout(*found or (True, None), own)
+        return Layout(True, None, own) if found is None else Layout(*found, own)
     has_groups, is_spread = await of_groups()
     return Layout(has_groups, is_spread, await has_own() if is_spread or spread else True)
 

@@ -139,6 +139,29 @@ def test_agent_learns_from_the_users_of_all_shards() -> None:
     run(scene)
 
 
+@pytest.mark.slow
+def test_default_agent_finds_and_learns_the_users_of_all_shards() -> None:
+    extractor = ModelExtractor.using(lambda _, question: homes_and_pets(question), "scripted")
+
+    def chat(url: str) -> None:
+        with Shared(url) as shared, AgentMemory(shared, extractor, timeout_ms=60_000) as agent:
+            with AgentMemory(shared, spread=True, timeout_ms=60_000) as first:
+                for user in USERS[:3]:
+                    first.of(user).remember("The user keeps bees.")
+            for user in USERS[:6]:
+                prompt = agent.of(user).before(f"I moved to Town{user}.").text
+                assert ("bees" in prompt) == (user in USERS[:3])
+            assert agent.wait_for_learning()
+            assert agent.learned.facts == 6
+            assert not shared.run(lambda one: one.space("memories").facts.count(everybody=True))
+
+    async def scene() -> None:
+        async with fleet_of({"": [0], "memories": [0, 1]}) as fleet:
+            await asyncio.to_thread(chat, fleet.url(0))
+
+    run(scene)
+
+
 def test_import_spreads_an_export_and_the_memories_of_mem0(tmp_path: Path) -> None:
     async def body(memory: Memory) -> None:
         old = memory.space("old").facts
