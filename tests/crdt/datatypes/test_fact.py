@@ -173,6 +173,7 @@ def test_resolver_of_the_predicate_picks_a_claim_or_fills_the_latest(name, chose
     )
     reader = SimpleNamespace(
         resolve=lambda _, predicate: {"p": chosen}[predicate],
+        team=None,
         weighs_claims=lambda _: False,
         follows_validity=lambda _: False,
     )
