@@ -68,16 +68,24 @@ class Record(NamedTuple):
 
 
 class Comparison:
-    """Keeps the backings of the sides that were compared last, which take the most time."""
+    """Keeps the words and backings of the sides that were compared last, which take the most time."""
 
     def __init__(self) -> None:
         self._last: tuple[list[tuple[int, ...]], list[list[int]]] = [], []
+        self._words: dict[tuple[int, ...], Words] = {}
+
+    def words(self, sides: Sequence[Side]) -> list[Words]:
+        """Return the words of each side."""
+        ranks, known = [side.votes[0].rank for side in sides], self._words
+        if known.keys() != set(ranks):
+            known = self._words = dict(zip(ranks, _word_sets(sides), strict=True))
+        return [known[rank] for rank in ranks]
 
     def backings(self, sides: Sequence[Side]) -> list[list[int]]:
         """Return a row for each side, with its backing by each side."""
         ranks, last = [side.votes[0].rank for side in sides], self._last
         if ranks != last[0]:
-            last = self._last = ranks, _backings(sides)
+            last = self._last = ranks, _backings(sides, self.words(sides))
         return last[1]
 
 
@@ -136,7 +144,7 @@ def _ordered(
 
     def addition(at: int) -> tuple[Any, ...]:
         pairs = zip(backs[at], covered, strict=True)
-        return standing(at, [max(had, back) for back, had in pairs])
+        return standing(at, [max(back, had) for back, had in pairs])
 
     rest = sorted(places, key=lambda at: standing(at, backs[at]), reverse=True)
     newest = max(places, key=lambda at: _newest(sides[at]))
@@ -208,11 +216,12 @@ def agreements(
     """
     if len(votes) < 2:
         return {}
+    compare = compare or Comparison()
     since_us = max([one.at_us for one in votes]) - _half_life_us(votes)
     sides = in_order(
         grouped([one for one in votes if one.at_us > since_us]), most=most, compare=compare
     )
-    words = _word_sets(sides)
+    words = compare.words(sides)
     agreeing = [not at or backing(words[0], own) > _AGREEING for at, own in enumerate(words)]
     backed = [
         (vote.rank, vote.voter, has_agreed)
@@ -265,9 +274,9 @@ def _word_sets(sides: Sequence[Side]) -> list[Words]:
     return compared([(side.votes[0].text, side.votes[0].ballot[1] or "") for side in sides])
 
 
-def _backings(sides: Sequence[Side]) -> list[list[int]]:
+def _backings(sides: Sequence[Side], words: Sequence[Words]) -> list[list[int]]:
     """Return a row for each side, with its backing by each side of equal trust."""
-    said = [*zip(_word_sets(sides), [side.votes[0].trust for side in sides], strict=True)]
+    said = [*zip(words, [side.votes[0].trust for side in sides], strict=True)]
     # Many sides are usually one sentence with different numbers, and so have equal rows.
     distinct = {
         (mine, trust): [backing(mine, theirs) if trust == other else 0 for theirs, other in said]
