@@ -68,7 +68,7 @@ class Record(NamedTuple):
 
 
 class Comparison:
-    """Keeps the words and backings of the sides that were compared last, which take the most time."""
+    """Keeps the words and backings of the sides that were compared last."""
 
     def __init__(self) -> None:
         self._last: tuple[list[tuple[int, ...]], list[list[int]]] = [], []

@@ -268,10 +268,7 @@ def carry_out(
     """Stage one operation; returns its result. Raises ``LocalError``s."""
     kind = DATATYPES_BY_CODE[operation.datatype]
     table = stage.overlay.state.table(operation.space, operation.datatype)
-    most = limits.siblings
-    if kind.code == FactType.code and _is_of_team(stage, operation):
-        most *= FINDINGS_PER_SIBLING
-        operation = _as_team_write(stage, operation, policy, superseded or SupersededDots(), most)
+    operation, most = _for_team(stage, operation, policy, superseded, limits.siblings)
     options = operation.options
     repeats = options is not None and ORIGIN in options.metadata
     if superseded is not None and options is not None and options.observed:
@@ -332,20 +329,20 @@ def carry_out(
     return result
 
 
-def _is_of_team(stage: TransactionStage, operation: Operation) -> bool:
-    return is_team_space(operation.space) and bool(stage.policies and stage.policies.is_upgraded)
-
-
-def _as_team_write(
+def _for_team(
     stage: TransactionStage,
     operation: Operation,
     policy: Policy,
-    superseded: SupersededDots,
-    limit: int,
-) -> Operation:
-    """Return an operation on a fact as a team's space takes it: see ``team_writes``."""
-    if operation.name not in ("write", "delete"):
-        return operation
+    known: SupersededDots | None,
+    siblings: int,
+) -> tuple[Operation, int]:
+    """Return an operation as its space takes it, and its limit of siblings: see ``team_writes``."""
+    if operation.datatype != FactType.code or not is_team_space(operation.space):
+        return operation, siblings
+    is_upgraded = stage.policies is not None and stage.policies.is_upgraded
+    if not is_upgraded or operation.name not in ("write", "delete"):
+        return operation, siblings
+    superseded, limit = known or SupersededDots(), siblings * FINDINGS_PER_SIBLING
     # The patterns of ``crdt.sides`` take some time to compile.
     from crdtmem.replica.staging.team_writes import as_team_write
 
@@ -361,7 +358,7 @@ def _as_team_write(
     def require(step: Operation) -> None:
         require_observed(DATATYPES_BY_CODE[step.datatype], view_of(step), step, superseded)
 
-    return as_team_write(operation, stage.transaction, view_of(operation), require, limit)
+    return as_team_write(operation, stage.transaction, view_of(operation), require, limit), limit
 
 
 def _in_held_forms(kind: DataType, view: StagedView, operation: Operation) -> Operation:
