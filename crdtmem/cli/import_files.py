@@ -109,10 +109,14 @@ def import_command(
 
     async def run(client: Client) -> list[ImportTotals]:
         from crdtmem.agent.imported_turns import import_turns
+        from crdtmem.api.facts.layout import find_layout
         from crdtmem.api.importing.formats import read_events
         from crdtmem.api.importing.writing import import_events, require_one_space
 
         name = parse_space(space or _DEFAULT_SPACE)
+        if redirect and not (spread or restore):
+            layout = await find_layout(client.space(*name).facts)
+            options["spread"] = bool(layout.is_spread) and layout.has_own is False
         done = []
         for path in paths:
             with (

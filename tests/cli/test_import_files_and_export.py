@@ -107,3 +107,12 @@ def test_import_stores_a_download_as_the_turns_of_a_user(ask: Run, tmp_path: Pat
     assert "turn:user" in ask("recall", "memories", "bees", "--user", "alice", "--json").out
     ask("import", "data.zip", "--user", " ", code=2)
     ask("import", "data.zip", "--user", "alice", "--restore", code=2)
+
+
+def test_import_into_a_spread_space_adds_to_the_users_groups(ask: Run, tmp_path: Path) -> None:
+    (tmp_path / "a.csv").write_text("text,user\nAlice is allergic to nuts.,alice\n")
+    (tmp_path / "b.csv").write_text("text,user\nAlice eats rice.,alice\nAlice eats figs.,alice\n")
+    ask("import", "a.csv", "--space", "app", "--spread")
+    ask("import", "b.csv", "--space", "app")
+    found = ask("recall", "app", "Alice eats nuts", "--user", "alice").out
+    assert all(food in found for food in ("nuts", "rice", "figs"))
