@@ -143,8 +143,7 @@ def _ordered(
         return levels[at], sum(map(mul, weights, backed)), ties[at]
 
     def addition(at: int) -> tuple[Any, ...]:
-        pairs = zip(backs[at], covered, strict=True)
-        return standing(at, [max(back, had) for back, had in pairs])
+        return standing(at, map(max, covered, backs[at]))
 
     rest = sorted(places, key=lambda at: standing(at, backs[at]), reverse=True)
     newest = max(places, key=lambda at: _newest(sides[at]))

@@ -552,7 +552,8 @@ _DECLARED: Final = (
          "verb, and needs its rights", no_route="it only saves a client round trips"),
     Verb("team_survey", Access.SPACE, Routing.SPACE, _SPACE, Arg("question", TEXT), context_at=1,
          answer="[[standing rules, related topics, other topics, the number of further rules, "
-         "resolver, degraded, a map from silent regions to milliseconds], context]; a topic is "
+         "resolver, degraded, a map from silent regions to milliseconds, "
+         "a number that changes with the agents' records], context]; a topic is "
          "[id, version, excerpt]", asked_by="findings_prompt"),
     Verb("team_records", Access.SPACE, Routing.SPACE, _SPACE, Arg("agents", Form(_pairs)),
          answer="events [[author, agent, agreed, disagreed], …] of these pairs of author and "
