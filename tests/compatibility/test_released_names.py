@@ -24,6 +24,7 @@ from tests.compatibility.stores import since
 from tests.support.capabilities import RELEASES, ROOT
 
 ANNOUNCED = {
+    "Team takes by_record=True for by_record=False": "pass `Team(by_record=False)`",
     "crdtmem.integrations.langgraph.CrdtSaver takes store_once=True for store_once=False": (
         "still read a thread, pass `store_once=False`"
     ),
