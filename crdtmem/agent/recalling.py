@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from crdtmem.agent.course import Course
-from crdtmem.agent.memories import HEADING, Memories
+from crdtmem.agent.memories import Memories
 from crdtmem.agent.message_store import MessageStore
 from crdtmem.agent.open_turns import OpenTurn, enclosing_turn, mark_of
 from crdtmem.agent.outcome import Outcome
@@ -21,6 +21,7 @@ from crdtmem.api.facts import Assembled
 from crdtmem.api.facts.holds import hidden_by_holds
 from crdtmem.api.facts.long_messages import BEGINNING
 from crdtmem.api.facts.messages import USER, Message, dated, day_of
+from crdtmem.api.facts.prompts.paragraph import user_paragraph
 from crdtmem.api.facts.turn_step import PromptRequest, Step
 from crdtmem.api.session import Session
 from crdtmem.client.client import Client
@@ -135,7 +136,7 @@ class Recall:
             await self._find_left_over(session)
         prompt = self._kept if built is None else await self._checked(session, built, course.opened)
         assert prompt is not None
-        text = prompt.text and f"{HEADING}\n{prompt.text}\n{self._date_line(session)}"
+        text = user_paragraph(prompt.text, self._day(session))
         return Memories(text, prompt, place=speaker.parts.options.place, withdrawn=self._withdrawn)
 
     async def _store(
@@ -164,13 +165,13 @@ class Recall:
         if course.is_accepted:
             await Outcome(speaker, course).carry_out_left_over(session)
 
-    def _date_line(self, session: Session) -> str:
-        """Return the line by which the model counts "last week" among the memories' dates."""
+    def _day(self, session: Session) -> str:
+        """Return the day of the user's last message."""
         now_us = session._backend.now_us()
         last = next((one for one in self._said[::-1] if one.role == USER), Message(USER, ""))
         at_us = dated(last.at_us, now_us).get("valid_at", now_us)
         offset_us = self._speaker.in_zone(last, now_us).offset_minutes * 60_000_000
-        return f"Date of the user's message: {day_of(at_us, offset_us)}."
+        return day_of(at_us, offset_us)
 
     def _request(self) -> PromptRequest:
         speaker, kept = self._speaker, self._kept
