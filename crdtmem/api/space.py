@@ -23,10 +23,11 @@ from crdtmem.api.handles import (
     Set,
     Write,
 )
-from crdtmem.api.listing import keys_by_datatype, keys_of
+from crdtmem.api.listing import keys_by_datatype
 from crdtmem.api.places import code_of
 from crdtmem.api.policies import find_policy, policy_write
 from crdtmem.api.transaction_calls import TransactionCalls
+from crdtmem.api.value_keys import value_keys
 from crdtmem.api.value_update import ValueUpdate
 from crdtmem.common.html_tables import Results
 from crdtmem.crdt.batch import SpaceName
@@ -403,10 +404,11 @@ class Space(Generic[R]):
         """Return the sorted keys of one datatype, which is named like ``"register"`` or ``"set"``.
 
         Only keys that begin with ``prefix`` are listed, at most ``limit``. Pass the last key of a
-        page as ``after`` to get the next page. With ``reverse`` the order is descending. Raises
-        ``UnknownName`` for an unknown datatype.
+        page as ``after`` to get the next page. With ``reverse`` the order is descending. The
+        keys under which ``files`` are stored are left out. Raises ``UnknownName`` for an unknown
+        datatype.
         """
-        return await keys_of(
+        return await value_keys(
             self._backend,
             self.name,
             datatype,
@@ -421,7 +423,8 @@ class Space(Generic[R]):
     ) -> dict[str, list[str]]:
         """Return the keys of all datatypes, each with the names of the datatypes that use it.
 
-        The order and the arguments are those of ``keys``.
+        The order and the arguments are those of ``keys``. The list has all that is stored, and so
+        also the keys of files.
         """
         return await keys_by_datatype(
             self._backend, self.name, prefix=prefix, after=after, limit=limit, reverse=reverse

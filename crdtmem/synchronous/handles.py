@@ -2357,8 +2357,9 @@ class SyncSpace(Shell, Generic[R]):
         """Return the sorted keys of one datatype, which is named like ``"register"`` or ``"set"``.
 
         Only keys that begin with ``prefix`` are listed, at most ``limit``. Pass the last key of a
-        page as ``after`` to get the next page. With ``reverse`` the order is descending. Raises
-        ``UnknownName`` for an unknown datatype.
+        page as ``after`` to get the next page. With ``reverse`` the order is descending. The
+        keys under which ``files`` are stored are left out. Raises ``UnknownName`` for an unknown
+        datatype.
         """
 
     def all_keys(
@@ -2366,7 +2367,8 @@ class SyncSpace(Shell, Generic[R]):
     ) -> dict[str, list[str]]:
         """Return the keys of all datatypes, each with the names of the datatypes that use it.
 
-        The order and the arguments are those of ``keys``.
+        The order and the arguments are those of ``keys``. The list has all that is stored, and so
+        also the keys of files.
         """
 
     def conflicts(self) -> list[Conflict]:

@@ -14,6 +14,7 @@ from pydantic import Field
 
 from crdtmem.api.export import member_from_text
 from crdtmem.api.handles import BoundedCounter
+from crdtmem.api.value_keys import value_keys
 from crdtmem.api.wire.framing import decode_body, encode_body
 from crdtmem.api.wire.values import encode_context
 from crdtmem.crdt.datatypes import DATATYPES
@@ -195,15 +196,10 @@ async def _list_keys(exchange: HttpExchange) -> web.StreamResponse:
     after = position_of(page.cursor, str)
     await exchange.join_context()
     # One key more than the limit shows whether there is another page.
-    asked = (
-        exchange.space,
-        exchange.datatype,
-        after or "",
-        page.limit + 1,
-        page.prefix,
-        page.reverse,
-    )
-    keys = await exchange.gather("keys", asked)
+    keys = await value_keys(
+        RequestBackend(exchange), exchange.space, exchange.datatype, prefix=page.prefix,
+        after=after or "", limit=page.limit + 1, reverse=page.reverse,
+    )  # fmt: skip
     more = len(keys) > page.limit
     keys = keys[: page.limit]
     cursor = cursor_of(keys[-1]) if more else None
