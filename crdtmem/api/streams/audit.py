@@ -176,7 +176,12 @@ async def _events(
 
 
 async def events_at(
-    backend: InternalBackend, space: SpaceName, stream: str, dots: set[str], context: Any
+    backend: InternalBackend,
+    space: SpaceName,
+    stream: str,
+    dots: set[str],
+    context: Any,
+    limit: int = 500,
 ) -> list[Event]:
     """Return the page of a stream that begins just before the first of some dots.
 
@@ -192,7 +197,7 @@ async def events_at(
     for replica, sequence in parsed:
         vector[replica] = min(vector.get(replica, 0), sequence - 1)
     after = Context(VersionVector({one: last for one, last in vector.items() if last > 0}))
-    return list((await backend.read_events(space, stream, after=after)).events)
+    return list((await backend.read_events(space, stream, after=after, limit=limit)).events)
 
 
 def listed_in(basis: Any, name: str) -> list[str]:

@@ -17,6 +17,7 @@ from crdtmem.api.recall_notes import ranking_notes
 from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.text.counted import growth_text
 from crdtmem.errors import NotCaughtUp, Unreachable
+from crdtmem.node.http.pages.absences import absence_text, listed, name_of
 from crdtmem.node.http.pages.attention import checked
 from crdtmem.node.http.pages.charts import charts_of
 from crdtmem.node.http.pages.cluster_map import (
@@ -26,6 +27,7 @@ from crdtmem.node.http.pages.cluster_map import (
     cluster_map,
     regions_of,
     state_of,
+    was_stopped,
 )
 from crdtmem.node.http.pages.conflicts import listed_conflicts
 from crdtmem.node.http.pages.slow_reads import Unfinished
@@ -93,6 +95,7 @@ def cluster_state(
     return {
         "verdict": _verdict(members, regions, health),
         "alarms": health["alarms"],
+        "all_answer": all(state_of(row) == "alive" for row in members if row["member"]),
         "notes": ranking_notes(members),
         "footprint": footprint,
         "growth": "" if footprint is None else growth_text(footprint),
@@ -129,28 +132,22 @@ def _verdict(
 ) -> tuple[str, str]:
     """Return the state of the cluster as a sentence, and its CSS class."""
     others = [row for row in members if row["member"] and not row["here"]]
-    lost = [region.name for region in regions if region.kind == "lost"]
-    absent = [row for row in others if not answers(row)]
-    silent = [row["node"] or row["replica"] for row in absent]
     if health["reasons"]:
-        return f"This node is not ready: {'; '.join(health['reasons'])}.", "bad"
+        reasons = f"This node is not ready: {'; '.join(health['reasons'])}."
+        return f"{reasons} {absence_text(others, regions)}".strip(), "bad"
     is_critical = any(alarm["severity"] == "critical" for alarm in health["alarms"])
-    if absent and all(row.get("short_lived") for row in absent) and not is_critical:
-        outlook = "The cluster evicts short-lived members that stay away."
-        return f"No answer from {_listed(silent)}. {outlook}", "warm"
-    if lost:
-        return f"No answer from {_listed(lost)}. Both sides accept writes, and merge later.", "bad"
-    if silent:
-        return f"No answer from {_listed(silent)}.", "bad"
-    late = [row["node"] or row["replica"] for row in others if row["state"] == "suspect"]
-    if late:
-        return f"Late answers from {_listed(late)}.", "warm"
+    if absent := [row for row in others if not answers(row)]:
+        is_routine = all(row.get("short_lived") or was_stopped(row) for row in absent)
+        return absence_text(others, regions), "warm" if is_routine and not is_critical else "bad"
+    if late := [name_of(row) for row in others if row["state"] == "suspect"]:
+        causes = "The cause may be load, a crash or the network."
+        return f"Late answers from {listed(late)}. {causes}", "warm"
     unequal = [row["node"] for row in others if row["equal"] is False]
     if unequal:
-        return f"Repair is under way: other entries than here on {_listed(unequal)}.", "warm"
+        return f"Repair is under way: other entries than here on {listed(unequal)}.", "warm"
     lagging = [row["node"] for row in others if (row["lag_us"] or 0) > LAGGING_US]
     if lagging:
-        return f"Changes of this node are on their way to {_listed(lagging)}.", "warm"
+        return f"Changes of this node are on their way to {listed(lagging)}.", "warm"
     if is_critical:
         return "A critical alarm stands.", "bad"
     if not members:
@@ -160,10 +157,6 @@ def _verdict(
     if all(row["equal"] for row in others):
         return f"All {len(others) + 1} members hold the same state.", "good"
     return f"All {len(others) + 1} members are connected, and exchange changes.", "good"
-
-
-def _listed(names: Sequence[str]) -> str:
-    return names[0] if len(names) == 1 else f"{', '.join(names[:-1])} and {names[-1]}"
 
 
 ROUTES: Final = (

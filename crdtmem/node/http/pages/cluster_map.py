@@ -73,17 +73,23 @@ def answers(row: Mapping[str, Any]) -> bool:
     return state_of(row) in _ALIVE_STATES
 
 
+def was_stopped(row: Mapping[str, Any]) -> bool:
+    """Return whether the last sign of a member was the announcement of its stop."""
+    return state_of(row) == "left"
+
+
 def _region_of(name: str, rows: Sequence[Mapping[str, Any]]) -> RegionSummary:
     states = {state_of(row) for row in rows}
     trips = [row["round_trip_us"] for row in rows if row["round_trip_us"] is not None]
     silent = [row["since_us"] for row in rows if row["since_us"] is not None]
     known = [row for row in rows if row["lag"] is not None]
     places = [row["coordinate"] for row in rows if row["coordinate"] is not None]
+    absent = "left" if states == {"left"} else "dead"
     return RegionSummary(
         name=name,
         here=any(row["here"] for row in rows),
         members=len(rows),
-        state=next((state for state in _ALIVE_STATES if state in states), "dead"),
+        state=next((state for state in _ALIVE_STATES if state in states), absent),
         round_trip_us=min(trips, default=None),
         silent_us=min(silent, default=None),
         lag=min((row["lag"] for row in known), default=0),
@@ -180,7 +186,9 @@ def _estimate(one: RegionSummary, other: RegionSummary) -> list[str]:
 
 
 def _link_words(region: RegionSummary) -> list[str]:
-    if region.kind == "lost":
+    if region.state == "left":
+        words = ["stopped"]
+    elif region.kind == "lost":
         silent_us = region.silent_us
         words = ["no answer" if silent_us is None else f"no answer for {duration_text(silent_us)}"]
     elif region.kind == "doubted":

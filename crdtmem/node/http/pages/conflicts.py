@@ -1,15 +1,14 @@
 """The list of all conflicts, and the pages that settle those of values and files.
 
 A form that settles a conflict sends the chosen value and the observed dots: sent twice, it writes
-once, and it does not supersede later writes. Facts are settled on their own page: see ``facts``.
+once, and it does not supersede later writes. See also ``overtaken``, and ``facts`` for facts.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 from aiohttp import web
@@ -17,21 +16,32 @@ from pydantic import Field
 
 from crdtmem.api.conflicts import file_version_text, forked_thread, one_per_fork
 from crdtmem.api.export import from_json, from_text, to_json
+from crdtmem.api.facts import Claim
 from crdtmem.api.facts.claim_order import entries_of
+from crdtmem.api.files.records import content_hash, described_file
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.member import parse_field
-from crdtmem.crdt.entries import Entry, parse_dot, unpack_dot
+from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.sides import sides_of
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.crdt.votes import vote_of_claim
-from crdtmem.errors import InvalidValue, LimitExceeded
+from crdtmem.errors import InvalidValue
 from crdtmem.node.http.models.requests import QueryModel
-from crdtmem.node.http.pages.parts import path_to, value_text
+from crdtmem.node.http.pages.overtaken import (
+    OVERTAKEN,
+    Overtaken,
+    Writer,
+    last_writer,
+    turn_to_settle,
+)
+from crdtmem.node.http.pages.parts import claim_text, literal_text, path_to
+from crdtmem.node.http.pages.sides import side_text
 from crdtmem.node.http.pages.visit import OfSpaceQuery, Visit, form, page, redirect
+from crdtmem.node.http.routes.facts import earlier_commit
 from crdtmem.node.http.routes.values import cursor_of, position_of
 from crdtmem.replica.read_results import Conflict, Reading
 from crdtmem.replica.transaction import Operation, Options, WriteOptions, with_added_subjects
@@ -45,9 +55,6 @@ _LISTED: Final = 10
 _FURTHER_READS, _PER_READ = 10, 200
 """Bound the reads that fill a list in which many conflicts have become one fork."""
 _MOST_FORMS: Final = 50
-_MOST_REPLACED: Final = 64
-"""The most values of a form that are read from the history, because they were replaced after its
-page was shown."""
 
 STILL_OPEN: Final = "still open"
 """The result in the audit log of a settlement whose trust was too low."""
@@ -66,6 +73,7 @@ class SettledQuery(QueryModel):
     """The page to which a form that settles has led back."""
 
     unsettled: bool = Field(False, description="Say that the form has left the conflict open.")
+    late: bool = Field(False, description="Say that another write has come before the form.")
 
 
 class AuthoredForm(QueryModel):
@@ -103,12 +111,13 @@ class ConflictPageQuery(SettledQuery):
     """The datatype of the contested value under the key."""
 
     datatype: _Settled = Field("register", description="The datatype of the contested value.")
+    member: str = Field("", description="With `late`: the path of a map's member, as JSON.")
 
 
 class SettleValue(SettlingForm):
     """The form that settles a conflict."""
 
-    chosen: str = Field("", description="The chosen value, as JSON; empty if `written` is given.")
+    chosen: str = Field("", description="The chosen value as JSON; `written` goes before it.")
     written: str = Field("", description="A new value instead, as JSON or text.")
     member: str = Field("[]", description="The path of a map's member, as JSON.")
     kind: Literal["register", "multi_value"] = Field(
@@ -116,15 +125,20 @@ class SettleValue(SettlingForm):
     )
 
     def value(self) -> Any:
-        """Return the chosen or written value; raises ``InvalidValue``."""
-        if bool(self.chosen) == bool(self.written):
+        """Return the written value, or else the chosen one; raises ``InvalidValue``."""
+        if self.is_written:
+            return from_text(self.written)
+        if not self.chosen:
             raise InvalidValue(
-                "a value was chosen, and another one written"
-                if self.chosen
-                else "no value was chosen, and none written",
+                "no value was chosen, and none written",
                 hint="go back, and choose a value or write one",
             )
-        return from_json(_parsed_json(self.chosen)) if self.chosen else from_text(self.written)
+        return from_json(_parsed_json(self.chosen))
+
+    @property
+    def is_written(self) -> bool:
+        """Whether the person has typed a value; a stray space is none."""
+        return bool(self.written.strip())
 
     def operation(self, *, is_member: bool) -> tuple[str, tuple[Any, ...]]:
         """Return the operation that writes the value, and its arguments."""
@@ -177,7 +191,7 @@ async def _with_sides(visit: Visit, conflict: Conflict) -> ListedConflict:
         return _listed(conflict)
     sides = {}
     for at, (first, *_) in enumerate(topic.findings):
-        text = str(first) if first.subject in (None, topic.name) else f"{first.subject}: {first}"
+        text = side_text(topic, first)
         support = support_text(topic, at)
         sides[text] = {"support": support, "time_us": first.recorded_at_us, "trust": first.trust}
     path = path_to("facts", conflict.space, conflict.key)
@@ -201,7 +215,7 @@ def _listed(conflict: Conflict) -> ListedConflict:
         return ListedConflict(space, name, path_to("facts", space, key), sides)
     versions = [file_version_text(key, one["value"]) for one in conflict.siblings]
     sides = {
-        version or value_text(one["value"]): one
+        version or literal_text(one["value"]): one
         for version, one in zip(versions, conflict.siblings, strict=True)
     }
     name = f"file {key.rpartition('//')[0]}" if any(versions) else f"{datatype} {key}"
@@ -210,9 +224,7 @@ def _listed(conflict: Conflict) -> ListedConflict:
 
 
 def _claim_text(value: Any) -> str:
-    names = ("text", "subject", "predicate", "object") if isinstance(value, dict) else ()
-    parts = [str(value[name]) for name in names if value.get(name) is not None]
-    return " ".join(parts) or value_text(value)
+    return (claim_text(Claim.of(value)) if isinstance(value, dict) else "") or literal_text(value)
 
 
 async def _list(visit: Visit) -> web.StreamResponse:
@@ -242,16 +254,18 @@ class _Choice(NamedTuple):
 
 def _choice(siblings: Sequence[Mapping[str, Any]], shown: Any, field: Any = None) -> _Choice:
     member = None if field is None else parse_field(field)
+    # In Python, 1 equals 1.0 and True.
+    rows = [
+        {
+            "text": one.get("text") or literal_text(one["value"]),
+            **one,
+            "json": json.dumps(to_json(one["value"])),
+            "is_shown": one["value"] == shown and type(one["value"]) is type(shown),
+        }
+        for one in siblings
+    ]
     return _Choice(
-        [
-            {
-                "text": one.get("text") or value_text(one["value"]),
-                **one,
-                "json": json.dumps(to_json(one["value"])),
-                "is_shown": one["value"] == shown,
-            }
-            for one in siblings
-        ],
+        sorted(rows, key=lambda one: not one["is_shown"]),
         Observed(dot for one in siblings if (dot := parse_dot(one["dot"])) is not None),
         () if member is None else member.path,
         "register" if member is None else DATATYPES_BY_CODE[member.datatype].name,
@@ -314,22 +328,45 @@ async def _conflicts(visit: Visit) -> web.StreamResponse:
     return await visit.reply(
         "conflict", section="conflicts", space=space, name=key if file is None else file[1],
         choices=choices, is_file=file is not None, query=visit.query(),
+        writer=await _last_writer(visit, is_file=file is not None),
     )  # fmt: skip
+
+
+async def _last_writer(visit: Visit, *, is_file: bool) -> Writer | None:
+    """Return who has last written the value of the page, unless it shows a whole collection."""
+    query: ConflictPageQuery = visit.query()
+    # Every change of a file writes its record.
+    datatype = "register" if is_file else query.datatype
+    if (datatype == "map" and not query.member) or (datatype == "document" and not query.late):
+        return None
+    return last_writer((await _read(visit, datatype, query.member)).siblings)
+
+
+async def _read(visit: Visit, datatype: str, member: str) -> Reading:
+    """Read the value under the key of the request, or a member of a map."""
+    place = visit.space, datatype, visit.key
+    if datatype == "map":
+        return await visit.memory.read_member(*place, _parsed_json(member))
+    return await visit.memory.read(*place)
 
 
 async def _settle(visit: Visit) -> web.StreamResponse:
     """Write the value of the form, and redirect to the list of open conflicts."""
     sent: SettleValue = await visit.form()
-    options = sent.options(visit)
-    async with visit.recorded("settle") as outcome:
-        file = await _file_under_key(visit, replace(options, operation_id=None))
-        if file:
-            await _settle_file(visit, sent, *file)
-        elif visit.query().datatype == "document":
-            await _settle_document(visit, sent, replace(options, operation_id=None))
-        elif not await _settle_value(visit, sent, options):
-            outcome.result = STILL_OPEN
-            return redirect(visit.path_with(unsettled="true"))
+    options, datatype = sent.options(visit), visit.query().datatype
+    async with visit.recorded("settle") as outcome, turn_to_settle(visit):
+        visit.require_write()
+        try:
+            if file := await _file_under_key(visit, replace(options, operation_id=None)):
+                await _settle_file(visit, sent, *file)
+            elif datatype == "document":
+                await _settle_document(visit, sent, replace(options, operation_id=None))
+            elif not await _settle_value(visit, sent, options):
+                outcome.result = STILL_OPEN
+                return redirect(visit.path_with(unsettled="true", late=None))
+        except Overtaken:
+            outcome.result, member = OVERTAKEN, sent.member if datatype == "map" else None
+            return redirect(visit.path_with(late="true", member=member, unsettled=None))
     return redirect("/conflicts")
 
 
@@ -337,65 +374,54 @@ async def _settle_value(visit: Visit, sent: SettleValue, options: WriteOptions) 
     """Write the value of the form; return whether it has ended the conflict that was shown."""
     datatype: str = visit.query().datatype
     name, arguments = sent.operation(is_member=datatype == "map")
-    dots = Observed.parse(sent.observed).dots
-    shown = await _shown_entries(visit, sent, datatype, dots)
+    dots, before = Observed.parse(sent.observed).dots, await _read(visit, datatype, sent.member)
+    if any(map(before.context.vector.covers, dots - before.observed.dots)):
+        if await earlier_commit(visit.memory, options, visit.space) is None:
+            raise Overtaken
+        return True
+    shown = [entry for entry in before.entries if entry[0] in dots]
     # The new value is about the subjects of the chosen entry. A typed value may contain parts of
     # any shown entry, so it is about the subjects of all.
-    chosen = [one for one in shown if sent.chosen and thaw(one[1]) == arguments[-1]]
+    chosen = [one for one in shown if not sent.is_written and thaw(one[1]) == arguments[-1]]
     persons = {*options.about, *persons_of(chosen or shown)}
     place = visit.space, DATATYPES[datatype].code, visit.key
     transaction = options.transaction(options.operation_id)
     transaction.add(with_added_subjects(Operation(*place, name, arguments, Options(dots)), persons))
     await visit.memory.commit(transaction, options)
-    now = await _reader(visit, sent, datatype)()
+    now = await _read(visit, datatype, sent.member)
     return not (now.contested and any(entry[0] in dots for entry in now.entries))
 
 
-def _reader(visit: Visit, sent: SettleValue, datatype: str) -> Callable[..., Awaitable[Reading]]:
-    """Return the function that reads the value of a form, or its member of a map."""
-    place = visit.space, datatype, visit.key
-    if datatype == "map":
-        return partial(visit.memory.read_member, *place, _parsed_json(sent.member))
-    return partial(visit.memory.read, *place)
-
-
-async def _shown_entries(
-    visit: Visit, sent: SettleValue, datatype: str, dots: frozenset[int]
-) -> list[Entry]:
-    """Return the entries that the page of a form showed; from the history if they are gone."""
-    memory, read = visit.memory, _reader(visit, sent, datatype)
-    present = await read()
-    entries = {entry[0]: entry for entry in present.entries}
-    gone = [dot for dot in dots - entries.keys() if present.context.vector.covers(dot)]
-    if len(gone) > _MOST_REPLACED:
-        raise LimitExceeded(f"{len(gone)} values of the form are gone", hint="reload the page")
-    for dot in gone:
-        past = await read(as_of=await memory.moment(dot=str(unpack_dot(dot))))
-        entries.update({entry[0]: entry for entry in past.entries})
-    return [entry for dot, entry in entries.items() if dot in dots]
-
-
 async def _settle_document(visit: Visit, sent: SettleValue, options: WriteOptions) -> None:
-    """Drop the displaced values of the form, unless their name has got other values meanwhile."""
+    """Drop the displaced values of the form. Raises ``Overtaken`` if their name has others now."""
     for one in await _under_key(visit):
         observed = _choice(one.siblings, one.value).observed
         if [*one.path] == _parsed_json(sent.member) and observed == Observed.parse(sent.observed):
             await visit.opened(options).document(visit.key).settle(one)
+            return
+    raise Overtaken
 
 
 async def _settle_file(visit: Visit, sent: SettleValue, files: Files, path: str) -> None:
-    """Write the chosen or written content, unless the file was changed or settled meanwhile."""
-    chosen = sent.value() if sent.chosen or not sent.written else None
+    """Write the written or chosen content. Raises ``Overtaken`` if the file has changed."""
+    # Browsers send the line breaks of a form as CRLF.
+    written = sent.written.replace("\r\n", "\n")
+    wanted = content_hash(written) if sent.is_written else sent.value()
     versions = await files.reader.versions(visit.key)
     dots = [parse_dot(one.entry.dot) for one in versions]
     if Observed(dot for dot in dots if dot is not None) != Observed.parse(sent.observed):
-        return
-    contents = {one.hash: one.content for one in versions}
-    # Browsers send the line breaks of a form as CRLF.
-    content = sent.written.replace("\r\n", "\n") if chosen is None else contents.get(chosen)
-    if content is None:
+        # The write of a file has no operation id, so its record shows a form that was sent twice.
+        record = (await _read(visit, "register", "")).siblings
+        stored = [(one.author, described_file(visit.key, one.value)[1]) for one in record]
+        if [(by, file and file.hash) for by, file in stored] == [
+            (sent.options(visit).author, wanted)
+        ]:
+            return
+        raise Overtaken
+    contents = [written] if sent.is_written else [v.content for v in versions if v.hash == wanted]
+    if not contents:
         raise InvalidValue("this content is not among those of the file", hint="reload the page")
-    await files.write(path, content)
+    await files.write(path, contents[0])
 
 
 ROUTES: Final = (

@@ -1,4 +1,4 @@
-"""The pages of facts: their list, the answers to a question, and a fact with its forms."""
+"""The pages of facts: their list, and a fact with its forms."""
 
 from __future__ import annotations
 
@@ -8,14 +8,11 @@ from aiohttp import web
 from pydantic import Field
 
 from crdtmem.api.export import from_text
-from crdtmem.api.facts import Claim, Facts, Remembered, Said, Verdict
-from crdtmem.api.facts.claim_order import by_support
+from crdtmem.api.facts import Facts, Remembered, Said, Verdict
 from crdtmem.api.facts.kinds import of_kind, without_kind
-from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS, REASONS, assembled, places_in
 from crdtmem.api.facts.reader import IN_CONFLICT
-from crdtmem.api.facts.search_query import PARTS_EXPLAINED
 from crdtmem.api.session import Session
-from crdtmem.crdt.datatypes.fact import SCOPES, content_of
+from crdtmem.crdt.datatypes.fact import SCOPES
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.verdicts import COMPATIBLE, JUDGED, REPLACED_BY, REPLACES
 from crdtmem.crdt.version_vector import Observed
@@ -24,14 +21,24 @@ from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.conflicts import STILL_OPEN, SettledQuery, SettlingForm
 from crdtmem.node.http.pages.conversations import is_turn, turns_behind
 from crdtmem.node.http.pages.deleted import page_of_deleted
+from crdtmem.node.http.pages.overtaken import (
+    OVERTAKEN,
+    Overtaken,
+    last_writer_of_fact,
+    turn_to_settle,
+)
 from crdtmem.node.http.pages.parts import path_to
+from crdtmem.node.http.pages.sides import ShownSide, settlement_of, sides_of_fact, sides_of_topic
 from crdtmem.node.http.pages.visit import ROWS, Visit, form, page, redirect
 from crdtmem.node.http.routes.facts import cursor_after, position_after, remember
 from crdtmem.replica.transaction import WriteOptions
 from crdtmem.teams.conflicts import topic_at
 from crdtmem.teams.findings import Findings
+from crdtmem.teams.topic import Topic
 
-_HITS: Final = 10
+_SIDES: Final = 6
+_CLAIMS: Final = 3
+"""The claims that a list of sides shows of each."""
 
 
 class AskingQuery(QueryModel):
@@ -61,17 +68,17 @@ class FactsPageQuery(AskingQuery):
     cursor: str = Field("", description="The cursor of the previous page.")
 
 
-class RecallPageQuery(AskingQuery):
-    """The search form with a question, optionally about the past."""
+class FactPageQuery(SettledQuery):
+    """A page of a fact's sides, or of the claims of one side."""
 
-    as_of: str = Field("", description="A past moment, such as 2h, or an answer's context.")
-    budget: int = Field(500, ge=1, le=100_000, description="The prompt's size in tokens.")
+    side: int = Field(0, ge=0, le=1 << 31, description="The side to list; the leader is 1.")
+    first: int = Field(0, ge=0, le=1 << 31, description="The number of sides or claims to skip.")
 
 
 class Settle(SettlingForm):
     """The form that settles the conflict of a fact, overrules a verdict, or marks the fact."""
 
-    claim: str = Field("", description="The dot of the claim that holds; empty if none does.")
+    claim: str = Field("", description="The dot of the claim that holds, unless one is written.")
     text: str = Field("", description="The new text, for a fact without a predicate.")
     object: str = Field("", description="The new object, for a fact with a predicate.")
     other: str = Field("", description="The id of another fact, to overrule the verdict on both.")
@@ -79,7 +86,7 @@ class Settle(SettlingForm):
     mark: str = Field("", description="The new kind of the fact: always, wish or none.")
 
 
-def _in_scope(visit: Visit, query: AskingQuery) -> Facts:
+def in_scope(visit: Visit, query: AskingQuery) -> Facts:
     """Return the facts within the scopes of the form; without scopes, those of all users."""
     facts, scopes = visit.opened().facts, query.scopes()
     return facts.of(**scopes) if scopes else facts
@@ -88,7 +95,7 @@ def _in_scope(visit: Visit, query: AskingQuery) -> Facts:
 async def _facts(visit: Visit) -> web.StreamResponse:
     """Return a page of a space's facts."""
     query: FactsPageQuery = visit.query()
-    facts, after = _in_scope(visit, query), position_after(query.cursor or None)
+    facts, after = in_scope(visit, query), position_after(query.cursor or None)
     asked: dict[str, Any] = {"where": query.where(), "after": after, "limit": ROWS}
     if query.words.strip():
         found = await facts.search(query.words, everybody=True, **asked)
@@ -101,28 +108,6 @@ async def _facts(visit: Visit) -> web.StreamResponse:
     )  # fmt: skip
 
 
-async def _recall(visit: Visit) -> web.StreamResponse:
-    """Return the best answers to a question, the parts of their scores, and the prompt."""
-    query: RecallPageQuery = visit.query()
-    # Without a question no verb is called, so the visitor's rights are checked here.
-    visit.exchange.require("keys", (visit.space,))
-    found = prompt = None
-    if query.words.strip():
-        facts, as_of = _in_scope(visit, query), await visit.moment(query.as_of)
-        asked: dict[str, Any] = {"where": query.where(), "as_of": as_of, "everybody": True}
-        found = await facts.recall(query.words, count=HITS_FOR_PROMPTS, **asked)
-        prompt = assembled(found, query.budget)
-    hits = [] if found is None else found.hits[:_HITS]
-    return await visit.reply(
-        "recall", tab="recall", query=query, found=found, hits=hits, prompt=prompt,
-        notes=await visit.language_notes(visit.space),
-        parts=PARTS_EXPLAINED, reasons=REASONS, places=prompt and places_in(prompt),
-        longest=max([sum(max(one, 0) for one in hit.parts.values()) for hit in hits], default=0),
-        used={name for hit in hits for name in hit.parts},
-        again=found is not None and found.context and visit.path_with(as_of=str(found.context)),
-    )  # fmt: skip
-
-
 async def _compatible(visit: Visit) -> list[Verdict]:
     """Return the verdicts ``compatible`` that a fact stores; ``Fact.verdicts`` leaves them out."""
     stored = (await visit.memory.read(visit.space, "fact", visit.key)).value or {}
@@ -132,42 +117,68 @@ async def _compatible(visit: Visit) -> list[Verdict]:
     return [one for one in rulings if one is not None and one.relation == COMPATIBLE]
 
 
+async def _topic(visit: Visit) -> Topic | None:
+    return await topic_at(Session(visit.memory, WriteOptions()), visit.space, visit.key)
+
+
 async def _fact(visit: Visit) -> web.StreamResponse:
-    """Return the page of a fact: its claims by content, and its verdicts."""
+    """Return the page of a fact: some of its sides, and its verdicts."""
+    query: FactPageQuery = visit.query()
     held = await visit.opened().facts.get(visit.key)
     if held is None:
         return await page_of_deleted(visit)
-    fact, groups = held.as_conflict(), dict[bytes, list[Claim]]()
-    claims: list[Claim] = by_support(fact.claims) or [fact]
+    fact = held.as_conflict()
     verdicts = *fact.verdicts, *await _compatible(visit)
     pairs = [(one, map(parse_dot, (fact.dot, one.claim.dot))) for one in verdicts]
-    if topic := await topic_at(Session(visit.memory, WriteOptions()), visit.space, visit.key):
-        claims = [one for side in topic.findings for one in side]
-        fact = topic.facts[0].as_conflict()
-    for claim in claims:
-        groups.setdefault(content_of(claim.as_value()), []).append(claim)
+    if topic := await _topic(visit):
+        fact, sides = topic.facts[0].as_conflict(), sides_of_topic(topic)
+    else:
+        sides = sides_of_fact(fact)
     return await visit.reply(
-        "fact", tab="facts", fact=fact, groups=groups, query=visit.query(),
-        # A resolver may choose a value that equals no claim, or none at all.
-        shown=None if fact.rivals else content_of(fact.as_value()),
+        "fact", tab="facts", fact=fact, query=query, topic=topic, **_page_of(visit, sides),
+        observed=(topic or fact).observed, settlement=topic and settlement_of(topic),
+        writer=last_writer_of_fact(fact),
         verdicts=[(one, Observed(filter(None, dots))) for one, dots in pairs],
         is_turn=is_turn(fact), turns=await turns_behind(visit, fact),
         metadata=without_kind(fact.metadata),
     )  # fmt: skip
 
 
+def _page_of(visit: Visit, sides: list[ShownSide]) -> dict[str, Any]:
+    """Return the values for the sides of one page, each with its number and its shown claims."""
+    query: FactPageQuery = visit.query()
+    rows = [(number, side, side.claims[:_CLAIMS]) for number, side in enumerate(sides, 1)]
+    is_one = 0 < query.side <= len(sides)
+    size, total = (ROWS, len(sides[query.side - 1].claims)) if is_one else (_SIDES, len(sides))
+    first = query.first if query.first < total else 0
+    if is_one:
+        side = sides[query.side - 1]
+        rows = [(query.side, side, side.claims[first : first + size])]
+    else:
+        rows = rows[first : first + size]
+    more = first + size < total and visit.path_with(first=first + size, late=None, unsettled=None)
+    return {"rows": rows, "sides": len(sides), "is_one_side": is_one, "more": more}
+
+
 async def _change(visit: Visit) -> web.StreamResponse:
     """Settle a conflict, overrule a verdict or mark the fact, and redirect to the fact."""
     sent: Settle = await visit.form()
-    if sent.mark:
-        async with visit.recorded("mark"):
-            await _mark(visit, sent)
-        return redirect(path_to("facts", visit.space, visit.key))
-    async with visit.recorded("overrule" if sent.other else "settle") as outcome:
-        await (_overrule if sent.other else _settle)(visit, sent)
-        if is_open := not sent.other and await _is_still_open(visit, sent):
-            outcome.result = STILL_OPEN
-    return redirect(path_to("facts", visit.space, visit.key, unsettled="true" if is_open else ""))
+    said: dict[str, str] = {}
+    if sent.mark or sent.other:
+        async with visit.recorded("mark" if sent.mark else "overrule"):
+            await (_mark if sent.mark else _overrule)(visit, sent)
+    else:
+        async with visit.recorded("settle") as outcome, turn_to_settle(visit):
+            visit.require_write()
+            options, repeated = sent.options(visit), Remembered(visit.key, "update", "settled")
+            try:
+                await remember(visit.memory, _settle(visit, sent), options, repeated, visit.space)
+            except Overtaken:
+                outcome.result, said = OVERTAKEN, {"late": "true"}
+            else:
+                if await _is_still_open(visit, sent):
+                    outcome.result, said = STILL_OPEN, {"unsettled": "true"}
+    return redirect(path_to("facts", visit.space, visit.key, **said))
 
 
 async def _is_still_open(visit: Visit, sent: Settle) -> bool:
@@ -181,30 +192,37 @@ async def _is_still_open(visit: Visit, sent: Settle) -> bool:
     return max(trusts, default=trust) > trust
 
 
-async def _settle(visit: Visit, sent: Settle) -> None:
-    said = {name: value for name in ("text", "object") if (value := getattr(sent, name))}
-    if sent.claim and said:
-        raise InvalidValue(
-            "a claim was chosen, and another one written",
-            hint="go back, and choose “None of these” if what you wrote holds",
-        )
+async def _settle(visit: Visit, sent: Settle) -> Remembered:
+    """Store the written claim, or else the chosen one. Raises ``Overtaken``."""
+    said = {name: value for name in ("text", "object") if (value := getattr(sent, name)).strip()}
     if not (sent.claim or said):
         raise InvalidValue(
             "no claim was chosen, and none written", hint="go back, and choose a claim or write one"
         )
     if "object" in said:
         said["object"] = from_text(said["object"])
-    options, dot, seen = sent.options(visit), sent.claim or None, Observed.parse(sent.observed)
-    session = Session(visit.memory, options)
-    topic = await topic_at(session, visit.space, visit.key)
+    options, seen = sent.options(visit), Observed.parse(sent.observed)
+    dot, topic = None if said else sent.claim, await _topic(visit)
+    if await _is_overtaken(visit, topic, seen):
+        raise Overtaken
     # A standing rule stays a rule, whichever text a person chooses for it.
     if topic is None or any(one.rules for one in topic.claimed):
-        work = visit.opened(options).facts.resolve(visit.key, dot=dot, expect=seen, **said)
-    else:
-        work = Findings(session, visit.space[-1]).resolve(topic, dot, seen, cast("Said", said))
-    await remember(
-        visit.memory, work, options, Remembered(visit.key, "update", "settled"), visit.space
-    )
+        return await visit.opened(options).facts.resolve(visit.key, dot=dot, expect=seen, **said)
+    findings = Findings(Session(visit.memory, options), visit.space[-1])
+    return await findings.resolve(topic, dot, seen, cast("Said", said))
+
+
+async def _is_overtaken(visit: Visit, topic: Topic | None, seen: Observed) -> bool:
+    """Return whether the conflict that a form showed was settled, or has lost a claim."""
+    if topic is not None:
+        # Agents replace their own findings all the time, which must not hold up a settlement.
+        settlement = settlement_of(topic)
+        is_new = settlement is not None and parse_dot(settlement.dot) not in seen.dots
+        return is_new or not topic.facts[0].as_conflict().contested
+    if (held := await visit.opened().facts.get(visit.key)) is None:
+        return False
+    gone = seen.dots - held.as_conflict().observed.dots
+    return held.context is not None and any(map(held.context.vector.covers, gone))
 
 
 async def _mark(visit: Visit, sent: Settle) -> None:
@@ -237,10 +255,9 @@ async def _overrule(visit: Visit, sent: Settle) -> None:
 
 ROUTES: Final = (
     page("/facts/{space}", "page_of_facts", "A space's facts", _facts, FactsPageQuery),
-    page("/recall/{space}", "page_of_recall", "What answers a question", _recall, RecallPageQuery),
-    page("/facts/{space}/{id}", "page_of_a_fact", "One fact", _fact, SettledQuery),
+    page("/facts/{space}/{id}", "page_of_a_fact", "One fact", _fact, FactPageQuery),
     form(
         "/facts/{space}/{id}", "settle_on_page", "Settle or mark a fact, or overrule a verdict,",
-        _change, Settle, SettledQuery,
+        _change, Settle, FactPageQuery,
     ),
 )  # fmt: skip

@@ -19,13 +19,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import quote, urlencode
 
-from crdtmem.api.export import to_json
+from crdtmem.api.export import from_text, to_json
 from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.fact_ids import CITATION_PREFIX
+from crdtmem.crdt.findings import is_team_space
 from crdtmem.crdt.text.counted import counted, duration_text, size_text
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.turns import SPEAKERS
+from crdtmem.errors import InvalidValue
 from crdtmem.node.http.routing import DOT_SEGMENTS
 
 if TYPE_CHECKING:
@@ -92,12 +94,14 @@ def _environment() -> Environment:
     )  # fmt: skip
     environment.globals["path_to"] = path_to
     environment.globals["CITATION_PREFIX"] = CITATION_PREFIX
+    environment.globals["is_team_space"] = is_team_space
     environment.globals["SPEAKERS"] = SPEAKERS
     environment.globals["static"] = lambda name: Markup(_static(name))  # noqa: S704 - own files
     environment.filters |= {
         "counted": counted, "cut": cut, "duration": duration_text, "exact": as_text,
         "in_url": space_in_url, "named": " / ".join, "number": "{:,}".format, "size": size_text,
-        "payload": payload_text, "speaker": _speaker_of, "value": value_text,
+        "payload": payload_text, "speaker": _speaker_of, "stated": claim_text,
+        "value": literal_text,
     }  # fmt: skip
     return environment
 
@@ -125,6 +129,24 @@ def value_text(value: Any, indent: int | None = None) -> str:
     if type(value) is str:
         return value
     return json.dumps(to_json(value), ensure_ascii=False, indent=indent)
+
+
+def literal_text(value: Any, indent: int | None = None) -> str:
+    """Return a value as one would type it: a text that reads like another value is quoted."""
+    if type(value) is not str:
+        return value_text(value, indent)
+    try:
+        is_plain = value == value.strip(" ") and from_text(value) == value
+    except InvalidValue:
+        is_plain = False
+    return value if is_plain else json.dumps(value, ensure_ascii=False)
+
+
+def claim_text(claim: Any) -> str:
+    """Return the statement of a ``Claim``, with its object as ``literal_text`` has it."""
+    if claim.text is not None or claim.object is None:
+        return str(claim)
+    return " ".join(filter(None, (claim.subject, claim.predicate, literal_text(claim.object))))
 
 
 def _speaker_of(turn: Any) -> str:

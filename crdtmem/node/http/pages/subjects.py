@@ -16,6 +16,7 @@ from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.subjects import without_names
 from crdtmem.errors import ConditionFailed, InvalidValue
 from crdtmem.node.http.models.requests import QueryModel
+from crdtmem.node.http.pages.entries import own_record, shown_entries
 from crdtmem.node.http.pages.parts import path_to
 from crdtmem.node.http.pages.slow_reads import Unfinished
 from crdtmem.node.http.pages.visit import ROWS, Visit, form, page, redirect
@@ -119,6 +120,7 @@ async def _found(
     async def work() -> _Found:
         async with reads.walks if search.reads_all else nullcontext():
             began_us, found = now_us(), await search.entries(visit)
+        found = await asyncio.to_thread(sorted, found, key=lambda one: bool(own_record(one)))
         if is_preview:
             doubtful = await visit.memory.mentions(DOUBTFUL_ITEMS + search.name)
             return await asyncio.to_thread(preview, began_us, found, doubtful)
@@ -131,12 +133,14 @@ async def _found(
     )  # fmt: skip
 
 
-def _entries(visit: Visit, found: _Found | None, first: int) -> dict[str, Any]:
+async def _entries(visit: Visit, found: _Found | None, first: int) -> dict[str, Any]:
     at, end = first % _KEPT_ENTRIES, first + ROWS
     return {
         "section": "persons",
         "found": found,
-        "entries": [] if found is None else found.entries[at : at + ROWS],
+        "entries": []
+        if found is None
+        else await shown_entries(visit, found.entries[at : at + ROWS]),
         "more": found is not None and found.total > end and visit.path_with(first=end),
     }
 
@@ -165,7 +169,7 @@ async def _persons(visit: Visit) -> web.StreamResponse:
         return await _searching(visit, found, search, "Persons")
     erasures, end = await visit.if_allowed("erasures"), query.first_erasure + _ERASURES
     return await visit.reply(
-        "persons", query=query, **_entries(visit, found, query.first),
+        "persons", query=query, **await _entries(visit, found, query.first),
         erasures=erasures and erasures[query.first_erasure : end],
         more_erasures=len(erasures or ()) > end and visit.path_with(first_erasure=end),
         is_shard=visit.is_partial,
@@ -187,7 +191,7 @@ async def _preview(visit: Visit) -> web.StreamResponse:
         return await _searching(visit, found, search, "Preview of an erasure")
     return await visit.reply(
         "erase", query=query, doubtful_words=DOUBTFUL_ITEMS + query.name,
-        **_entries(visit, found, query.first),
+        **await _entries(visit, found, query.first),
     )  # fmt: skip
 
 

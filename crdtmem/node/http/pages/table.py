@@ -7,6 +7,7 @@ from typing import Final
 from crdtmem.node.http.pages import (
     access,
     activity,
+    ask,
     budgets,
     cluster,
     conflicts,
@@ -25,7 +26,7 @@ from crdtmem.node.http.pages import (
 
 _TOPICS: Final = (
     cluster, spaces, facts, values, streams, tasks, budgets, conflicts, activity, access, subjects,
-    conversations, threads, users, correction, deletion,
+    conversations, threads, users, correction, deletion, ask,
 )  # fmt: skip
 
 PAGE_ROUTES: Final = tuple([route for topic in _TOPICS for route in topic.ROUTES])

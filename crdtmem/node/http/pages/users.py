@@ -19,7 +19,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.own_records import THREADS
 from crdtmem.crdt.turns import NO_TURNS
 from crdtmem.node.http.pages.conversations import SEARCHED, latest_turns
-from crdtmem.node.http.pages.parts import path_to, value_text
+from crdtmem.node.http.pages.parts import claim_text, literal_text, path_to
 from crdtmem.node.http.pages.slow_reads import Unfinished
 from crdtmem.node.http.pages.threads import thread_of
 from crdtmem.node.http.pages.visit import OfSpaceQuery, Visit, page
@@ -86,7 +86,7 @@ async def _in_space(visit: Visit, name: str, space: SpaceName) -> _InSpace:
         facts.conflicts_page(limit=_LISTED),
     )
     conflicts = [
-        _Conflict(space, "fact", [*map(str, one.claims)], path_to("facts", space, one.id))
+        _Conflict(space, "fact", [*map(claim_text, one.claims)], path_to("facts", space, one.id))
         for one in contested
     ]
     turns = latest_turns(latest)
@@ -105,7 +105,7 @@ async def _conflict_at(visit: Visit, entry: Mention) -> _Conflict | None:
     # A document's siblings are binary updates, among which the console cannot choose.
     if not reading.contested or datatype == "document":
         return None
-    sides = [value_text(one.value) for one in reading.siblings]
+    sides = [literal_text(one.value) for one in reading.siblings]
     path = path_to("conflicts", space, key, datatype=datatype)
     return _Conflict(space, ", ".join((f"{datatype} {key}", *member)), sides, path)
 

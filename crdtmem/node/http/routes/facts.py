@@ -256,13 +256,13 @@ async def remember(
     try:
         return await work
     except (UnknownName, ConditionFailed):
-        done = await _earlier_commit(memory, options, space)
+        done = await earlier_commit(memory, options, space)
         if done is None:
             raise
         return Remembered(retry_outcome.id, retry_outcome.action, retry_outcome.reason, done)
 
 
-async def _earlier_commit(
+async def earlier_commit(
     memory: Backend, options: WriteOptions, space: SpaceName
 ) -> Committed | None:
     """Return the result of an earlier write with the same operation id, if this node knows one."""

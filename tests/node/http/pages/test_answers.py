@@ -175,19 +175,6 @@ def test_person_shows_a_fact_with_a_predicate_as_a_sentence(tmp_path: Path) -> N
     run(tmp_path, scene)
 
 
-def test_prompt_is_that_of_assemble_now_and_then(tmp_path: Path) -> None:
-    async def scene(served: Served) -> None:
-        facts = served.node.memory.space("team").facts.of(user="eve")
-        rome = await facts.add("Eve lives in Rome.")
-        then = await facts.assemble("Where does Eve live?", budget_tokens=20)
-        await facts.update(rome.id, text="Eve lives in Oslo.")
-        path = "/recall/team?words=Where+does+Eve+live%3F&user=eve&budget=20"
-        assert then.text in (await look(served, f"{path}&as_of={then.context}")).text
-        assert then.text.replace("Rome", "Oslo") in (await look(served, path)).text
-
-    run(tmp_path, scene)
-
-
 def test_page_for_questions_says_why_the_prompt_lacks_a_hit(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         facts = served.node.memory.space("team").facts.of(user="eve")

@@ -52,11 +52,24 @@ def _page(*rows: dict[str, Any], **health: Any) -> str:
     return Page(data, scripts=1).text
 
 
-@pytest.mark.parametrize("state", ["dead", "left"])
-def test_member_that_failed_or_was_stopped_is_named(state: str) -> None:
-    silent = _row("us", node="us/two", state=state, stream=False)
-    assert not answers(silent)
-    assert "No answer from us/two." in _page(_row("us"), silent)
+@pytest.mark.parametrize("region", ["us", "asia"])
+@pytest.mark.parametrize("state", ["dead", "unknown", "left"])
+def test_absent_member_is_called_stopped_only_if_it_has_said_so(state: str, region: str) -> None:
+    absent = _row(region, node=f"{region}/two", state=state, stream=False)
+    assert not answers(absent)
+    text, is_stopped = _page(_row("us"), absent), state == "left"
+    assert ("stopped" in text, f"crdtmem evict {region}/two" in text) == (is_stopped, is_stopped)
+    assert ("No answer from" in text, "broken network" in text) == (not is_stopped,) * 2
+    assert not re.search("No alarms|Both sides", text)
+
+
+def test_verdict_tells_stopped_members_from_silent_ones_and_stays_short() -> None:
+    stopped = [_row("us", node=f"us/{number}", state="left", stream=False) for number in range(99)]
+    text = _page(*stopped, _row("us", state="dead", stream=False))
+    assert "No answer from us/one." in text
+    assert "us/0, us/1, us/2, us/3 and 95 others were stopped" in text
+    former = _row("us", state="left", stream=False, replaced_by="b" * 16)
+    assert "Start it again" not in _page(_row("us", replica="b" * 16), former)
 
 
 def test_absent_short_lived_member_is_routine_unless_a_lasting_one_is_absent_too() -> None:
@@ -101,7 +114,7 @@ def test_conflicting_values_are_settled_once_by_a_form(
         (path,) = [link for link in page.links.values() if link.startswith("/conflicts/")]
         page = await look(served, path)
         assert _EVIL in page.text
-        assert len(page.radios) == 3
+        assert len(page.radios) == 2
         (chosen,) = [value for value in page.radios if value.startswith("{")]
         pressed = {**page.fields, "chosen": chosen, "author": "eve"}
         for _ in range(2):
@@ -134,7 +147,7 @@ def test_settled_file_can_be_read_and_shows_no_conflict(
         ]
         page = await look(served, path)
         assert "2 values that differ" in page.text
-        former, latest, _ = page.radios
+        latest, former = page.radios
         pressed = {"chosen": {"latest": latest, "former": former}.get(settled, ""), "author": "eve"}
         pressed["written"] = "new\r\ntext\r\n" if settled == "text" else ""
         for _ in range(2):
@@ -152,8 +165,7 @@ def test_settled_file_can_be_read_and_shows_no_conflict(
 @pytest.mark.parametrize(
     "spoilt",
     [
-        {"chosen": '"Rome"', "written": "Bergen"},
-        {"chosen": "", "written": ""},
+        {"chosen": "", "written": " "},
         {"chosen": "{"},
         {"chosen": '{"$bytes": 7}'},
     ],
@@ -172,7 +184,7 @@ def test_form_without_one_clear_value_changes_nothing(
         assert (answer.status, answer.code) == (400, "invalid_value")
         answer = await press(served, f"{path}?datatype=log", page.fields)
         assert (answer.status, answer.code) == (400, "invalid_value")
-        assert len((await look(served, path)).radios) == 3
+        assert len((await look(served, path)).radios) == 2
 
     run(tmp_path, scene)
 
@@ -186,7 +198,7 @@ def test_verdict_names_the_worst_problem() -> None:
     assert "other entries than here on far/one." in _page(_row("far", equal=False))
     assert "Late answers from far/one." in _page(_row("far", state="suspect"))
     lost = _page(_row("far", state="dead"), _row("home", node="home/two", state="dead"))
-    assert "No answer from far." in lost
+    assert "No answer from far and home/two." in lost
     assert "no answer for 9 s" in lost
     assert "No answer from far." in _page(_row("far", state="unknown", stream=False, since_us=None))
     assert "All 2 members" in _page(_row("far", state="unknown"))

@@ -142,7 +142,7 @@ def test_page_of_answers_explains_their_scores(tmp_path: Path) -> None:
         identity = dog.rpartition("/")[2]
         await served.good("DELETE", f"/v1/spaces/team,a%2Fb/facts/{identity}")
         assert "Alice has a dog" not in (await look(served, asked)).text
-        then = await look(served, page.links["This answer, for later"])
+        then = await look(served, page.links["These hits, for later"])
         assert then.links["Alice has a dog called Bruno"] == dog
         assert "as they were then" in then.text
         nothing = await look(served, f"{path}?words=Bruno&contested=true")
@@ -222,7 +222,7 @@ def test_repeated_form_settles_conflict_once(tmp_path: Path) -> None:
         page = await look(served, path)
         assert "2 claims that differ" in page.text
         claims = {claim.dot: claim.object for claim in (await _held(served, path)).claims}
-        assert {claims.get(dot) for dot in page.radios} == {"Rome", "Oslo", None}
+        assert {claims.get(dot) for dot in page.radios} == {"Rome", "Oslo"}
         rome = next(dot for dot, value in claims.items() if value == "Rome")
         pressed = {**page.fields, "claim": rome, "author": "eve"}
         for _ in range(2):
@@ -245,7 +245,7 @@ def test_unresolved_conflict_shows_no_claim_as_chosen(tmp_path: Path) -> None:
         ] == {"lives_in": ["manual", 1]}
         page = await look(served, path)
         assert "What readers are shown" not in page.text
-        assert len(page.radios) == 3
+        assert len(page.radios) == 2
 
     run(tmp_path, scene)
 
@@ -267,14 +267,12 @@ def test_form_accepts_new_answer_and_respects_trust(tmp_path: Path) -> None:
         path = await _contested(served, trust=4)
         page = await look(served, path)
         assert "a trust of 4 stays" in page.text
-        both = {**page.fields, "claim": page.radios[0], "object": "Bergen"}
-        assert (await press(served, path, both)).code == "invalid_value"
         assert (await press(served, path, {**page.fields, "claim": ""})).code == "invalid_value"
         await press(served, path, {**page.fields, "claim": "", "object": "Bergen"})
         fact = await _held(served, path)
         assert (fact.object, fact.contested) == ("Rome", True)
         page = await look(served, path)
-        pressed = {**page.fields, "claim": "", "object": "Bergen", "trust": "4"}
+        pressed = {**page.fields, "claim": page.radios[0], "object": "Bergen", "trust": "4"}
         assert (await press(served, path, pressed)).status == 303
         fact = await _held(served, path)
         assert (fact.object, fact.contested) == ("Bergen", False)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
@@ -45,6 +46,7 @@ def test_open_page_updates_after_partition_and_healing(short_folder: Path) -> No
             regions.part(FAR)
             await tab.get_by_text(f"No answer from {FAR}.").wait_for()
             assert await tab.locator("svg .link.lost").count() == 1
+            assert "stopped" not in await tab.locator("main").inner_text()
             async with await connect(regions.nodes[HOME].url) as client:
                 await client.space("team").put("city", "Rome")
             alarm = tab.get_by_text(f"{FAR}/{FAR}-1 has not answered")
@@ -56,6 +58,21 @@ def test_open_page_updates_after_partition_and_healing(short_folder: Path) -> No
             await tab.get_by_text("All 3 members hold the same state.").wait_for()
             await alarm.wait_for(state="detached")
             assert await tab.locator("svg .link.good").count() == 2
+
+    _play(short_folder, scene)
+
+
+@pytest.mark.deep
+def test_first_page_names_a_stopped_node_before_any_alarm(short_folder: Path) -> None:
+    async def scene(regions: LinkedNodes, base: str) -> None:
+        async with open_tab(base) as tab:
+            await tab.goto("/")
+            await tab.get_by_text("All 3 members hold the same state.").wait_for()
+            await asyncio.to_thread(regions.nodes[FAR].stop)
+            await tab.get_by_text(f"{FAR}/{FAR}-1 was stopped, and has not answered").wait_for()
+            text = await tab.locator("main").inner_text()
+            assert f"crdtmem evict {FAR}/{FAR}-1" in text
+            assert not re.search("No alarms|No answer|network", text)
 
     _play(short_folder, scene)
 

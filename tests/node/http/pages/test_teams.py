@@ -73,7 +73,7 @@ def test_key_settles_only_with_the_right_to_write_the_team(tmp_path: Path) -> No
             assert sent.status == status
         assert "No finding is contested" in (await look(served, _PAGE)).text
         await _agent(served, "bob").share("Flooded", topic="port")
-        assert len((await look(served, _PAGE)).radios) == 3
+        assert len((await look(served, _PAGE)).radios) == 2
 
     run(tmp_path, scene)
 

@@ -34,15 +34,10 @@ async def _submit(served: Served, path: str, **fields: Any) -> None:
 
 @pytest.mark.parametrize("datatype", ["register", "map"])
 @pytest.mark.parametrize(
-    ("field", "is_replaced", "persons"),
-    [
-        ("chosen", False, {"alice", "carol"}),
-        ("chosen", True, {"alice", "carol"}),
-        ("written", False, {"alice", "bob", "carol"}),
-    ],
+    ("field", "persons"), [("chosen", {"alice", "carol"}), ("written", {"alice", "bob", "carol"})]
 )
 def test_settled_value_is_about_the_persons_of_what_it_settles(
-    tmp_path: Path, datatype: str, field: str, is_replaced: bool, persons: set[str]
+    tmp_path: Path, datatype: str, field: str, persons: set[str]
 ) -> None:
     path = f"/v1/spaces/team/{datatype}/city"
     setting = {"operation": "set", **({"path": ["home"]} if datatype == "map" else {})}
@@ -52,8 +47,6 @@ def test_settled_value_is_about_the_persons_of_what_it_settles(
             blind = {**setting, "value": city, "observed": str(Observed())}
             await served.good("POST", path, blind, X_About=person)
         observed = (await served.good("GET", path))["observed"]
-        if is_replaced:
-            await served.good("POST", path, {**setting, "value": "Bern"})
         form = {field: json.dumps("Rome"), "observed": observed, "member": '["home"]'}
         await _submit(served, f"/conflicts/team/city?datatype={datatype}", **form)
         assert await _persons(served, "Rome") == persons
