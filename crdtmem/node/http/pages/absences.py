@@ -16,7 +16,7 @@ _NAMED: Final = 5
 Row = Mapping[str, Any]
 
 
-def name_of(row: Row) -> str:
+def _name_of(row: Row) -> str:
     """Return the name of a member, or else its id."""
     return str(row["node"] or row["replica"])
 
@@ -29,7 +29,7 @@ def listed(names: Sequence[str]) -> str:
 
 
 def absence_text(others: Sequence[Row], regions: Sequence[RegionSummary]) -> str:
-    """Return the sentences on the absent ones among the other members; empty if all answer."""
+    """Return the sentences on the other members that are absent or late; empty for none."""
     absent = [row for row in others if not answers(row)]
     # A replaced member must not be started again, and its name is that of a running one.
     former = [row for row in absent if row.get("replaced_by")]
@@ -37,21 +37,24 @@ def absence_text(others: Sequence[Row], regions: Sequence[RegionSummary]) -> str
     sentences = []
     if absent and all(row.get("short_lived") for row in absent):
         outlook = "The cluster evicts short-lived members that stay away."
-        sentences.append(f"No answer from {listed([*map(name_of, absent)])}. {outlook}")
+        sentences.append(f"No answer from {listed([*map(_name_of, absent)])}. {outlook}")
     else:
         stopped = [row for row in absent if was_stopped(row)]
         if silent := [row for row in absent if not was_stopped(row)]:
             lost = {one.name for one in regions if one.kind == "lost"}
             sentences.append(_on_silent(silent, lost - {row["region"] for row in stopped}))
         if stopped:
-            sentences.append(_on_stopped([*map(name_of, stopped)]))
+            sentences.append(_on_stopped([*map(_name_of, stopped)]))
     if former:
-        sentences.append(f"A former member named {listed([*map(name_of, former)])} still counts.")
+        sentences.append(f"A former member named {listed([*map(_name_of, former)])} still counts.")
+    if late := [_name_of(row) for row in others if row["state"] == "suspect"]:
+        causes = "The cause may be load, a crash or the network."
+        sentences.append(f"Late answers from {listed(late)}. {causes}")
     return " ".join(sentences)
 
 
 def _on_silent(rows: Sequence[Row], whole_regions: set[str]) -> str:
-    names = [row["region"] if row["region"] in whole_regions else name_of(row) for row in rows]
+    names = [row["region"] if row["region"] in whole_regions else _name_of(row) for row in rows]
     return (
         f"No answer from {listed([*dict.fromkeys(names)])}. This node cannot tell a crash from a "
         "broken network: check whether crdtmem runs there, and then the network. Meanwhile this "

@@ -17,7 +17,7 @@ from crdtmem.api.recall_notes import ranking_notes
 from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.text.counted import growth_text
 from crdtmem.errors import NotCaughtUp, Unreachable
-from crdtmem.node.http.pages.absences import absence_text, listed, name_of
+from crdtmem.node.http.pages.absences import absence_text, listed
 from crdtmem.node.http.pages.attention import checked
 from crdtmem.node.http.pages.charts import charts_of
 from crdtmem.node.http.pages.cluster_map import (
@@ -136,12 +136,10 @@ def _verdict(
         reasons = f"This node is not ready: {'; '.join(health['reasons'])}."
         return f"{reasons} {absence_text(others, regions)}".strip(), "bad"
     is_critical = any(alarm["severity"] == "critical" for alarm in health["alarms"])
-    if absent := [row for row in others if not answers(row)]:
+    if text := absence_text(others, regions):
+        absent = [row for row in others if not answers(row)]
         is_routine = all(row.get("short_lived") or was_stopped(row) for row in absent)
-        return absence_text(others, regions), "warm" if is_routine and not is_critical else "bad"
-    if late := [name_of(row) for row in others if row["state"] == "suspect"]:
-        causes = "The cause may be load, a crash or the network."
-        return f"Late answers from {listed(late)}. {causes}", "warm"
+        return text, "bad" if absent and (is_critical or not is_routine) else "warm"
     unequal = [row["node"] for row in others if row["equal"] is False]
     if unequal:
         return f"Repair is under way: other entries than here on {listed(unequal)}.", "warm"

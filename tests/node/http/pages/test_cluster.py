@@ -68,6 +68,7 @@ def test_verdict_tells_stopped_members_from_silent_ones_and_stays_short() -> Non
     text = _page(*stopped, _row("us", state="dead", stream=False))
     assert "No answer from us/one." in text
     assert "us/0, us/1, us/2, us/3 and 95 others were stopped" in text
+    assert "Late answers from far/one." in _page(*stopped, _row("far", state="suspect"))
     former = _row("us", state="left", stream=False, replaced_by="b" * 16)
     assert "Start it again" not in _page(_row("us", replica="b" * 16), former)
 
