@@ -47,7 +47,7 @@ class TeamQuery(QueryModel):
 
     agent: str = Field("", description="Only a team's findings by this agent.")
     cursor: str = Field("", description="The cursor of the previous page of findings.")
-    by_record: bool = Field(False, description="Weigh a team's agents by their records.")
+    by_record: bool = Field(True, description="Weigh a team's agents by their records.")
 
 
 class _Answer(NamedTuple):
