@@ -12,6 +12,7 @@ from aiohttp import web
 from pydantic import Field
 
 from crdtmem.api.facts import Assembled
+from crdtmem.api.facts.layout import place_of_user
 from crdtmem.api.facts.messages import day_of
 from crdtmem.api.facts.prompt import BUDGET, REASONS, places_in
 from crdtmem.api.facts.prompts.paragraph import user_paragraph
@@ -20,7 +21,8 @@ from crdtmem.api.session import Session
 from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.findings import is_team_space
 from crdtmem.node.http.pages.facts import AskingQuery, in_scope
-from crdtmem.node.http.pages.visit import Visit, page
+from crdtmem.node.http.pages.parts import path_to
+from crdtmem.node.http.pages.visit import Visit, page, redirect
 from crdtmem.replica.transaction import WriteOptions
 from crdtmem.teams.findings import Findings
 from crdtmem.teams.paragraph import paragraph_of
@@ -65,6 +67,11 @@ async def _ask(visit: Visit) -> web.StreamResponse:
     query: RecallPageQuery = visit.query()
     # Without a question no verb is called, so the visitor's rights are checked here.
     visit.exchange.require("keys", (visit.space,))
+    if query.user and query.words.strip() and not is_team_space(visit.space):
+        # In a spread space, an agent reads the user's group.
+        place = await place_of_user(visit.opened().facts, query.user)
+        if place != visit.space:
+            return redirect(f"{path_to('recall', place)}?{visit.exchange.target.query}")
     found = given = as_of = None
     if query.words.strip():
         as_of = await visit.moment(query.as_of)

@@ -64,6 +64,14 @@ def test_prompt_omits_a_memory_on_hold_and_the_hit_says_so(tmp_path: Path) -> No
     run(tmp_path, scene)
 
 
+def test_prompt_in_a_spread_space_is_that_of_the_users_group(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        await served.node.memory.space("team").spread_facts.of(user="ada").add("I live in Rome.")
+        assert "I live in Rome." in str(await _prompt(served, "team", user="ada"))
+
+    run(tmp_path, scene)
+
+
 def test_no_prompt_is_shown_without_a_user_or_for_the_past(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         await served.node.memory.space("team").facts.add("I live in Rome.", user="ada")
