@@ -63,7 +63,9 @@ def test_lists_of_keys_show_files_by_their_paths(run: Run, node: NodeProcess) ->
         space.files.rename("a", "notes/a")
         space.files.delete("c")
         space.put("http://x", 1)
-        kept = space.keys()
+        assert space.keys() == ["http://x"]
+        kept = {"keys": [*space.all_keys()]}
+        kept["items"] = [key for key, kinds in space.all_keys().items() if "register" in kinds]
     listed = run("list", "cli/keys", "--node", node.url).out
     rows = [line.strip("│ ").split() for line in listed.splitlines() if "│" in line]
     assert rows == [["notes/a", "│", "file"], ["b", "│", "file"], ["http://x", "│", "register"]]
@@ -76,7 +78,7 @@ def test_lists_of_keys_show_files_by_their_paths(run: Run, node: NodeProcess) ->
     ]
     for command, name in (("list", "keys"), ("select", "items")):
         items = run(command, "cli/keys", "--node", node.url, "--json").json[name]
-        assert [item["key"] for item in items] == kept
+        assert [item["key"] for item in items] == kept[name]
     # A page whose keys are all internal is skipped.
     first = run("select", "cli/keys", "--limit=1", "--node", node.url)
     assert ("notes/a" in first.out, "there is more" in first.err) == (True, True)

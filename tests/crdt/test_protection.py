@@ -134,7 +134,7 @@ def test_put_many_over_a_trusted_file_is_refused_like_a_put(memory: SyncMemory) 
     owner, bot = spaces(memory)
     owner.set_policy(Policy(trust_ordered=True))
     owner.files.write("notes.md", "trusted")
-    (record,) = [key for key in owner.keys("register") if key.startswith("notes.md//")]
+    (record,) = [key for key, kinds in owner.all_keys().items() if "register" in kinds]
     with pytest.raises(Forbidden):
         bot.put(record, 1)
     with pytest.raises(Forbidden):

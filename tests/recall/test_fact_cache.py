@@ -12,6 +12,7 @@ from crdtmem import Memory
 from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.crdt.pack_tables import pack_table
 from crdtmem.crdt.turns import USER_TURN
+from crdtmem.crdt.user_spaces import user_space
 from crdtmem.recall.fact_cache import FactCache
 from crdtmem.replica.facts.views import FactViews
 from tests.support.inside import run
@@ -147,7 +148,7 @@ def test_packing_empties_the_cache():
         await prompt_of(facts)
         assert memory.search_service.fact_cache.size_bytes
         replica = memory.engine.replica
-        assert pack_table(replica.state.table(("t",), FactType.code))
+        assert pack_table(replica.state.table(user_space(("t",), "alice"), FactType.code))
         replica.pack_idle(0, [])
         assert not memory.search_service.fact_cache.size_bytes
 

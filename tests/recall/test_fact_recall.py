@@ -392,11 +392,11 @@ def test_decision_policy_gets_similar_facts_of_same_user() -> None:
     with_memory(fresh_url(), body)
 
 
-def test_decision_policy_gets_a_similar_fact_below_the_floor_of_the_model() -> None:
+def test_decision_policy_that_asks_for_weak_hits_gets_a_fact_below_the_floor() -> None:
     shown: list[str] = []
 
     class Watching:
-        name, version, similar = "watching", 1, 3
+        name, version, similar, weak_hits = "watching", 1, 3, True
 
         async def decide(self, proposal: Proposal, held: Sequence[Fact]) -> Decision:
             shown.extend(map(str, held))

@@ -301,6 +301,12 @@ def _file(door, parts, method, path, body=None, below=""):
     return door.send(parts, method, f"files/{quote(path, safe='')}{below}", body)
 
 
+@ROUTES.of("space.all_keys")
+def _all_keys(door, parts):
+    listed = door.send(parts, "GET", "keys", limit=1_000)["keys"]
+    return in_json({row["key"]: row["datatypes"] for row in listed})
+
+
 @ROUTES.of("files.list")
 def _list_files(door, parts):
     return in_json(door.send(parts, "GET", "files")["files"])
