@@ -6,7 +6,8 @@ fact by its claims, and runs in slices, between which writes are served.
 
 In a filter (see ``replica.filters``), a text asks for one item of tags and other lists, and
 ``metadata.address.city`` looks into nested maps. A filter that names ``source`` matches a fact of
-several sources if it holds for any of the claims.
+several sources if it holds for any of the claims. A team's topic matches in the same way if the
+filter names a part of a claim's stamp, such as ``author``.
 
 Equal state, time and query give equal answers. A claim of another scope is neither shown nor
 counted.
@@ -68,6 +69,7 @@ from crdtmem.replica.facts.rows import (
 )
 from crdtmem.replica.facts.users import UserSpaces, lasting_facts
 from crdtmem.replica.facts.views import (
+    BY_FINDING,
     BY_SOURCE,
     CLAIMED,
     STAMPED,
@@ -207,6 +209,14 @@ class FactQuery:
             return _is_known(name)
 
         test = compile_filter(thaw(dict(self.where)), is_known, _NAMES)
+        if not names.isdisjoint(STAMPED):
+            by_source = "source" in names
+
+            def test_claims(look: Lookup) -> bool:
+                own = look(BY_FINDING) or (by_source and look(BY_SOURCE))
+                return any(map(test, own)) if own else test(look)
+
+            return test_claims, by_source
         if "source" not in names:
             return test, False
         return lambda look: any(map(test, own)) if (own := look(BY_SOURCE)) else test(look), True

@@ -51,6 +51,9 @@ STAMPED: Final[Mapping[str, Callable[[Entry], Any]]] = {
 BY_SOURCE: Final = "$by_source"
 """The name of a fact's claims, each as a ``Lookup``, if their sources differ."""
 
+BY_FINDING: Final = "$by_finding"
+"""The name of all stored claims of a team's topic, each as a ``Lookup``."""
+
 
 def nested_value(look: Lookup, name: str) -> Any:
     """Return the value under a name, or under names of nested maps joined by dots."""
@@ -135,6 +138,8 @@ class FactView:
             entries = self._entries
             differ = len(entries) > 1 and len({e[1].get("source") for e in entries}) > 1
             return [partial(self._look_at, entry) for entry in entries] if differ else None
+        if name == BY_FINDING:
+            return self._reader.team and [partial(self._look_at, one) for one in self._entries]
         if name == "expires_at_us" and len(self._entries) > 1:
             return jointly(self._entry, self._entries)[name]
         stamped = STAMPED.get(name)
