@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from crdtmem.api.facts.cuts import Cut, cuts_for, united
-from crdtmem.api.facts.fact import Fact
+from crdtmem.api.facts.fact import Claim, Fact
 from crdtmem.api.facts.holes import leaving_holes
 from crdtmem.api.facts.linked import (
     BLOCKED,
@@ -29,8 +29,10 @@ from crdtmem.api.facts.orphans import Deletion, missed_by
 from crdtmem.api.facts.outdated_turns import BY_EVIDENCE
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.facts.verdicts import ending, withdrawals
-from crdtmem.crdt.datatypes.fact import SCOPES, FactType
+from crdtmem.crdt.datatypes.fact import CLAIM_NAMES, SCOPES, FactType, with_provenance
 from crdtmem.crdt.entries import parse_dot
+from crdtmem.crdt.findings import FINDING, Mark, is_team_space
+from crdtmem.crdt.moves import as_original
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.crdt.turns import SPEAKERS
@@ -43,8 +45,8 @@ from crdtmem.errors import (
     QuotaExceeded,
     UnknownName,
 )
-from crdtmem.replica.facts.index import FactQuery, look_up
-from crdtmem.replica.facts.views import Position
+from crdtmem.replica.facts.index import FactQuery, compile_filter, look_up
+from crdtmem.replica.facts.views import CLAIMED, STAMPED, Position
 from crdtmem.replica.transaction import Committed, Operation, Options
 
 if TYPE_CHECKING:
@@ -56,6 +58,8 @@ _PER_PAGE: Final = 100
 _CUT_ATTEMPTS: Final = 8
 _PER_TRANSACTION: Final = 25
 """The number of facts that share a transaction, so that the node does other work in between."""
+_ONLY_OBSERVED: Final = {FINDING: Mark(plain=True).as_value()}
+"""The metadata of a deletion that takes no overruled finding along: see ``team_writes``."""
 
 
 @dataclass(slots=True, unsafe_hash=True)
@@ -65,7 +69,7 @@ class DeletedFacts:
     deleted: int
     """The number of deleted facts, including the ``linked`` ones."""
     kept: int
-    """The number of facts that stay because they have claims of higher trust or other sources."""
+    """The number of facts that stay because they have claims of higher trust or other origins."""
     after: Position | None = None
     """Pass it as ``after`` to continue a call with a ``limit``; ``None`` once all were visited."""
     linked: tuple[str, ...] = field(default=(), compare=False)
@@ -117,6 +121,40 @@ def _claims_by_source(where: Mapping[str, Any], facts: Sequence[Fact]) -> dict[s
     stated = [one for one in facts if one.claims or one.source not in SPEAKERS]
     found = FactQuery(None, where).claims_in(map(Fact.as_value, stated))
     return {name: frozenset(filter(None, map(parse_dot, dots))) for name, dots in found}
+
+
+def _is_claim(value: Any) -> bool:
+    """Return whether an entry of a fact holds a claim, and no label, verdict or decision."""
+    return (
+        type(value) is dict
+        and value.keys() <= CLAIM_NAMES
+        and ("text" in value or "object" in value)
+    )
+
+
+def _names_origin(where: Mapping[str, Any]) -> bool:
+    """Return whether a valid filter names something in which equal findings may differ."""
+    names: set[str] = set()
+
+    def is_known(name: str) -> bool:
+        names.add(name)
+        return True
+
+    compile_filter(dict(where), is_known, "")
+    return not names.isdisjoint({"source", *STAMPED})
+
+
+def _matching_findings(
+    where: Mapping[str, Any], topics: Sequence[Fact]
+) -> dict[str, frozenset[int]]:
+    """Return the dots of the findings that a filter matches, by the ids of their topics."""
+    matches, found = FactQuery(None, where).compiled(), dict[str, frozenset[int]]()
+    for topic in topics:
+        value = topic.as_value()
+        rest = {n: one for n, one in value.items() if n not in (*CLAIMED, *STAMPED, "claims")}
+        own = [o for o in topic.claims if matches(look_up({**rest, "author": "", **o.as_value()}))]
+        found[topic.id] = frozenset(filter(None, [parse_dot(one.dot) for one in own]))
+    return found
 
 
 class Deleter:
@@ -196,7 +234,10 @@ class Deleter:
             decision = {"action": "delete", **record} if record else None
             step = self._step(fact, decision)
             if claims and fact.id in claims:
-                step = replace(step, options=Options(claims[fact.id]))
+                options = Options(claims[fact.id])
+                if is_team_space(self._facts._space):
+                    options = replace(options, metadata=_ONLY_OBSERVED)
+                step = replace(step, options=options)
             planned.append(Removal(fact, step))
         return await self._remove(planned)
 
@@ -290,10 +331,10 @@ class Deleter:
         while limit is None or visited < limit:
             size = _PER_PAGE if limit is None else min(limit - visited, _PER_PAGE)
             page = await self._facts.get_all(where=where, after=after, limit=size, ended=True)
-            claims = _claims_by_source(where or {}, page.facts)
-            shared = [o for o in page.facts if o.id in claims and claims[o.id] != o.observed.dots]
+            found, claims = await self._with_matching_claims(where or {}, page.facts)
+            shared = [o for o in found if o.id in claims and claims[o.id] != o.observed.dots]
             await self.purge(shared, None, claims)
-            going = [one for one in page.facts if one not in shared]
+            going = [one for one in found if one not in shared]
             # Linked memories share their scopes, so only another filter can separate them.
             linked: list[Fact] | None = []
             unmatched: set[str] = set()
@@ -311,6 +352,26 @@ class Deleter:
             if (after := page.after) is None:
                 break
         return DeletedFacts(deleted, visited - deleted, after, tuple(along), len(left))
+
+    async def _with_matching_claims(
+        self, where: Mapping[str, Any], facts: Sequence[Fact]
+    ) -> tuple[Sequence[Fact], dict[str, frozenset[int]]]:
+        """Return some matches, and the dots of their matching claims if the filter picks claims."""
+        if not (is_team_space(self._facts._space) and _names_origin(where)):
+            return facts, _claims_by_source(where, facts)
+        topics = await asyncio.gather(*map(self._with_overruled, facts))
+        return topics, _matching_findings(where, topics)
+
+    async def _with_overruled(self, topic: Fact) -> Fact:
+        """Return a topic that lists all its findings, also those that no read shows."""
+        facts = self._facts
+        reading = await facts._backend.read(facts._space, FactType.code, topic.id)
+        stored = [
+            as_original(e) for e in reading.entries if _is_claim(e[1]) and facts._covers(e[1])
+        ]
+        listed = topic.claims or (Claim.of(topic.as_value()),)
+        every = *listed, *[Claim.of(with_provenance(one[1], one)) for one in stored]
+        return replace(topic, claims=tuple({one.dot: one for one in every}.values()))
 
     async def commit_with_outdated_turns(
         self, going: Sequence[Fact], steps: Sequence[Operation]
