@@ -59,7 +59,7 @@ class Mark(NamedTuple):
     votes_since_us: int = 0
     """The time of the oldest among ``votes``."""
     over: bytes = b""
-    """Of a settlement or a tool's result: the joined ids of the claims that it overrules."""
+    """The joined ids of the claims that a settlement, a tool's result or a correction overrules."""
     plain: bool = False
     """Whether it was written as a plain fact."""
 

@@ -21,7 +21,7 @@ from crdtmem.api.session import Session
 from crdtmem.crdt.codec import check_label
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM, content_of
-from crdtmem.crdt.entries import EVIDENCE, Stamp, parse_dot
+from crdtmem.crdt.entries import EVIDENCE, SUBJECTS, Stamp, parse_dot
 from crdtmem.crdt.fact_ids import normalised
 from crdtmem.crdt.findings import (
     FINDER,
@@ -42,7 +42,7 @@ from crdtmem.crdt.votes import Vote, vote_of_claim
 from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, SiblingLimit, UnknownName
 from crdtmem.replica.transaction import Committed, Operation, Options, Transaction, WriteOptions
 from crdtmem.teams.prompts import TeamPrompt, build_prompt
-from crdtmem.teams.replacing import outdated_by, superseded_by
+from crdtmem.teams.replacing import Superseded, expiry_of, outdated_by, superseded_by
 from crdtmem.teams.team import Team, team_of
 from crdtmem.teams.topic import Topic, claims_of, persons_of
 from crdtmem.teams.topic_reader import TopicCache, TopicReader
@@ -221,14 +221,16 @@ class Findings:
             new = self._vote(writer, statement, votes, run)
             # Writers that keep taking each other's room make room for several.
             room = limit - min(attempt**2 // 4, limit // 4)
-            gone, is_full = superseded_by(new, held, seen, room, siblings) if held else ([], False)
-            outdated = outdated_by(new, votes)
+            found = superseded_by(new, held, seen, room, siblings) if held else Superseded()
+            gone, is_full = found.gone, found.is_full
+            outdated = [*found.overruled, *outdated_by(new, votes)]
             if outdated and not await self._backend._is_upgraded(place[0]):
                 gone, outdated = [*gone, *outdated], []
             observed = _dots(gone) | (expired - _dots(votes))
             over = b"".join(sorted({one.id for one in outdated}))
             after = followed_by(new, [one for one in votes if one.entry[0] not in observed])
             options = statement.options(new.at_us, observed=observed)
+            options = replace(options, expires_at_us=expiry_of(new, gone))
             write = Operation(*place, "write", ({CLAIM: new.entry[1]},), options)
             steps = [_marked(write, new.mark._replace(full=is_full, after=after, over=over))]
             if observed:
@@ -263,7 +265,7 @@ class Findings:
         memory: Any = self._backend
         now_us, options = memory.now_us(), by.options
         mark = self._mark(Mark(run=run), held)
-        metadata = {**by.metadata, FINDING: mark.as_value()}
+        metadata = {**by.metadata, FINDING: mark.as_value(), SUBJECTS: tuple(options.about)}
         ends_us = statement.options(now_us).expires_at_us
         stamp = Stamp(0, 0, now_us, options.author, memory.region, options.trust, ends_us, metadata)
         return vote_of_claim((0, {**statement.claim, "created_at_us": now_us}, stamp))

@@ -1,23 +1,38 @@
 """Decides which claims of a topic a new finding supersedes. Pure.
 
 Invariant: no finding supersedes a colleague's, unless the topic is full. A superseded claim
-stays in the history, and an undo restores it.
+stays in the history, and an undo restores it. An erasure restores nothing, so a finding only
+overrules a corrected one that has to survive the erasure of one of its persons.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Container, Sequence
+from typing import NamedTuple
 
 from crdtmem.crdt.sides import succeeded
+from crdtmem.crdt.subjects import persons_of
+from crdtmem.crdt.succession import lifetime
+from crdtmem.crdt.tally import overruled_by
 from crdtmem.crdt.votes import Vote
 from crdtmem.teams.topic import Claimed
 
 
+class Superseded(NamedTuple):
+    """What a new finding does to the stored ones."""
+
+    gone: Sequence[Vote] = ()
+    is_full: bool = False
+    """Whether the topic is or was full."""
+    overruled: Sequence[Vote] = ()
+    """The corrected findings that stay stored."""
+
+
 def superseded_by(
     new: Vote, topic: Claimed, seen: Container[bytes], limit: int, own_limit: int
-) -> tuple[list[Vote], bool]:
-    """Return the findings that a new one supersedes, and whether the topic is or was full.
+) -> Superseded:
+    """Return the findings that a new one supersedes.
 
     Beyond ``own_limit`` findings, an agent drops its own older news, so that the runs of a year do
     not fill the topic.
@@ -26,19 +41,50 @@ def superseded_by(
     findings = [one for one in held if one.rank not in rules]
     was_full = len(held) > 1 and any(one.mark.full for one in held)
     if corrected := corrected_by(new, findings, seen):
-        return corrected, was_full
+        gone, kept = _split(new, corrected, findings, own_limit - 1)
+        if not gone and len(held) >= limit:
+            others = [one for one in findings if one is not kept[0]]
+            gone = _displaced_by(new, others, 1, {one.rank for one in topic.overruled}) or kept
+            return Superseded(gone, True, [one for one in kept if one not in gone])
+        return Superseded(gone, was_full, kept)
     own = [one for one in findings if one.voter == new.voter and one.trust <= new.trust]
     if len(held) < limit and len(own) < own_limit:
-        return [], was_full
+        return Superseded((), was_full)
     after = b"".join({one.id for one in held})
     old = succeeded([*held, new._replace(mark=new.mark._replace(after=after))])
     outdated = [one for one in own if one.rank in old and not one.is_settlement]
     outdated.sort(key=lambda one: one.rank[1:])
     if gone := outdated[: max(0, len(own) + 1 - own_limit)]:
-        return gone, True
+        return Superseded(gone, True)
     old |= {one.rank for one in topic.overruled}
     displaced = _displaced_by(new, findings, len(held) + 1 - limit, old)
-    return displaced, was_full or bool(displaced)
+    return Superseded(displaced, was_full or bool(displaced))
+
+
+def _split(
+    new: Vote, corrected: Sequence[Vote], held: Sequence[Vote], most: int
+) -> tuple[list[Vote], list[Vote]]:
+    """Return the corrected findings that go, and up to ``most`` that stay, the safest first.
+
+    What a corrected finding had corrected in its turn must not count again.
+    """
+    former = [one for one in overruled_by(corrected, held) if _is_own(new, one)]
+    every = {one.entry[0]: one for one in (*corrected, *former)}
+    persons = persons_of([new.entry])
+    kept = [one for one in every.values() if not persons <= persons_of([one.entry])]
+    kept.sort(key=lambda one: (not persons_of([one.entry]), one.rank), reverse=True)
+    staying = {one.entry[0] for one in kept[:most]}
+    return [one for dot, one in every.items() if dot not in staying], kept[:most]
+
+
+def expiry_of(new: Vote, gone: Sequence[Vote]) -> int | None:
+    """Return when a new finding expires: no sooner than its agent's equal ones that go for it."""
+    repeated = [one for one in gone if _is_own(new, one) and one.ballot == new.ballot]
+    return max([one.entry[2].expires_at_us for one in (new, *repeated)], key=lifetime)
+
+
+def _is_own(new: Vote, old: Vote) -> bool:
+    return (old.entry[2].author, old.agent) == (new.entry[2].author, new.agent)
 
 
 def corrected_by(new: Vote, held: Sequence[Vote], seen: Container[bytes]) -> list[Vote]:
@@ -52,7 +98,7 @@ def corrected_by(new: Vote, held: Sequence[Vote], seen: Container[bytes]) -> lis
     def is_corrected(old: Vote) -> bool:
         if old.trust > new.trust or old.entry[1].get("source") != source:
             return False
-        is_own = (old.entry[2].author, old.agent) == (new.entry[2].author, new.agent)
+        is_own = _is_own(new, old)
         if source is not None:
             return is_own and old.region == new.region
         is_same_run = old.mark.run == new.mark.run and (new.mark.run or old.region == new.region)
@@ -69,7 +115,7 @@ def outdated_by(new: Vote, held: Sequence[Vote]) -> list[Vote]:
         for old in (held if source is not None else ())
         if (old.entry[1].get("source"), old.region) == (source, new.region)
         if old.trust <= new.trust and old.text != new.text
-        if (old.entry[2].author, old.agent) != (new.entry[2].author, new.agent)
+        if not _is_own(new, old)
     ]
 
 

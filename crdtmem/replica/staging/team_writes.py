@@ -1,10 +1,11 @@
 """Keeps the findings of colleagues when a fact in a team's space is written, through any interface.
 
 * A settlement overrules the claims that it has observed, and removes only its agent's settlements.
+  It expires with the findings that it has chosen.
 * A plain write is one more finding: it replaces only the plain claims of its own author. On a
   standing rule it replaces the rule, and no finding.
 * Readers do not see overruled findings, so a condition ignores them, and the deletion of all other
-  claims takes them along.
+  claims takes them along. A deletion with a mark removes only the claims that it has observed.
 
 A marked finding says itself what it replaces (``teams.replacing``), but only the node's limit tells
 whether a topic is full. Undos, imports and rescues repeat earlier writes, and are left as they are.
@@ -38,7 +39,9 @@ from crdtmem.crdt.findings import (
     mark_in,
 )
 from crdtmem.crdt.sides import chosen_half_life_ms
+from crdtmem.crdt.succession import lifetime
 from crdtmem.crdt.tally import followed_by, overruled_by, rules_among
+from crdtmem.crdt.text.wording import spelling_of
 from crdtmem.crdt.votes import Vote, counted, vote_of_claim
 from crdtmem.replica.staging.views import StagedView
 from crdtmem.replica.transaction import Operation, Options, Transaction
@@ -130,7 +133,26 @@ def _as_settlement(
         and (_writer_of(one) != writer if one.is_settlement else content_of(one.entry[1]) != said)
     }
     mark = mark._replace(id=mark.id or _new_id(view), over=b"".join(sorted(over)))
+    if not mark.votes:  # A rule has set its expiry by the votes that it got.
+        operation = _expiring_with(operation, claim, stored)
     return _rewritten(operation, {**claim, "source": SETTLED}, own, mark)
+
+
+def _expiring_with(
+    operation: Operation, claim: dict[str, Any], stored: Sequence[Vote]
+) -> Operation:
+    """Return a settlement that does not outlast its side.
+
+    A text of no side may draw on all of them, so without an expiry it gets that of the last.
+    """
+    options, said = operation.options or Options(), content_of(claim)
+    spelled = spelling_of(claim["text"]) if "object" not in claim else None
+    side = [one for one in stored if one.ballot[0] == spelled or content_of(one.entry[1]) == said]
+    if not side and options.expires_at_us is not None:
+        return operation
+    ends_us = [one.entry[2].expires_at_us for one in side or stored]
+    end_us = min(options.expires_at_us, max(ends_us, key=lifetime, default=None), key=lifetime)
+    return replace(operation, options=replace(options, expires_at_us=end_us))
 
 
 def _as_finding(
