@@ -174,6 +174,9 @@ def _message_in(event: ImportEvent, user: str, totals: ImportTotals) -> tuple[st
     if event.shape == "skipped":
         totals.skip(body["reason"], body["count"])
         return None
+    if event.shape == "details":
+        totals.skip("members beside messages", len(body["members"]))
+        return None
     if event.shape == "refused":
         totals.refused.append(body["error"])
         return None
