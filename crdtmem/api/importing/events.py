@@ -22,7 +22,7 @@ class ImportEvent:
     ``line`` is a line's number, or with ``in_document`` the number of an item in a JSON document.
     ``part`` is appended to the position in error messages, such as ``", message 3"``.
     ``fact`` is the fact that an ``object`` states, in the form of the shape ``fact``. ``user`` is
-    the person whom an ``object``, ``turn`` or ``message`` names as its owner.
+    the person whom an ``object``, a ``turn``, a ``message`` or its ``details`` name as the owner.
     """
 
     shape: str

@@ -131,7 +131,7 @@ def _with_fields(event: ImportEvent, whole: ImportEvent, columns: Columns) -> Im
     if event.shape == "object":
         event.fact = columns.fact_of_object(event)
         event.user = event.fact["said"].get("user") if event.fact else None
-    elif event.shape in ("turn", "message"):
+    elif event.shape in ("turn", "message", "details"):
         named = columns.fields_in(event, ("user",)) or columns.fields_in(whole, ("user",))
         event.user = named.get("user")
     return event
@@ -244,6 +244,16 @@ class _Unpacker:
         yield from skip_report(
             "values that are not messages", len(body["messages"]) - len(messages)
         )
+        further = {
+            name: value
+            for name, value in body.items()
+            if name != "messages"
+            and value not in (None, "", [], {})
+            and not (name in (*_CONVERSATION, "id") and value == named)
+            and self._columns.meaning(name) != "user"
+        }
+        if further:
+            yield "details", {"run": str(named), "members": further}
 
     def _message(self, event: ImportEvent, body: Body) -> ShapedBodies:
         """Convert a message without a run and step; equal ones of a run are numbered."""

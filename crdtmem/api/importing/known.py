@@ -48,6 +48,7 @@ from crdtmem.api.import_notes import (
 )
 from crdtmem.api.importing.events import ImportEvent, located_error, locating_errors, refuse
 from crdtmem.api.importing.formats import source_of
+from crdtmem.api.importing.held_facts import HeldFacts
 from crdtmem.api.importing.old_forms import (
     UnmarkedImports,
     assumed_shares,
@@ -89,7 +90,7 @@ from crdtmem.errors import CrdtmemError, Forbidden, NotCovered
 from crdtmem.replica.transaction import Operation, Options, Transaction, check_space
 
 _RECORDS_PER_TRANSACTION: Final = 100
-_NAMED_BY_FILE: Final = ("turn", "message", "object")
+_NAMED_BY_FILE: Final = ("turn", "message", "details", "object")
 _RECENT: Final = 10_000
 _NOTES_PER_PAGE: Final = 1_000
 _EVENTS_PER_TURN: Final = 16
@@ -99,6 +100,7 @@ _COLLECTIONS: Final = frozenset({"set", "set_remove_wins", "map", "log"})
 _SAMPLE: Final = 64
 _SOURCES: Final = 100
 _PARTLY_IN_BACKUP: Final = "a counter that a restored backup holds in part (set it by hand)"
+_OUTDATED: Final = "records of a fact that has a later value here (--restore writes them)"
 _CATCH_UP_MS: Final = 5_000
 """The time to wait for writes of this cluster that have not been joined here."""
 
@@ -186,6 +188,7 @@ class ImportPlanner:
         self._restore = restore
         self._spread = spread
         self._stored = StoredKeys(memory)
+        self._held = HeldFacts(memory, self._stored)
         self._teams = TeamMoves()
         self._unmarked = UnmarkedImports(memory, space, self._stored)
         # The groups of the latest exported facts by their ids: only a claim names its user.
@@ -341,6 +344,12 @@ class ImportPlanner:
                 part.planned += self._transactions_of(group)
                 group = []
                 continue
+            with locating_errors(row.event):
+                merged = row if self._restore else await self._held.merged(row)
+            if merged is None:
+                part.skipped[_OUTDATED] += 1
+                continue
+            row = merged
             if group and (
                 row.needs_own_transaction
                 or group[-1].group != row.group
@@ -791,4 +800,6 @@ def _operation_of(row: RecordRow, options: Options) -> Operation:
     """Return the operation of a record, at its target."""
     record = row.record
     arguments = tuple(record["arguments"])
+    if row.replaced is not None:
+        options = replace(options, observed=row.replaced)
     return Operation(row.space, row.code, row.key, record["operation"], arguments, options)

@@ -10,6 +10,7 @@ shape        recognised by        becomes
              role, content        per tool call, counter ``tool_calls:SOURCE:TOOL`` and
                                   an element of set ``tools:SOURCE``; a fact for the text
                                   of a user or assistant
+``details``  beside messages      register ``details:SOURCE:RUN``
 ``chat``     conversations        log ``chat:CONVERSATION``; a fact
 ``fact``     memories, CSV        a fact
 ``item``     LangGraph            map ``KEY`` in the space of the namespace; a fact where
@@ -87,6 +88,8 @@ def identity_of(event: ImportEvent) -> list[Any]:
         return [shape, event.source, label(event, "session", "0"), label(event, "id")]
     if shape == "message":
         return [shape, event.source, digest_of(body)]
+    if shape == "details":
+        return [shape, event.source, body["run"]]
     if shape == "chat":
         return [shape, body["conversation"], body["id"]]
     if shape == "item":
@@ -183,6 +186,11 @@ def _message(event: ImportEvent, space: SpaceName, now_us: int | None) -> Iterat
         yield _fact(space, said, None, None, now_us)
 
 
+def _details(event: ImportEvent, space: SpaceName, _now_us: int | None) -> Iterator[Operation]:
+    key = f"details:{event.source}:{event.body['run']}"
+    yield _operation(space, "register", key, "set", event.body["members"])
+
+
 def _chat(event: ImportEvent, space: SpaceName, now_us: int | None) -> Iterator[Operation]:
     body = event.body
     conversation, identity, text, at = (body[n] for n in ("conversation", "id", "text", "at"))
@@ -237,6 +245,7 @@ def _named(event: ImportEvent) -> str | None:
 _PLANNERS: Final[dict[str, Callable[[ImportEvent, SpaceName, int | None], Iterator[Operation]]]] = {
     "turn": _turn,
     "message": _message,
+    "details": _details,
     "chat": _chat,
     "fact": _stated_fact,
     "item": _item,

@@ -53,6 +53,8 @@ class RecordRow:
     has_digests: bool
     was_moved: bool
     """Whether its place was edited after the export."""
+    replaced: frozenset[int] | None = None
+    """The dots of the claims that it replaces, if they were read: see ``api.importing.held_facts``."""
 
     @property
     def code(self) -> int:

@@ -119,7 +119,7 @@ class Columns:
         stated = {
             meaning
             for name, value in event.body.items()
-            if not _is_absent(meaning := self._meaning(name), value)
+            if not _is_absent(meaning := self.meaning(name), value)
             and (meaning != "text" or type(value) is str)
         }
         if "text" not in stated and not {"subject", "predicate", "object"} <= stated:
@@ -135,7 +135,7 @@ class Columns:
         said: Body = {}
         metadata: Body = {}
         left_out = _bookkeeping_of(event.body)
-        named = [(name, self._meaning(name), value) for name, value in event.body.items()]
+        named = [(name, self.meaning(name), value) for name, value in event.body.items()]
         # A column with the usual name of its meaning is the first.
         for name, meaning, value in sorted(named, key=lambda one: column_name(one[0]) != one[1]):
             is_wanted = only is None or meaning in only
@@ -153,7 +153,8 @@ class Columns:
             said[_METADATA] = metadata
         return said
 
-    def _meaning(self, name: str) -> str:
+    def meaning(self, name: str) -> str:
+        """Return the field of a fact that a column or member stands for."""
         return self._meanings.get(name) or self._meanings.get(column_name(name), _METADATA)
 
     def _check(self, event: ImportEvent) -> None:

@@ -519,3 +519,19 @@ def test_document_is_read_in_parts_of_any_length(
     path.write_text(text + "{}")
     with pytest.raises(InvalidValue, match=r":\d+ is not JSON: Extra data at column 1"):
         list(read_events(path))
+
+
+def test_members_beside_messages_are_kept_until_their_user_is_erased(tmp_path: Path) -> None:
+    line = {"messages": MESSAGES, "id": "7", "user_id": "bob", "ticket": "T1", "tags": ["trip"]}
+    path = written(tmp_path / "runs.jsonl", line, as_document=False)
+
+    async def run() -> None:
+        async with await Memory.open("memory:", tune_gc=False) as memory:
+            await import_events(memory, read_events(path), ("notes",))
+            details = memory.space("notes").register("details:runs:7")
+            assert await details.get() == {"ticket": "T1", "tags": ["trip"]}
+            assert (await import_events(memory, read_events(path), ("notes",))).operations == 0
+            await memory.erase("bob", reason="request")
+            assert await details.get() is None
+
+    asyncio.run(run())
