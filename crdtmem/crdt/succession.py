@@ -7,6 +7,7 @@ Any other write is a *statement*, whose author may know nothing of the fact.
 * Equal claims of other authors and of other sources stay. If a statement changes only the case or
   the dates of a value, or a revision corrects it, each source of that value gets the new claim.
 * A statement that repeats a value lasts at least as long as the claims that it replaces.
+* A statement that repeats a claim and adds persons leaves the claim with the fewest.
 
 A turn's source only names its speaker, and its date is that of its message, so turns are revisions.
 """
@@ -21,6 +22,7 @@ from crdtmem.crdt.entries import Entry
 from crdtmem.crdt.fact_ids import comparable
 from crdtmem.crdt.findings import FINDING
 from crdtmem.crdt.resolvers.base import recency
+from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.text.spelling import same_text
 
 MOST_SUPPORTERS: Final = 16
@@ -48,9 +50,10 @@ def is_earlier(claim: _Claim, held: _Claim, recorded_us: int) -> bool:
     """
     begin_us, end_us = claim.get("valid_at_us"), claim.get("invalid_at_us")
     if (since_us := held.get("valid_at_us")) is None:
-        if has_same_value(claim, held):
-            return False
         since_us = min(recorded_us, held.get("invalid_at_us") or recorded_us)
+        if has_same_value(claim, held):
+            # A beginning only dates the value; a period that was over is another one.
+            begin_us = None
     first_us = end_us if begin_us is None else begin_us
     return first_us is not None and bool(first_us < since_us)
 
@@ -65,6 +68,14 @@ def is_outdated(claim: _Claim, held: _Claim, recorded_us: int, now_us: int) -> b
     if (since_us := held.get("valid_at_us")) is not None:
         return bool(since_us <= now_us)
     return is_earlier({**claim, "valid_at_us": None}, held, recorded_us)
+
+
+def is_beyond_period(claim: _Claim, held: _Claim, now_us: int) -> bool:
+    """Return whether another source states without dates what a claim says to have ended."""
+    end_us = held.get("invalid_at_us")
+    is_undated = claim.get("valid_at_us") is None and claim.get("invalid_at_us") is None
+    is_of_other = claim.get("source") not in (None, held.get("source"))
+    return is_undated and is_of_other and end_us is not None and bool(end_us <= now_us)
 
 
 def without_outdated(claims: tuple[Entry, ...]) -> tuple[Entry, ...]:
@@ -98,6 +109,15 @@ def staying_equals(
     sources = {source, None, *map(_source, named)}
     supporters = [entry for entry in of_others if _source(entry) in sources]
     return [*named, *unnamed, *supporters[-MOST_SUPPORTERS:]]
+
+
+def least_personal(equals: Iterable[Entry], persons: frozenset[str]) -> Entry | None:
+    """Return the equal claim that stays because a repetition about some persons adds to its own.
+
+    The erasure of an added person takes the repetition, and must leave what was known before.
+    """
+    fewer = [e for e in equals if persons_of([e]) < persons and FINDING not in e[2].metadata]
+    return min(fewer, key=lambda entry: (len(persons_of([entry])), entry[0]), default=None)
 
 
 def _source(entry: Entry) -> str | None:

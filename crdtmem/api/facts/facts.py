@@ -67,7 +67,7 @@ from crdtmem.crdt.fact_ids import (
 )
 from crdtmem.crdt.fact_ids import fact_id as fact_id_of
 from crdtmem.crdt.findings import SETTLES, is_team_space
-from crdtmem.crdt.succession import REVISION, is_outdated
+from crdtmem.crdt.succession import REVISION, is_beyond_period, is_earlier, is_outdated
 from crdtmem.crdt.text.spelling import same_text
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.turns import SPEAKERS
@@ -579,11 +579,15 @@ class Facts(FactsRead):
         """Return whether a claim must use the id ``dated`` instead of its own.
 
         The same statement about two days is two facts. So this is true if the fact with its own id
-        has a different ``valid_at``, or another statement. If that fact does not exist, it is true
-        inside a transaction, or if ``dated`` is in use.
+        has a different ``valid_at`` or another statement, or is later than the claim's end. If that
+        fact does not exist, it is true inside a transaction, or if ``dated`` is in use.
         """
         if (first := await self._read(own_id, since)).exists:
-            return not shows_statement(first, claim)
+            held = first.value.get("claims", [first.value])
+            return not shows_statement(first, claim) or (
+                claim.get("source") not in SPEAKERS
+                and all(is_earlier(claim, one, one["recorded_at_us"]) for one in held)
+            )
         if self._in_transaction:
             # The first one may be written by this transaction, whose writes cannot be read yet.
             return True
@@ -637,7 +641,10 @@ class Facts(FactsRead):
             known = None if target is None else _repeated_claim(target, claim, self._author)
             if target is None or known is None:
                 return None
-            claim = _without_none({**_claim_of(known), **claim})
+            inherited = _claim_of(known)
+            if is_beyond_period(claim, inherited, self._backend.now_us()):
+                inherited |= {"valid_at_us": None, "invalid_at_us": None}
+            claim = _without_none({**inherited, **claim})
             agreeing = frozenset(_equal_claims(target, claim))
             if known.trust < self._trust or known.source not in SPEAKERS:
                 # A statement without a source outlasts the deletion of the known claim's source.

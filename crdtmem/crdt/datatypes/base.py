@@ -160,6 +160,10 @@ class WriteView(Protocol):
 class ClaimView(WriteView, Protocol):
     """The view of an operation that writes a claim of a fact."""
 
+    @property
+    def subjects(self) -> frozenset[str]:
+        """The persons whom the operation or its transaction names."""
+
     def put_outlasting(
         self,
         entries: Sequence[Entry],

@@ -52,6 +52,7 @@ from crdtmem.crdt.succession import (
     heirs,
     is_earlier,
     is_outdated,
+    least_personal,
     lifetime,
     staying_equals,
     without_outdated,
@@ -260,6 +261,9 @@ class FactType(NestedType):
         """Stage a claim over those that it is about, and its copies for their other sources."""
         displaced, live = self._displaced(view, claim, changes), _claims(view)
         source, revises = claim.get("source"), _is_revision(view, claim, changes)
+        if not revises and (persons := view.subjects):
+            earlier = least_personal(_equal_to(claim, live), persons.union(user_of(claim)))
+            displaced = tuple([dot for dot in displaced if earlier is None or dot != earlier[0]])
         replaced = [] if view.restores else [entry for entry in live if entry[0] in displaced]
         staying = _equal_to(claim, [entry for entry in live if entry[0] not in displaced])
         outlasted: list[Entry] = []

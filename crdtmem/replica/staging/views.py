@@ -471,6 +471,12 @@ class StagedView:
         metadata = self._stage.interned(self._with_subjects(metadata, about) if about else metadata)
         return self._append(value, tuple(superseded), field, metadata, NO_BASE)
 
+    @property
+    def subjects(self) -> frozenset[str]:
+        """The persons whom the operation or its transaction names."""
+        shared = self._stage.transaction.metadata.get(SUBJECTS, ())
+        return frozenset([*shared, *self._metadata.get(SUBJECTS, ())])
+
     def _has_subjects(self, metadata: Metadata, persons: Collection[str]) -> bool:
         """Return whether an entry with some metadata names all these persons as its subjects."""
         named = metadata.get(SUBJECTS) or self._stage.transaction.metadata.get(SUBJECTS, ())

@@ -255,6 +255,48 @@ def test_regions_show_the_later_of_concurrent_values(is_upgraded: bool, shown: s
     assert (there.lives("Rome").action, homes(there.fact())) == ("update", ["Rome"])
 
 
+PERIOD = {"valid_at": HOMES["Paris"], "invalid_at": HOMES["Rome"]}
+
+
+@pytest.mark.parametrize("said", [PERIOD, {"invalid_at": HOMES["Rome"]}])
+def test_ended_period_does_not_end_the_present_value(said: Any) -> None:
+    ann = Ann()
+    ann.lives("Oslo")
+    before = ann.fact()
+    assert ann.lives("Oslo", **said).action == "noop"
+    ann.lives("Rome", valid_at=HOMES["Rome"], invalid_at=HOMES["Oslo"])
+    assert ann.fact() == before
+    ann.lives("Oslo", valid_at=HOMES["Paris"], invalid_at=ann.memory.now_us())
+    assert ann.fact().invalid_at_us is not None
+
+
+@pytest.mark.parametrize("order", [*permutations([{"source": "hr"}, {"source": "cv", **PERIOD}])])
+def test_ended_period_of_one_source_does_not_end_that_of_another(order: Any) -> None:
+    ann = Ann()
+    for said in order * 2:
+        ann.add(**said)
+    claims = [one for fact in finish(ann.by().get_all()) for one in fact.claims or (fact,)]
+    assert sorted((one.source, one.invalid_at_us is None) for one in claims) == [
+        ("cv", False),
+        ("hr", True),
+    ]
+
+
+# ------------------------------------------------------------------ persons
+
+
+def test_erasure_of_a_person_whom_a_repetition_adds_leaves_the_fact() -> None:
+    with SyncMemory.open("memory:") as memory:
+        for about in ({}, {"about": "carl"}, {"about": "dave"}, {"about": "carl"}):
+            facts = memory.session(author="ada", **about).space("shop").facts.of(user="ann")
+            facts.add(TEXT)
+        assert [len(fact.claims) for fact in facts.get_all()] == [2]
+        memory.erase("carl", reason="request")
+        assert [fact.text for fact in facts.get_all()] == [TEXT]
+        memory.erase("ann", reason="request")
+        assert not facts.get_all()
+
+
 # ------------------------------------------------------------------ other ways to write
 
 
