@@ -54,7 +54,7 @@ class RecordRow:
     was_moved: bool
     """Whether its place was edited after the export."""
     replaced: frozenset[int] | None = None
-    """The dots of the claims that it replaces, if they were read: see ``api.importing.held_facts``."""
+    """The dots of the claims that it replaces, if read: see ``api.importing.held_facts``."""
 
     @property
     def code(self) -> int:
