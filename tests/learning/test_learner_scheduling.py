@@ -161,7 +161,7 @@ def test_relearning_leaves_half_of_the_calls_for_later_turns(regions, agent, was
     with agent(Echo(words=0) if was_learned else None) as former:
         for number in range(8):
             former.of(users[number % len(users)]).store([f"line {number}"])
-        assert former.wait_for_learning()
+        assert former.wait_for_learning() == was_learned
     memory = agent(Echo(words=0), calls_per_hour=6)
     assert memory.relearn(all_turns=True) == 8
     regions.advance(10_000)

@@ -16,9 +16,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
 
+from crdtmem.crdt.file_keys import file_of
 from crdtmem.version import PREVIOUS_RELEASE
 from tests.compatibility.released_node import unpacked
-from tests.product_model.calls import CLASS, Call, NotOffered, Refusal, plain
+from tests.product_model.calls import CLASS, Call, NotOffered, Refusal, links_of, plain
 from tests.product_model.doors.base import Answer, Door
 from tests.support.capabilities import ROOT
 
@@ -72,6 +73,9 @@ class Released(Door):
         answer = self.client.ask(self.socket, call)
         if isinstance(answer, Refusal):
             return Answer(answer)
+        if links_of(call)[-1].name == "keys":
+            # The release lists the records of files too, as the changelog says.
+            answer = [key for key in answer if file_of(key) is None]
         return Answer(answer, partial(_known, answer))
 
 
