@@ -52,6 +52,8 @@ class Cluster:
         spread: bool = False,
     ) -> None:
         self.is_sharded, self.is_spread, self.shard = shards, spread, 0
+        self.has_groups = False
+        """Whether a rule has put a user's facts into the user's group."""
         self._turns = count()
         self.others: list[Node] = []
         """The nodes of the other shards, which own spaces of the model only in a spread run."""

@@ -109,6 +109,7 @@ def spread_users(step: Step) -> None:
     groups = {user: tuple(step.read(spread.group_of(user))) for user in PERSONS}
     text = f"grows tomatoes. {step.text('fact', step.user)}"
     added = step.write(authored.of(user=step.user).add(text))
+    step.cluster.has_groups = True
     step.labels = groups[step.user]
     note_fact(step, added["id"], text)
     check_facts(step, step.labels, step.user)
