@@ -21,7 +21,7 @@ from crdtmem.api.session import Session
 from crdtmem.crdt.codec import check_label
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM, content_of
-from crdtmem.crdt.entries import EVIDENCE, SUBJECTS, Stamp, parse_dot
+from crdtmem.crdt.entries import EVIDENCE, Stamp, parse_dot
 from crdtmem.crdt.fact_ids import normalised
 from crdtmem.crdt.findings import (
     FINDER,
@@ -34,6 +34,7 @@ from crdtmem.crdt.findings import (
     id_from,
 )
 from crdtmem.crdt.sides import chosen_half_life_ms
+from crdtmem.crdt.subjects import with_persons
 from crdtmem.crdt.tally import followed_by
 from crdtmem.crdt.turns import text_digest
 from crdtmem.crdt.verdicts import COMPATIBLE, CONFLICTS, REPLACED_BY
@@ -265,7 +266,7 @@ class Findings:
         memory: Any = self._backend
         now_us, options = memory.now_us(), by.options
         mark = self._mark(Mark(run=run), held)
-        metadata = {**by.metadata, FINDING: mark.as_value(), SUBJECTS: tuple(options.about)}
+        metadata = with_persons({**by.metadata, FINDING: mark.as_value()}, options.about)
         ends_us = statement.options(now_us).expires_at_us
         stamp = Stamp(0, 0, now_us, options.author, memory.region, options.trust, ends_us, metadata)
         return vote_of_claim((0, {**statement.claim, "created_at_us": now_us}, stamp))
