@@ -112,6 +112,7 @@ class HarnessView:
         self._stamp = stamp
         self.trust_ordered = trust_ordered or datatype.trust_ordered
         self.restores = False
+        self.subjects = frozenset[str]()
 
     @property
     def field_count(self) -> int:
@@ -186,6 +187,16 @@ class HarnessView:
         about: tuple[str, ...] = (),
     ) -> int:
         return self._stage(field, value, tuple(superseded), removal=False)
+
+    def put_outlasting(
+        self,
+        entries: Iterable[Entry],
+        value: Any,
+        superseded: Iterable[int],
+        field: Field,
+        about: Iterable[str],
+    ) -> int:
+        return self.put(value, superseded, field)
 
     def remove(self, superseded: Iterable[int], field: Field | None = None) -> None:
         if dots := tuple(superseded):

@@ -75,5 +75,6 @@ def test_readme_runs_as_one_story_whose_agent_knows_the_facts_and_learns(
             assert "cannot eat nuts" in chat.before("What can I not eat?", store=False).text
             wait_until(lambda: "lives in Oslo" in chat.before("Where?", store=False).text, "a fact")
         with attach_sync(f"sqlite:///{short_folder}/agents.db") as store:
-            # Only the two facts that the README adds directly are in the table of all users.
-            assert store.move_facts("memories", dry_run=True).moved == 2
+            # The README adds two facts to the table of all users, so Alice's later ones go there.
+            held = store.space("memories").facts.of(user="alice").get_all()
+            assert store.move_facts("memories", dry_run=True).moved == len(held) > 2
