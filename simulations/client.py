@@ -405,10 +405,11 @@ class Client:
     def remember(self, machine: Machine, call: Call) -> None:
         """Perform a ``remember`` or ``consume``, with all attempts that its verb makes."""
 
-        def commit(operation: Operation) -> None:
-            options = operation.options or Options()
+        def commit(operations: list[Operation]) -> None:
+            # The marker of a deletion comes before the write of the fact.
+            options = operations[-1].options or Options()
             call.observed, call.conditional = options.observed, options.conditional
-            self._commit(machine, call, [operation], played.go_on)
+            self._commit(machine, call, operations, played.go_on)
 
         def wait(context: Context) -> None:
             submit = partial(_wait, call, context.vector)

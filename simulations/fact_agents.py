@@ -28,6 +28,7 @@ from crdtmem.crdt.slices import finish
 from crdtmem.crdt.streams.event import Event, EventsRead
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import ConditionFailed, CrdtmemError, HistoryGap
+from crdtmem.replica.facts.index import FactPage, FactQuery
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.transaction import Operation
 from crdtmem.runtime.streams.reader import EventReader
@@ -38,6 +39,8 @@ USERS: Final = ("u1", "u2")
 """The users. Facts belong to them in turn, so that both have similar ones."""
 
 _TRIES: Final = 3
+
+_Request = list[Operation] | Context
 
 
 def user_of(name: str) -> str:
@@ -118,15 +121,15 @@ async def consume(stream: Stream[Any], client: int, count: int, taken: list[Even
 class AgentStep:
     """Drives one ``remember`` or ``consume`` step on a simulated machine.
 
-    ``commit`` receives the operation to write, ``wait`` the context to wait for. Both call
-    ``go_on`` with an error if refused; ``wait`` also calls it on success.
+    ``commit`` receives the operations of one transaction, ``wait`` the context to wait for. Both
+    call ``go_on`` with an error if refused; ``wait`` also calls it on success.
     """
 
     def __init__(
         self,
         machine: Machine,
         call: Call,
-        commit: Callable[[Operation], None],
+        commit: Callable[[list[Operation]], None],
         wait: Callable[[Context], None],
         ended: Callable[[CrdtmemError | None], None],
     ) -> None:
@@ -136,13 +139,15 @@ class AgentStep:
         self._ended = ended
         # ``Facts`` and ``Stream`` use only these methods of a backend: see ``api.backend``.
         backend: Any = self
-        write: Any = _request
+        write: Any = _write
+        commit_steps: Any = _request
         arguments = call.step.arguments
         space: SpaceName = tuple(arguments["space"])
         self._verb: Coroutine[Any, Any, None]
         if call.step.kind == "remember":
             instructions: Any = None
-            self._verb = remember(Facts(backend, space, write, instructions), arguments)
+            facts = Facts(backend, space, write, instructions, commit=commit_steps)
+            self._verb = remember(facts, arguments)
         else:
             self._verb = self._consume(Stream(backend, space, arguments["key"], write), call)
 
@@ -190,6 +195,11 @@ class AgentStep:
             self._machine.replica.read_member(space, datatype, key, member, self.now_us())
         )
 
+    async def find_facts(self, space: SpaceName, query: FactQuery) -> FactPage:
+        """List facts of the machine, such as those that a deletion takes along."""
+        replica = self._machine.replica
+        return finish(replica.find_facts(replica.names.space(space), query, self.now_us))
+
     async def read_events(
         self, space: SpaceName, stream: str, *, after: Context | None, last: None, **options: Any
     ) -> EventsRead:
@@ -211,7 +221,11 @@ def event_reader(machine: Machine) -> EventReader:
     return EventReader(runtime, runtime.in_store)
 
 
+async def _write(operation: Operation) -> Any:
+    return await _request([operation])
+
+
 @coroutine
-def _request(request: Operation | Context) -> Generator[Operation | Context, Any, Any]:
+def _request(request: _Request) -> Generator[_Request, Any, Any]:
     """Yield a request to ``AgentStep.go_on``. Returns after a wait; after a write, only raises."""
     return (yield request)

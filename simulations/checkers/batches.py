@@ -14,6 +14,7 @@ from crdtmem.crdt.entries import ERASES, SEQUENCE_BITS, SEQUENCE_MASK, Stamp, un
 from crdtmem.crdt.policy import ERASURES_SPACE, SYSTEM_SPACE, policy_key
 from crdtmem.crdt.streams.fields import CUTS
 from crdtmem.crdt.table_index import RIGHTS_LABEL
+from crdtmem.crdt.turns import MARKER
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.membership.rescue import RESCUE_PREFIX
 from crdtmem.replica.retried_writes import RETRY_PREFIX
@@ -146,6 +147,8 @@ def _places(call: Call) -> dict[tuple[SpaceName, int], set[str]]:
         found.setdefault((tuple(arguments["space"]), code), set()).add(arguments["key"])
         if call.step.kind == "share":
             found[tuple(arguments["space"]), code].add(arguments["key"] + ".rejected")
+        elif call.step.kind == "remember" and arguments["verb"] == "delete":
+            found[tuple(arguments["space"]), DATATYPES["set"].code] = {MARKER + arguments["key"]}
     return found
 
 
