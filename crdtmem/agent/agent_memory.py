@@ -12,6 +12,7 @@ import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final, Literal, Self
 
 from crdtmem.agent.background_work import BackgroundWork
@@ -142,18 +143,20 @@ class AgentMemory:
             timezone=timezone,
         )
         CallBudget(calls_per_hour)
-        in_team = (
-            None if team is None else TeamState(team_of(team), budget_tokens, timeout_ms, rerank)
-        )
-        self._memory = AdapterMemory(memory, key=key)
-        layout = KnownLayout(options.space, spread=spread, learns=learn or extractor is not None)
-        self._work = BackgroundWork(
-            self._memory, options.space, layout.spaces, extractor, calls_per_hour, in_team,
-            is_on_program_loop=isinstance(memory, Session),
+        self._memory = reach = AdapterMemory(memory, key=key)
+        own, learns = reach._of_process, learn or extractor is not None
+        terms = budget_tokens, timeout_ms, rerank
+        in_team = None if team is None else own(partial(TeamState, team_of(team), *terms))
+        layout = own(partial(KnownLayout, options.space, spread=spread, learns=learns))
+        self._work = own(
+            lambda: BackgroundWork(
+                reach, options.space, layout.spaces, extractor, calls_per_hour, in_team,
+                is_on_program_loop=isinstance(memory, Session),
+            )
         )  # fmt: skip
-        link = MemoryLink(self._memory, options, self._work)
+        link = MemoryLink(reach, options, self._work)
         self.parts = AgentParts(
-            options, link, OpenTurns(), PreferredAuthor(author), in_team, self._work, layout
+            options, link, own(OpenTurns), PreferredAuthor(author), in_team, self._work, layout
         )
         """The collaborators that this object's conversations share."""
 

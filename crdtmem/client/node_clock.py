@@ -23,8 +23,10 @@ _ASKED_EVERY_US: Final = 60_000_000
 class NodeClock:
     """The time of the node at the other end of one connection; at first the machine's own."""
 
-    def __init__(self, monotonic_s: Callable[[], float] = float) -> None:
-        self._monotonic_s = monotonic_s
+    def __init__(
+        self, monotonic_s: Callable[[], float] = float, wall_us: Callable[[], int] = now_us
+    ) -> None:
+        self._monotonic_s, self._wall_us = monotonic_s, wall_us
         self._stated: NodeTime | None = None
         self._own_us = self._noted_us = 0
         self._agrees = True
@@ -42,14 +44,14 @@ class NodeClock:
 
     def note(self, stated: NodeTime, asked_us: int) -> None:
         """Note the node's answer to a request that left at ``asked_us`` by the monotonic clock."""
-        self._stated, self._own_us, self._noted_us = stated, now_us(), self.elapsed_us()
+        self._stated, self._own_us, self._noted_us = stated, self._wall_us(), self.elapsed_us()
         ahead_us = self._own_us - stated.date_us
         self._agrees = -_AGREED_US <= ahead_us <= self._noted_us - asked_us + _AGREED_US
         self.is_outdated = False
 
     def now_us(self) -> int:
         """Return the time by which the node dates writes."""
-        own_us = now_us()
+        own_us = self._wall_us()
         if self._stated is None:
             return own_us
         passed_us = self.elapsed_us() - self._noted_us
@@ -63,6 +65,6 @@ class NodeClock:
     def recent(self) -> NodeTime | None:
         """Return the node's times, if both clocks say that it has stated them within a second."""
         passed_us = self.elapsed_us() - self._noted_us
-        if self._stated is None or max(passed_us, abs(now_us() - self._own_us)) > _RECENT_US:
+        if self._stated is None or max(passed_us, abs(self._wall_us() - self._own_us)) > _RECENT_US:
             return None
         return NodeTime(self.now_us(), self._stated.believed_us + passed_us)

@@ -6,8 +6,7 @@ such as retries, failover and authentication, is the same as with real nodes.
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Coroutine, Iterable, MutableMapping
+from collections.abc import Callable, Iterable, MutableMapping
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 if TYPE_CHECKING:
@@ -30,18 +29,25 @@ class Simulation(Protocol):
     async def dial(self, url: str, connection: NodeConnection) -> None:
         """Give a connection its carrier. Raises ``OSError``."""
 
-    def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-        """Start a task that belongs to this process, whichever process calls."""
-
     def loop_handle(self) -> Any:
         """Return a stand-in for a ``LoopHandle``, which makes calls in virtual time."""
 
-    def watch(self, client: Any) -> None:
-        """Record the calls of a new client, for the report of a failure."""
+    def watch(self, memory: Any) -> None:
+        """Take note of a new ``Client`` or ``Shared``: another process that uses it gets a copy."""
+
+    def follow[T](self, made: T, make: Callable[[], T]) -> T:
+        """Return ``made``, which stands for a new result of ``make`` in each other process."""
 
 
 SIMULATIONS: Final[dict[str, Simulation]] = {}
 """The open simulations, by name."""
+
+
+def region_of(url: str) -> str:
+    """Return the name of the region that a simulated URL names."""
+    from urllib.parse import unquote
+
+    return unquote(url.rpartition("/")[2])
 
 
 def simulation_of(urls: Iterable[object]) -> Simulation | None:

@@ -97,8 +97,6 @@ class _Pool:
             memory: _Leased | None = memories.get(name)
             if memory is None or memory._closed:
                 memory = memories[name] = _Leased(url, **options)
-                # The simulated process that made the lease may not be the one that calls.
-                memory._simulation = memory._opener.simulation = lease._simulation
             memory.leases.add(lease)
             if _names_store(url):
                 self._latest_store = memory

@@ -21,7 +21,7 @@ from crdtmem.api.session import MemoryBase, MemoryProtocol, Session
 from crdtmem.client.address import environment_key
 from crdtmem.client.client import Client
 from crdtmem.client.connection import copy_error
-from crdtmem.client.simulation import SCHEME
+from crdtmem.client.simulation import SCHEME, Simulation
 from crdtmem.common.event_loops import OWN_LOOPS, running_loop
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.subjects import subjects_of
@@ -123,11 +123,16 @@ class AdapterMemory:
             self._options["durability"] = durability
         self._own = _own_memory(memory, key)
         shared = self._own or memory
-        has_urls = isinstance(shared, Shared) and bool(shared._urls) and shared._simulation is None
-        self.has_own_thread = has_urls or isinstance(loop, LoopHandle)
+        self._simulation = _simulation_of(shared)
+        has_thread = isinstance(shared, Shared) and self._simulation is None
+        self.has_own_thread = has_thread or isinstance(loop, LoopHandle)
         self._reach: Any = self._own or (
             memory if isinstance(memory, Shared) else _LoopBoundMemory(memory, loop)
         )
+
+    def _of_process[T](self, make: Callable[[], T]) -> T:
+        """Make state that one process keeps, and that simulated programs therefore cannot share."""
+        return make() if self._simulation is None else self._simulation.follow(make(), make)
 
     async def ask[T](
         self,
@@ -259,6 +264,12 @@ def _own_memory(memory: object, key: str | None) -> Shared | None:
     if key is None and not fspath(memory).startswith(f"{SCHEME}:") and (found := environment_key()):
         return EnvironmentLease(memory, key=found)
     return Lease(memory) if key is None else Lease(memory, key=key)
+
+
+def _simulation_of(memory: object) -> Simulation | None:
+    if isinstance(memory, Client):
+        return memory.nodes.addresses[0].simulation
+    return memory._simulation if isinstance(memory, Shared) else None
 
 
 def _loop_of(memory: object) -> asyncio.AbstractEventLoop:

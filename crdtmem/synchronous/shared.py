@@ -37,13 +37,11 @@ class Opener:
         self._urls, self._options = urls, options
         self.is_volatile = len(urls) == 1 and str(urls[0]).startswith("memory:")
         self._opening: asyncio.Task[Client] | None = None
-        self.simulation = simulation_of(urls)
 
     async def memory(self) -> Client:
         """Return the memory, which the first call opens."""
         if self._opening is None:
-            start = asyncio.create_task if self.simulation is None else self.simulation.spawn
-            self._opening = start(self._open())
+            self._opening = asyncio.create_task(self._open())
         opening = self._opening
         try:
             # All first calls wait for one opening, and none of them can cancel it.
@@ -98,6 +96,8 @@ class Shared:
         self._closed = False
         self._opener = self._new_opener()
         in_children(self)
+        if self._simulation is not None:
+            self._simulation.watch(self)
 
     if not TYPE_CHECKING:
 

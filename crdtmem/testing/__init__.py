@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from crdtmem.simulated.summary import Summary
-from crdtmem.testing.failures import NotConverged, Stuck
+from crdtmem.testing.asgi import asgi_client
+from crdtmem.testing.failures import NotConverged, ProgramFailed, Stuck
+from crdtmem.testing.modules import load
 from crdtmem.testing.regions import Regions
 from crdtmem.testing.reports import report, save_picture, save_summary
 from crdtmem.testing.schedule import Schedule
@@ -12,12 +14,15 @@ from crdtmem.testing.steps import Fault, Request, Turn
 __all__ = [
     "Fault",
     "NotConverged",
+    "ProgramFailed",
     "Regions",
     "Request",
     "Schedule",
     "Stuck",
     "Summary",
     "Turn",
+    "asgi_client",
+    "load",
     "report",
     "save_picture",
     "save_summary",

@@ -1,9 +1,11 @@
 """Lets ``time`` and ``datetime`` show the clocks of simulated regions, and simulates sleeping.
 
-time-machine redirects every reading of the wall clock, in all threads. It leaves ``time.sleep`` and
-``time.monotonic`` alone, so these are replaced here, also where a module has imported them by name.
-The standard library keeps the real ones, since it uses them to wait for real threads and processes.
-So do threads that the regions do not schedule, whose polling would race through virtual time.
+time-machine redirects every reading of the wall clock, in all threads. It leaves ``time.sleep``,
+``time.monotonic`` and ``time.perf_counter`` alone, so these are replaced here.
+
+The standard library keeps the real ones, since it uses them to wait for real sockets and processes.
+Its waits between a program's threads are the exception. The test's runner keeps them too, and so do
+threads that the regions do not schedule, whose polling would race through virtual time.
 """
 
 from __future__ import annotations
@@ -12,26 +14,20 @@ import asyncio
 import sys
 import threading
 import time
-from collections.abc import Callable
 from contextlib import ExitStack
-from functools import wraps
-from types import ModuleType
 from typing import Any, Final
 
 from crdtmem.errors import ConfigError
 from crdtmem.testing.driver import Driver
-from crdtmem.testing.process import CURRENT
+from crdtmem.testing.process import CURRENT, calling_program
+from crdtmem.testing.replacements import References, Replacements
+from crdtmem.testing.threads.jobs import current_job
 
-_REAL: Final[dict[str, Callable[..., Any]]] = {
-    "sleep": time.sleep,
-    "monotonic": time.monotonic,
-    "monotonic_ns": time.monotonic_ns,
-}
+_WAITING_PACKAGES: Final = frozenset({"concurrent", "queue", "sched", "threading"})
+_REAL_PACKAGES: Final = sys.stdlib_module_names | {"_pytest", "hypothesis", "pytest_timeout"}
 
 _RUNNING: Final[list[SimulatedTime]] = []
 """The open regions that simulate time; the test's own code reads the newest."""
-
-_PATCHES: Final = ExitStack()
 
 
 class SimulatedTime:
@@ -41,21 +37,21 @@ class SimulatedTime:
         self._driver, self._heap = driver, driver.loop.heap
         self._threads = {threading.get_ident(), threading.main_thread().ident}
         # The monotonic clock goes on from the real one. Whole seconds round alike in every run.
-        self._began_us = (int(_REAL["monotonic"]()) + 1) * 1_000_000 - self._heap.now_us
-        if not _RUNNING:
-            _patch()
+        self._began_us = (int(_MONOTONIC.real()) + 1) * 1_000_000 - self._heap.now_us
+        _CLOCKS.__enter__()
         _RUNNING.append(self)
 
     def close(self) -> None:
         """Give the real time back, unless other regions simulate it."""
         _RUNNING.remove(self)
-        if not _RUNNING:
-            _PATCHES.close()
+        _CLOCKS.__exit__()
 
     def schedules_caller(self) -> bool:
         """Return whether the calling thread is the test's, the loop's or a job's."""
-        loop, thread = self._driver.loop, threading.get_ident()
-        return loop.is_current or thread in self._threads or thread in loop.job_threads
+        loop, job = self._driver.loop, current_job()
+        if job is not None:
+            return job.scheduler is loop.jobs
+        return loop.is_current or threading.get_ident() in self._threads
 
     def time_ns(self) -> int:
         """Return the clock of the caller's region, or the true time for the test's own code."""
@@ -70,53 +66,56 @@ class SimulatedTime:
         """Return the same in seconds."""
         return self.monotonic_ns() / 1e9
 
+    perf_counter, perf_counter_ns = monotonic, monotonic_ns
+
     def sleep(self, seconds: float) -> None:
         """Let virtual time pass. In a coroutine this stops the loop, and with it all regions."""
         if seconds < 0:
             raise ValueError("sleep length must be non-negative")
-        if self._driver.loop.is_current:
+        if (job := current_job()) is not None:
+            job.sleep(seconds)
+        elif self._driver.loop.is_current:
             self._heap.skip(round(seconds * 1e6))
         else:
             self._driver.wait(lambda: asyncio.sleep(seconds), seconds * 1_000)
 
 
-def _stand_in(name: str) -> Callable[..., Any]:
-    real = _REAL[name]
+class _StandIn:
+    """A function of ``time``. It is no Python function, which a class would make its method."""
 
-    @wraps(real)
-    def call(*arguments: Any) -> Any:
-        package = sys._getframe(1).f_globals.get("__name__", "").partition(".")[0]
-        if package not in sys.stdlib_module_names:
+    __slots__ = ("__name__", "real")
+
+    def __init__(self, name: str) -> None:
+        self.__name__, self.real = name, getattr(time, name)
+
+    def __call__(self, *arguments: Any) -> Any:
+        package = (sys._getframe(1).f_globals.get("__name__") or "").partition(".")[0]
+        if package not in _REAL_PACKAGES or (package in _WAITING_PACKAGES and calling_program()):
             for one in reversed(_RUNNING):
                 if one.schedules_caller():
-                    return getattr(one, name)(*arguments)
-        return real(*arguments)
-
-    return call
+                    return getattr(one, self.__name__)(*arguments)
+        return self.real(*arguments)
 
 
-_STAND_INS: Final = {name: _stand_in(name) for name in _REAL}
+_MONOTONIC: Final = _StandIn("monotonic")
+_OTHERS: Final = ("monotonic_ns", "perf_counter", "perf_counter_ns", "sleep")
+_REFERENCES: Final = References(
+    [(one.real, one) for one in (_MONOTONIC, *map(_StandIn, _OTHERS))],
+    within={"time", *_WAITING_PACKAGES},
+)
 
 
-def _patch() -> None:
+def _replace_clocks(undo: ExitStack) -> None:
     try:
         import time_machine
     except ImportError as error:
         raise ConfigError(
             "simulated clocks need the package time-machine", hint="pip install 'crdtmem[testing]'"
         ) from error
-    traveller: Any = _PATCHES.enter_context(time_machine.travel(0, tick=False))
+    traveller: Any = undo.enter_context(time_machine.travel(0, tick=False))
     real_ns = time_machine.escape_hatch.time.time_ns
     traveller.time_ns = lambda: next((one.time_ns for one in reversed(_RUNNING)), real_ns)()
-    _replace(_REAL, _STAND_INS)
-    _PATCHES.callback(_replace, _STAND_INS, _REAL)
+    _REFERENCES.replace(undo)
 
 
-def _replace(old: dict[str, Callable[..., Any]], new: dict[str, Callable[..., Any]]) -> None:
-    """Replace functions in ``time``, and in each module that has imported them from there."""
-    for module in [*sys.modules.values()]:
-        if type(module) is ModuleType:
-            names = module.__dict__
-            for name, function in old.items():
-                if names.get(name) is function:
-                    names[name] = new[name]
+_CLOCKS: Final = Replacements(_replace_clocks)

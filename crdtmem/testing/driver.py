@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import queue
 import sys
 import threading
 from collections import Counter
@@ -27,7 +28,9 @@ from crdtmem.errors import Closed
 from crdtmem.synchronous.shell import carry_out
 from crdtmem.testing.failures import Stuck
 from crdtmem.testing.loop import NumberedTask, VirtualLoop
-from crdtmem.testing.origins import origin_of_caller
+from crdtmem.testing.origins import Origin, origin_of_caller
+from crdtmem.testing.process import CURRENT, context_of, outside_process
+from crdtmem.testing.threads.jobs import Job, current_job
 
 __tracebackhide__ = True  # pytest shows only the frames of the application.
 
@@ -41,7 +44,7 @@ _CLEAN_UP_S: Final = 60
 _LISTED_WAITS: Final = 10
 _LIBRARIES: Final = (
     f"{Path(__file__).parents[1]}/", f"{Path(asyncio.__file__).parent}/",
-    f"{Path(threading.__file__).parent}/concurrent/", threading.__file__,
+    f"{Path(threading.__file__).parent}/concurrent/", threading.__file__, queue.__file__,
 )  # fmt: skip
 
 
@@ -65,9 +68,6 @@ class _Call:
         self._timer = self._loop.call_later(min(timeout_ms, _CHECK_MS) / 1_000, self._check)
         self.task = cast("NumberedTask", self._loop.create_task(carry_out(call)))
         self.task.add_done_callback(self._end)
-
-    def lift_limit(self) -> None:
-        self._timer.cancel()
 
     def _check(self) -> None:
         # The first second of an advance counts, so that endless polling by ``advance`` is stuck.
@@ -103,7 +103,7 @@ class _Call:
 
 
 class Driver:
-    """The ``LoopCaller`` of a virtual loop. ``situation`` describes the faults, for messages."""
+    """Makes calls on a virtual loop. ``situation`` describes the faults, for messages."""
 
     def __init__(self, loop: VirtualLoop, situation: Callable[[], str]) -> None:
         self.loop, self.situation = loop, situation
@@ -112,42 +112,55 @@ class Driver:
 
     def run(self, call: Callable[[], Any], timeout_ms: int = TIMEOUT_MS) -> Any:
         """Make a call on the loop, await its result, and return the outcome. Raises ``Stuck``."""
-        refuse_on_own_loop("await regions[name] within regions.run(…) of a plain test function")
-        loop, thread = self.loop, threading.get_ident()
+        refuse_on_own_loop("await a client of connect(regions.url(name)), or regions[name],")
         self.check_open()
-        is_job, has_ended, begun = thread in loop.job_threads, threading.Event(), list[_Call]()
-        context, origin = copy_context(), origin_of_caller()
+        context, origin, job = copy_context(), origin_of_caller(), current_job()
+        if job is not None and job.scheduler is self.loop.jobs:
+            if CURRENT not in context:  # A new context does not leave the process.
+                context.run(CURRENT.set, job.process)
+            return self._run_for_job(job, call, context, origin)
+        thread, has_ended, begun = threading.get_ident(), threading.Event(), list[_Call]()
 
         def begin() -> None:
             begun.append(context.run(_Call, self, call, timeout_ms, end))
             begun[0].task.origin = origin
-            if is_job:
-                loop.parked_jobs += 1
-                # Like a task, a job may outlast many calls of the test, which have the limits.
-                begun[0].lift_limit()
 
-        def wake() -> None:
+        def end() -> None:
             with self._changed:
                 has_ended.set()
                 self._changed.notify_all()
+            if self._driving_thread == thread:
+                self.loop.stop()
 
-        def end() -> None:
-            if is_job:
-                loop.parked_jobs -= 1
-                loop.give_turn(wake)
-            else:
-                wake()
-                if self._driving_thread == thread:
-                    loop.stop()
-
-        loop.call_soon_threadsafe(begin, context=Context())
-        if is_job:
-            # A job never runs the loop, or time would pass between the calls of the test.
-            while not has_ended.wait(_CHECK_MS / 1_000):
-                self.check_open()
-        else:
+        self.loop.call_soon_threadsafe(begin, context=Context())
+        with outside_process():
             self._drive_until(has_ended)
         return begun[0].result()
+
+    def _run_for_job(
+        self, job: Job, call: Callable[[], Any], context: Context, origin: Origin | None
+    ) -> Any:
+        """Park a job during its call. It never runs the loop, and only the test has time limits."""
+        ended = list[asyncio.Task[Any]]()
+
+        def begin() -> None:
+            task = cast("NumberedTask", self.loop.create_task(carry_out(call)))
+            task.origin = origin
+            task.add_done_callback(end, context=context_of(job.process))
+
+        def end(task: asyncio.Task[Any]) -> None:
+            ended.append(task)
+            job.resume_now()
+
+        if job.is_unwound:
+            job.park()
+        self.loop.call_soon_threadsafe(begin, context=context)
+        job.awaits_loop = True
+        try:
+            job.wait(lambda: bool(ended), [], math.inf)
+        finally:
+            job.awaits_loop = False
+        return ended[0].result()
 
     def wait(self, wait: Callable[[], Awaitable[None]], takes_ms: float = 0) -> Awaitable[None]:
         """Return a wait for a coroutine on the loop to await; elsewhere, block until it ends."""
@@ -159,8 +172,8 @@ class Driver:
     def at_once[T](self, call: Callable[[], T]) -> T:
         """Make a call that takes no time on the loop, outside the caller's process."""
         if self.loop.is_current:
-            return Context().run(call)
-        return cast("T", Context().run(self.run, call))
+            return context_of(None).run(call)
+        return cast("T", context_of(None).run(self.run, call))
 
     async def ask(self, call: Callable[[], Any]) -> Any:
         """Like ``run``, for a coroutine on any event loop."""
@@ -201,12 +214,9 @@ class Driver:
                 self.loop.call_soon_threadsafe(self.loop.stop)
                 stopped.result()
 
-    def close(self, last: Callable[[], Awaitable[None]] | None = None) -> None:
-        """Do nothing: a region outlives its blocking handles."""
-
     async def cancel_tasks(self) -> None:
         """Cancel all other tasks, and give them some time to end, without a wait for loose jobs."""
-        others = sorted(asyncio.all_tasks() - {asyncio.current_task()}, key=hash)
+        others = [task for task in _live_tasks(self.loop) if task is not asyncio.current_task()]
         for task in others:
             task.cancel()
         if others:
@@ -214,12 +224,18 @@ class Driver:
                 await asyncio.wait(others, timeout=_CLEAN_UP_S)
 
 
+def _live_tasks(loop: VirtualLoop) -> list[asyncio.Task[Any]]:
+    """Return the tasks of the test and of the living processes, oldest first."""
+    tasks = sorted(asyncio.all_tasks(loop), key=hash)
+    return [one for one in tasks if not getattr(getattr(one, "process", None), "is_dead", False)]
+
+
 def _waits(loop: VirtualLoop) -> list[str]:
     """Describe the innermost line of the application in each task and job."""
-    tasks = sorted(asyncio.all_tasks(loop), key=hash)
-    stacks = [("task", [*_frames(task.get_coro())][::-1]) for task in tasks]
+    stacks = [("task", [*_frames(task.get_coro())][::-1]) for task in _live_tasks(loop)]
+    threads = {job.thread.ident for job in loop.jobs.running.values() if not job.is_dead}
     for thread, innermost in sys._current_frames().items():
-        if thread in loop.job_threads:
+        if thread in threads:
             stacks.append(("thread", [frame for frame, _ in walk_stack(innermost)]))
     lines: Counter[str] = Counter()
     for kind, frames in stacks:

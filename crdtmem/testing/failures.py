@@ -12,3 +12,7 @@ class Stuck(AssertionError):
 
 class NotConverged(AssertionError):
     """The regions have not reached equal states. The message names the differences and faults."""
+
+
+class ProgramFailed(AssertionError):
+    """A program has not done its work, so that the test's checks would pass without meaning."""

@@ -3,33 +3,41 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Mapping, MutableMapping
-from contextvars import Context
+import threading
+from collections.abc import Callable, Coroutine, Iterable, Mapping, MutableMapping
+from contextlib import ExitStack
 from functools import partial
 from itertools import count
 from typing import Any, Final
-from urllib.parse import quote, unquote
+from urllib.parse import quote
 
+from crdtmem.client.client import Client
 from crdtmem.client.connection import NodeConnection
-from crdtmem.client.simulation import SCHEME, SIMULATIONS
+from crdtmem.client.node_clock import NodeClock
+from crdtmem.client.simulation import SCHEME, SIMULATIONS, region_of
 from crdtmem.client.transport import UnixCarrier
+from crdtmem.errors import LocalError
 from crdtmem.simulated.network import Link, Network
 from crdtmem.testing.calls import CallLog
 from crdtmem.testing.clocks import SimulatedTime
+from crdtmem.testing.copies import copy_of_client, copy_of_shared, follow
 from crdtmem.testing.driver import Driver
 from crdtmem.testing.machine import Machine
 from crdtmem.testing.pacer import Pacer
 from crdtmem.testing.pipes import RETRANSMIT_US, End, NodeCarrier
-from crdtmem.testing.process import CURRENT, Process
+from crdtmem.testing.process import Process, calling_program, context_of
+from crdtmem.testing.threads.guest_loop import GuestLoop
+from crdtmem.testing.threads.jobs import scheduler_of_caller
+from crdtmem.testing.threads.stand_ins import THREADS
 
 _NAMES: Final = count(1)
 
 
 class Gateway:
-    """Serves clients, and simulates the clocks, until ``close``.
+    """Serves clients, and lets the threads of programs take turns, until ``close``.
 
-    ``on_frame`` is called before a frame of a greeted connection arrives, with the region of the
-    client's program, or that of the node if the test itself has connected.
+    ``on_frame`` is set while programs run. It is called before a frame of a greeted connection
+    arrives, with the client's program, or with the node if the test itself has connected.
     """
 
     def __init__(
@@ -37,9 +45,11 @@ class Gateway:
     ) -> None:
         self.driver, self.calls = driver, calls
         self._network, self._machines = network, machines
-        self.on_frame: Callable[[str], None] = lambda _: None
+        self.on_frame: Callable[[Process], None] | None = None
         self.test_leases: dict[object, Any] = {}
-        self._time = SimulatedTime(driver)
+        self._time: SimulatedTime | None = None
+        self._stand_ins = ExitStack()
+        self._stand_ins.enter_context(THREADS)
         self._pacer: Pacer | None = None
         self._name = f"regions-{next(_NAMES)}"
         SIMULATIONS[self._name] = _Door(self, None)
@@ -49,6 +59,18 @@ class Gateway:
         """Return the URL of a region's node."""
         return f"{SCHEME}://{self._name}/{quote(region, safe='')}"
 
+    def simulate_time(self) -> None:
+        """Let ``time`` and ``datetime`` show the clocks of the regions from now on."""
+        if self._time is None:
+            self._time = SimulatedTime(self.driver)
+            self._stand_ins.callback(self._time.close)
+
+    def new_program(self, region: str, replica: int) -> Process:
+        """Return a new process of the application."""
+        program = Process(region, self._machines[region].clock, replica=replica)
+        program.simulation = _Door(self, program)
+        return program
+
     def stop_pacing(self) -> None:
         """Stop the thread that runs the loop for clients on other loops."""
         if self._pacer is not None:
@@ -56,26 +78,30 @@ class Gateway:
 
     def close(self) -> None:
         """Withdraw the URLs, and give the real time back. Idempotent."""
-        if SIMULATIONS.pop(self._name, None) is not None:
-            self._time.close()
+        SIMULATIONS.pop(self._name, None)
+        self._stand_ins.close()
 
     async def dial(self, process: Process | None, url: str, connection: NodeConnection) -> None:
         """Connect a client on any event loop. Raises ``OSError``."""
-        machine = self._machines.get(unquote(url.rpartition("/")[2]))
+        machine = self._machines.get(region_of(url))
         if machine is None or self.driver.loop.is_closed():
             raise FileNotFoundError
         loop, carrier = asyncio.get_running_loop(), UnixCarrier(connection)
+        heap = self.driver.loop.heap
+        # The client reads its region's clock also while ``time`` is real.
+        wall_us = (lambda: heap.now_us) if process is None else process.clock.now_us
+        connection.clock = NodeClock(lambda: heap.elapsed_us / 1e6, wall_us)
         near = await self.driver.ask(partial(self._open, process, machine, loop, carrier))
-        if loop is not self.driver.loop:
+        if loop is not self.driver.loop and not isinstance(loop, GuestLoop):
             self._pacer = self._pacer or Pacer(self.driver)
             self._pacer.add(near)
         carrier.connection_made(near)
-        region = machine.name if process is None else process.region
-        near.before_arrival = near.other.before_arrival = partial(self._strike, connection, region)
+        strike = partial(self._strike, connection, process or machine.process)
+        near.before_arrival = near.other.before_arrival = strike
 
-    def _strike(self, connection: NodeConnection, region: str) -> None:
-        if connection.greeting:
-            self.on_frame(region)
+    def _strike(self, connection: NodeConnection, process: Process) -> None:
+        if connection.greeting and self.on_frame is not None:
+            self.on_frame(process)
 
     async def _open(
         self,
@@ -94,21 +120,27 @@ class Gateway:
             while out.cut or back.cut:  # noqa: ASYNC110 - TCP retransmits in the same way
                 await asyncio.sleep(RETRANSMIT_US / 1e6)
         if process is not None and process.is_dead:
-            raise asyncio.CancelledError
+            raise asyncio.CancelledError if calling_program() else _client_of_ended_program()
         if not machine.accepts:
             raise ConnectionRefusedError
         virtual, node = self.driver.loop, machine.process
         served = NodeCarrier(machine.serve_clients())
-        context = Context() if process is None else process.new_context()
-        near = End(virtual, loop, context, carrier, out)
+        near = End(virtual, loop, context_of(process), carrier, out)
         far = End(virtual, virtual, node.new_context(), served, back)
         near.other, far.other = far, near
         for end, owner in (near, process), (far, node):
             if owner is not None:
-                owner.hang_ups[end.hang_up] = None
-                end.after_end = partial(owner.hang_ups.pop, end.hang_up)
+                owner.releases[end] = end.hang_up
+                end.after_end = partial(owner.releases.pop, end, None)
         node.new_context().run(served.connection_made, far)
         return near
+
+
+def _client_of_ended_program() -> LocalError:
+    return LocalError(
+        "this client has ended with the program that opened it",
+        hint="let the test read through regions.sync(name)",
+    )
 
 
 class _Door:
@@ -117,25 +149,57 @@ class _Door:
     is_forked = is_current = False
 
     def __init__(self, gateway: Gateway, process: Process | None) -> None:
-        self._gateway, self._driver, self._process = gateway, gateway.driver, process
-        self.run, self.ask = self._driver.run, self._driver.ask
+        self._gateway, self._process = gateway, process
 
     @property
     def leases(self) -> MutableMapping[object, Any]:
         return self._gateway.test_leases if self._process is None else self._process.leases
 
     def for_caller(self) -> _Door:
-        return _Door(self._gateway, CURRENT.get())
+        program = calling_program()
+        door: _Door = _Door(self._gateway, None) if program is None else program.simulation
+        return door
 
     async def dial(self, url: str, connection: NodeConnection) -> None:
         await self._gateway.dial(self._process, url, connection)
 
-    def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-        (context := Context()).run(CURRENT.set, self._process)
-        return self._driver.loop.create_task(work, context=context)
+    def watch(self, memory: Any) -> None:
+        if is_client := isinstance(memory, Client):
+            self._gateway.calls.watch(memory)
+        follow(memory, partial(copy_of_client if is_client else copy_of_shared, self._nearest))
 
-    def watch(self, client: Any) -> None:
-        self._gateway.calls.watch(client)
+    def follow[T](self, made: T, make: Callable[[], T]) -> T:
+        return follow(made, lambda _: make())
+
+    def _nearest(self, urls: Iterable[str]) -> list[str]:
+        """Return the URLs that the calling program would have been given in place of these.
+
+        Its own region comes first, unless another program has chosen a remote node first.
+        """
+        program, regions = calling_program(), [*map(region_of, urls)]
+        assert program is not None
+        if self._process is None or self._process.region == regions[0]:
+            regions = [program.region, *(regions if len({*regions}) > 1 else ())]
+        return [program.simulation._gateway.url(region) for region in regions]
+
+    def _driver(self) -> Driver:
+        """Return the driver of the caller's regions: a global client may be of earlier ones."""
+        gateway = self.for_caller()._gateway
+        if gateway.on_frame is not None and scheduler_of_caller() is None:
+            refusal = LocalError(
+                f"the thread {threading.current_thread().name!r} calls a node while programs run, "
+                "but belongs to none of them, so no fault would strike it",
+                hint="start the thread in start(), or import its module there with load()",
+            )
+            gateway.driver.loop.errors.note(refusal, None)
+            raise refusal
+        return gateway.driver
+
+    def run(self, call: Callable[[], Any]) -> Any:
+        return self._driver().run(call)
+
+    async def ask(self, call: Callable[[], Any]) -> Any:
+        return await self._driver().ask(call)
 
     def loop_handle(self) -> _Door:
         return self
@@ -145,10 +209,10 @@ class _Door:
         return self
 
     def close(self, last: Callable[[], Coroutine[Any, Any, None]] | None = None) -> None:
-        is_dead = self._process is not None and self._process.is_dead
-        if last is None or is_dead or self._driver.loop.is_closed():
+        process, loop = calling_program() or self._process, self.for_caller()._gateway.driver.loop
+        if last is None or loop.is_closed() or (process is not None and process.is_dead):
             return
-        if self._driver.loop.is_current:
-            self.spawn(last())
+        if loop.is_current:
+            loop.create_task(last())
         else:
             self.run(last)

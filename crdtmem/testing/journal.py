@@ -21,6 +21,7 @@ class FaultEntry:
     regions: tuple[str, ...] = ()
     ms: float = 0
     one_way: bool = False
+    replica: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

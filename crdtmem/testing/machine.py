@@ -134,8 +134,7 @@ class Machine:
     def crash(self) -> None:
         """End the process at once; the disk keeps only what was synced. Idempotent."""
         self._streams.clear()
-        for hang_up in [*self.process.hang_ups]:
-            hang_up()
+        self.process.release_all()
         if self._service is not None and self._service.gate is not None:
             self._service.gate.close()
         self._network.reset(self.name)
@@ -169,8 +168,7 @@ class Machine:
 
     async def close(self) -> None:
         """Close the memory, and wait for the end of those that crashed."""
-        for hang_up in [*self.process.hang_ups]:
-            hang_up()
+        self.process.release_all()
         await self.memory.close()
         await asyncio.gather(*self._clean_ups, return_exceptions=True)
 

@@ -2,45 +2,59 @@
 
 A context variable names the process of the running code, so tasks, callbacks and jobs inherit it.
 The test's own code belongs to no process.
+
+The loop holds back every callback of a frozen or dead process, and a thread runs only in such a
+callback. So a killed process stops where it is: ``remains`` unwinds its stacks later.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from contextvars import Context, ContextVar
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 from crdtmem.simulated.devices import Clock
 
 CURRENT: Final[ContextVar[Process | None]] = ContextVar("process", default=None)
 """The process of the running code."""
 
-_CANCELLATIONS: Final = 1_000
-"""How often a task of a dead process is cancelled before it counts as deaf to that."""
-
 
 class Process:
-    """The tasks, connections and clock of one process. Its methods are called on the loop."""
+    """The tasks, connections and clock of one process. Its methods are called on the loop.
 
-    def __init__(self, region: str, clock: Clock, *, is_node: bool = False) -> None:
-        self.region, self.clock, self.is_node = region, clock, is_node
+    ``replica`` numbers the programs of a region from 1; it is 0 if the region has only one.
+    """
+
+    def __init__(
+        self, region: str, clock: Clock, *, replica: int = 0, is_node: bool = False
+    ) -> None:
+        self.region, self.clock, self.replica, self.is_node = region, clock, replica, is_node
+        self.name = f"{region}#{replica}" if replica else region
+        self.simulation: Any = None
+        """The regions as a program sees them: a ``Simulation``."""
         self.is_dead = False
+        """Whether the process was killed, or has stopped at the end of its run."""
+        self.is_killed = self.is_unwinding = False
+        self.is_starting = True
         self.freezes = 0
         """The number of freezes that have begun and not ended."""
         self.held: list[asyncio.Handle] = []
-        """The callbacks that became due during a freeze."""
+        """The callbacks that became due while the process was frozen or dead."""
         self.tasks: dict[asyncio.Task[Any], None] = {}
         """The tasks that have not ended, oldest first."""
-        self.hang_ups: dict[Callable[[], None], None] = {}
-        """Functions that each end one open connection."""
+        self.generators = WeakKeyDictionary[AsyncGenerator[Any], None]()
+        self.releases: dict[object, Callable[[], None]] = {}
+        """Functions that each end an open connection, or release a lock."""
+        self.own: dict[object, Any] = {}
+        """The process's versions of state that all programs would otherwise share."""
         self.leases: dict[object, Any] = {}
 
     def new_context(self) -> Context:
         """Return a context whose code belongs to this process."""
-        context = Context()
-        context.run(CURRENT.set, self)
-        return context
+        return context_of(self)
 
     def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         """Start a task of this process."""
@@ -60,27 +74,51 @@ class Process:
 
     def _end_freeze(self) -> None:
         self.freezes = max(0, self.freezes - 1)
-        if not self.freezes:
-            loop: Any = asyncio.get_running_loop()
-            loop.resume(self.held)
-            self.held = []
+        if not (self.freezes or self.is_dead):
+            self.resume()
 
-    async def ended(self) -> None:
-        """Cancel the tasks of a killed process again at each ``await``, until all have ended."""
-        for _ in range(_CANCELLATIONS):
-            await asyncio.sleep(0)
-            if not self.tasks:
-                return
-            self._cancel_tasks()
+    def resume(self) -> None:
+        """Hand the callbacks that were held back to the loop."""
+        loop: Any = asyncio.get_running_loop()
+        loop.resume(self.held)
+        self.held = []
 
-    def kill(self) -> None:
-        """End the connections first, so that no ``finally`` block reaches a node; then cancel."""
-        self.is_dead, self.freezes = True, 0
-        for hang_up in [*self.hang_ups]:
-            hang_up()
-        self._cancel_tasks()
-        self._end_freeze()
+    def stop(self, *, is_killed: bool) -> None:
+        """Run nothing of this process any more, end its connections, and release its locks."""
+        self.is_dead, self.is_killed, self.freezes = True, is_killed, 0
+        # This runs no task. It keeps a queue of the test from handing an item to a dead one.
+        self.cancel_tasks()
+        self.release_all()
 
-    def _cancel_tasks(self) -> None:
+    def release_all(self) -> None:
+        """End the connections, and release the locks."""
+        while self.releases:
+            self.releases.pop(next(iter(self.releases)))()
+
+    def cancel_tasks(self) -> None:
+        """Request the cancellation of each task."""
         for task in self.tasks:
             task.cancel()
+
+
+def context_of(process: Process | None) -> Context:
+    """Return a new context whose code belongs to a process, or with ``None`` to the test."""
+    context = Context()
+    context.run(CURRENT.set, process)
+    return context
+
+
+def calling_program() -> Process | None:
+    """Return the program of the running code; ``None`` for the test and for a node."""
+    process = CURRENT.get()
+    return None if process is None or process.is_node else process
+
+
+@contextmanager
+def outside_process() -> Iterator[None]:
+    """Let the code of a block belong to no process."""
+    token = CURRENT.set(None)
+    try:
+        yield
+    finally:
+        CURRENT.reset(token)

@@ -5,23 +5,29 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import threading
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack
+from concurrent.futures import Future
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    AsyncExitStack,
+    ExitStack,
+)
+from contextvars import copy_context
 from dataclasses import dataclass
 from typing import Any, Final
 
 from crdtmem.client.client import Client
 from crdtmem.common.callbacks import call_in_thread, run_callback
-from crdtmem.errors import NotCaughtUp, Unreachable
+from crdtmem.common.daemon_threads import fulfil
 from crdtmem.synchronous.memory import SyncClient
 from crdtmem.testing.calls import ACTOR
-from crdtmem.testing.driver import Driver
-from crdtmem.testing.process import CURRENT, Process
+from crdtmem.testing.process import Process
+from crdtmem.testing.unhandled import NODE_IS_DOWN
+from crdtmem.testing.vacuity import require_run
 
 __tracebackhide__ = True  # pytest shows only the frames of the application.
-
-NODE_IS_DOWN: Final = (Unreachable, NotCaughtUp)
-"""The errors that a program need not handle: its supervisor, or its caller, tries again."""
 
 _RESTART_S: Final = 1.0
 _log = logging.getLogger("crdtmem.testing")
@@ -37,14 +43,23 @@ class Application:
 
 
 class Program:
-    """Starts at once, and runs until ``kill``. Its methods are called on the loop."""
+    """Starts at once, and runs until its process stops. Its methods are called on the loop.
 
-    def __init__(self, application: Application, driver: Driver, process: Process) -> None:
-        self._application, self._driver, self.process = application, driver, process
-        self._started: asyncio.Future[Any] = driver.loop.create_future()
-        self._entered: AbstractContextManager[Any] | None = None
+    ``require_fault`` gets the name of a function, the error by which it has missed its node, and
+    the loop's time at its call. It raises if no fault explains the error.
+    """
+
+    def __init__(
+        self,
+        application: Application,
+        process: Process,
+        require_fault: Callable[[str, BaseException, float], None],
+    ) -> None:
+        self._application, self.process, self._require_fault = application, process, require_fault
+        self._loop = asyncio.get_running_loop()
+        self._started: asyncio.Future[Any] = self._loop.create_future()
         self.lifetime = process.spawn(self._live())
-        """Ends before ``kill`` only with an error of ``start`` or ``serve``."""
+        """Ends before the process only with an error of ``start`` or ``serve``."""
 
     @property
     def has_started(self) -> bool:
@@ -54,71 +69,76 @@ class Program:
     async def _live(self) -> None:
         async with AsyncExitStack() as stack:
             ACTOR.set("start")
-            self._started.set_result(await _patiently(lambda: self._start(stack)))
+            self._started.set_result(await self._patiently("start", lambda: self._start(stack)))
+            self.process.is_starting = False
             if (serve := self._application.serve) is not None:
                 ACTOR.set("worker")
-                await _patiently(lambda: self._call(serve))
+                await self._patiently("serve", lambda: self._call("serve", serve))
             await asyncio.Event().wait()
 
     async def _start(self, stack: AsyncExitStack) -> Any:
         made = await run_callback(self._application.start, self.process.region)
+        require_run(made, "start")
         if isinstance(made, Client):
             return made
         if isinstance(made, AbstractAsyncContextManager):
             return await stack.enter_async_context(made)
         if isinstance(made, AbstractContextManager):
-            entered = await asyncio.to_thread(made.__enter__)
-            self._entered = made
-            return entered
+            return await _entered_by_job(made)
         return made
 
-    async def handle(self, request: Any, actor: str) -> Any:
+    async def handle(self, request: Any, actor: str) -> None:
         """Serve a request, once the program has started. Runs as a task of the program."""
         ACTOR.set(actor)
         await asyncio.shield(self._started)
-        return await self._call(self._application.handle, request)
+        began_s = self._loop.time()
+        try:
+            result = await self._call("handle", self._application.handle, request)
+            if not self.process.is_dead:
+                request.result, request.is_answered = result, True
+        except* NODE_IS_DOWN as errors:
+            self._require_fault(actor, errors.exceptions[0], began_s)
 
-    async def _call(self, function: Callable[..., Any], *arguments: Any) -> Any:
+    async def _call(self, name: str, function: Callable[..., Any], *arguments: Any) -> Any:
         """Call a function with the result of ``start``; a plain function gets a blocking client."""
         made = self._started.result()
         if not isinstance(made, Client) or _is_async(function):
-            return await run_callback(function, made, *arguments)
-        result = await call_in_thread(function, SyncClient(self._driver, made), *arguments)
-        if inspect.iscoroutine(result):
-            # A lambda has only passed the client on to an async function, which has not begun.
-            result.close()
-            return await function(made, *arguments)
+            result = await run_callback(function, made, *arguments)
+        else:
+            blocking = SyncClient(self.process.simulation, made)
+            result = await call_in_thread(function, blocking, *arguments)
+            if inspect.iscoroutine(result):
+                # A lambda has only passed the client on to an async function, which has not begun.
+                result.close()
+                result = await function(made, *arguments)
+        require_run(result, name)
         return result
 
-    def kill(self) -> Awaitable[None]:
-        """End the process at once, and return the task that clears its remains away."""
-        self.process.kill()
-        return self._driver.loop.create_task(self._clear_away())
+    async def _patiently(self, name: str, work: Callable[[], Awaitable[Any]]) -> Any:
+        """Return the result of ``work``, which begins again each second while its node is down."""
+        while True:
+            try:
+                return await work()
+            except* NODE_IS_DOWN as errors:
+                self._require_fault(name, errors.exceptions[0], self._loop.time())
+                _log.debug("a program tries again: %r", errors.exceptions[0])
+            await asyncio.sleep(_RESTART_S)
 
-    async def _clear_away(self) -> None:
-        await self.process.ended()
-        if self._entered is not None:
-            await asyncio.to_thread(self._exit, self._entered)
 
-    def _exit(self, entered: AbstractContextManager[Any]) -> None:
-        """Leave the block of ``start`` now, or the garbage collector would at any time."""
-        CURRENT.set(self.process)
-        error = asyncio.CancelledError()
-        try:
-            entered.__exit__(type(error), error, None)
-        except (asyncio.CancelledError, Exception) as failure:  # noqa: BLE001 - it has no node
-            _log.debug("a killed program could not clean up: %r", failure)
+async def _entered_by_job(manager: AbstractContextManager[Any]) -> Any:
+    """Enter a context manager on a thread, which stays within its block until the process ends."""
+    entered: Future[Any] = Future()
+
+    def stay() -> None:
+        with ExitStack() as stack:
+            fulfil(entered, lambda: stack.enter_context(manager))
+            if entered.exception() is None:
+                threading.Event().wait()
+
+    entered.set_running_or_notify_cancel()
+    asyncio.get_running_loop().run_in_executor(None, copy_context().run, stay)
+    return await asyncio.wrap_future(entered)
 
 
 def _is_async(function: Callable[..., Any]) -> bool:
     return any(map(inspect.iscoroutinefunction, (function, type(function).__call__)))
-
-
-async def _patiently(work: Callable[[], Awaitable[Any]]) -> Any:
-    """Return the result of ``work``, which is begun again after a second while its node is down."""
-    while True:
-        try:
-            return await work()
-        except* NODE_IS_DOWN as errors:
-            _log.debug("a program tries again: %r", errors.exceptions[0])
-        await asyncio.sleep(_RESTART_S)

@@ -74,7 +74,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
             arguments = {name: item.funcargs[name] for name in item._fixtureinfo.argnames}
             patch.setattr(item, "runtest", lambda: running.run(item.obj(**arguments)))
         yield
-    if (error := running._loop.take_error()) is not None:
+    if (error := running._loop.errors.take()) is not None:
         raise error
     return None
 

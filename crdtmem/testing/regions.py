@@ -11,7 +11,7 @@ from itertools import permutations
 from os import PathLike
 from typing import Any, Final, Protocol, Self, cast
 
-from crdtmem.client.client import connect
+from crdtmem.client.client import Client, connect
 from crdtmem.crdt.findings import is_team_space
 from crdtmem.crdt.space_names import parse_space
 from crdtmem.errors import InvalidValue, LocalError, UnknownName
@@ -24,7 +24,7 @@ from crdtmem.simulated.measurement import Measurement
 from crdtmem.simulated.network import Network
 from crdtmem.simulated.summary import Summary
 from crdtmem.simulated.trace import Trace
-from crdtmem.synchronous.memory import SyncMemory
+from crdtmem.synchronous.memory import SyncClient
 from crdtmem.synchronous.shared import Shared
 from crdtmem.testing.calls import CallLog
 from crdtmem.testing.driver import TIMEOUT_MS, Driver
@@ -33,9 +33,10 @@ from crdtmem.testing.gateway import Gateway
 from crdtmem.testing.journal import JOURNAL_ENTRIES, CommitEntry, FaultEntry
 from crdtmem.testing.loop import VirtualLoop
 from crdtmem.testing.machine import Machine
-from crdtmem.testing.process import CURRENT
+from crdtmem.testing.process import Process, calling_program
+from crdtmem.testing.remains import unwind
 from crdtmem.testing.reports import report
-from crdtmem.testing.shared import SharedRegion
+from crdtmem.testing.runtime import refuse_program
 
 _DAY_MS: Final = 86_400_000
 _EXACT_MS: Final = 300_000
@@ -45,13 +46,15 @@ _AWAKE_MS: Final = 15_000
 _JUMPS: Final = 3
 _POLL_S: Final = 0.05
 _LISTED_DIFFERENCES: Final = 6
+_AFTER_OUTAGE_S: Final = 60
+"""For so long after its end, an outage explains that a call fails: peers have to reconnect."""
 
 
 class _Programs(Protocol):
     """The programs that ``Schedule.run`` has started."""
 
-    def kill(self, name: str) -> None: ...
-    def freeze(self, name: str, ms: float) -> None: ...
+    def kill(self, name: str, replica: int | None = None) -> None: ...
+    def freeze(self, name: str, ms: float, replica: int | None = None) -> None: ...
 
 
 class Regions:
@@ -106,9 +109,12 @@ class Regions:
         self._calls = CallLog(self._heap, lambda name: self._machine(name).vector())
         self._clients: Gateway | None = None
         self._hosted: _Programs | None = None
+        self._killed: list[Process] = []
+        self._blocking: dict[str, tuple[Memory, SyncClient]] = {}
+        self._outage_until_s = -math.inf
         self._delays_us: dict[tuple[str, str], int] = {}
         self._loop = VirtualLoop(self._heap)
-        self._loop.on_handler = self._calls.note_handler
+        self._loop.on_handler.append(self._calls.note_handler)
         self._driver = Driver(self._loop, self._situation)
         try:
             self._driver.run(partial(self._found, None if model is None else ModelChoice.of(model)))
@@ -134,7 +140,7 @@ class Regions:
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         try:
             if error is not None:
-                if (earlier := self._loop.take_error()) is not None:
+                if (earlier := self._loop.errors.take()) is not None:
                     error.add_note(f"A task had failed before, with {earlier!r}")
                 error.add_note(report(self))
         finally:
@@ -150,7 +156,7 @@ class Regions:
         try:
             if self._clients is not None:
                 self._clients.stop_pacing()
-            if (error := self._loop.take_error()) is not None:
+            if (error := self._loop.errors.take()) is not None:
                 error.add_note(report(self))
             if self._machines:
                 self._driver.run(self._close)
@@ -162,10 +168,12 @@ class Regions:
             raise error
 
     async def _close(self) -> None:
+        await unwind(self._killed, self._loop.jobs)
         await self._driver.cancel_tasks()
         for machine in self._machines.values():
             await machine.close()
         await self._driver.cancel_tasks()
+        self._loop.jobs.close()
         await self._loop.shutdown_asyncgens()
 
     # ------------------------------------------------------------------ memories
@@ -175,11 +183,16 @@ class Regions:
 
         From the first call on, ``time`` and ``datetime`` are simulated until the regions close.
         """
+        url = self._url(name)
+        self._gateway().simulate_time()
+        return url
+
+    def _url(self, name: str) -> str:
         return self._gateway().url(self._machine(name).name)
 
     def _gateway(self) -> Gateway:
+        self._driver.check_open()
         if self._clients is None:
-            self._driver.check_open()
             self._clients = Gateway(self._driver, self._network, self._machines, self._calls)
         return self._clients
 
@@ -210,28 +223,35 @@ class Regions:
         return create() if self._loop.is_current else self._driver.run(create)
 
     def __getitem__(self, name: str) -> Memory:
-        """Return a region's memory, for code within ``run``. A restart replaces it."""
-        if CURRENT.get() is not None:
-            raise LocalError(
-                "a program is a process of its own, and has no access to the memory in a node",
-                hint=f"use the client that it was given, or connect(regions.url({name!r}))",
-            )
+        """Return the memory inside a node, for the test's code in ``run``, until a restart."""
+        refuse_program(name)
         return self._machine(name).memory
 
     def __iter__(self) -> Iterator[str]:
         return iter(self.names)
 
-    def sync(self, name: str) -> SyncMemory:
-        """Return a region's memory for blocking code. A restart replaces it."""
-        return SyncMemory(self._driver, self[name])
+    def sync(self, name: str) -> SyncClient:
+        """Return a blocking client of a region's node, like ``connect_sync(regions.url(name))``.
+
+        Until the node restarts, the test gets the same client again. ``time`` stays real.
+        """
+        url, node = self._url(name), self._machine(name).memory
+        memory, client = self._blocking.get(name, (None, None))
+        is_of_test = calling_program() is None
+        if client is not None and memory is node and is_of_test and not client._inner.nodes.closed:
+            return client
+        if self._loop.is_current or not self.is_up(name):
+            unopened = Client(url)  # Its first call connects it.
+            client = SyncClient(cast("Any", unopened.nodes.addresses[0].simulation), unopened)
+        else:
+            client = SyncClient.connect(url)
+        if is_of_test:
+            self._blocking[name] = node, client
+        return client
 
     def shared(self, name: str) -> Shared:
-        """Return a region for ``AgentMemory`` or an adapter, such as a LangGraph checkpointer.
-
-        It serves blocking and asynchronous code, and stays valid after a restart.
-        """
-        machine = self._machine(self[name].region)
-        return SharedRegion(self._driver, lambda: machine.memory)
+        """Return ``Shared(regions.url(name))`` for an adapter, but let ``time`` stay real."""
+        return Shared(self._url(name))
 
     def is_up(self, name: str) -> bool:
         """Return whether a region runs: ``False`` between ``crash`` and ``restart``."""
@@ -335,14 +355,18 @@ class Regions:
         if not any(one.propose_eviction(replica) for one in others):
             self._heap.after(1_000_000, self._evict, replica, heir)
 
-    def kill(self, name: str) -> None:
-        """Kill the program that ``Schedule.run`` has started in a region, and start it again."""
-        self._inject(partial(self._programs().kill, name), "kill", name)
+    def kill(self, name: str, replica: int | None = None) -> None:
+        """Kill the programs of ``Schedule.run`` in a region, or one of them, and start them again.
 
-    def freeze(self, name: str, ms: float) -> None:
-        """Stop the program that ``Schedule.run`` has started in a region for ``ms``."""
+        As after ``SIGKILL``, no ``finally`` block, timer or thread of such a program runs any more.
+        """
+        self._inject(partial(self._programs().kill, name, replica), "kill", name, replica=replica)
+
+    def freeze(self, name: str, ms: float, replica: int | None = None) -> None:
+        """Stop the programs of ``Schedule.run`` in a region, or one of them, for ``ms``."""
         check_time("ms", ms)
-        self._inject(partial(self._programs().freeze, name, ms), "freeze", name, ms=ms)
+        freeze = partial(self._programs().freeze, name, ms, replica)
+        self._inject(freeze, "freeze", name, ms=ms, replica=replica)
 
     def _programs(self) -> _Programs:
         if self._hosted is None:
@@ -371,9 +395,19 @@ class Regions:
 
         def inject() -> None:
             self.journal.append(FaultEntry(self._heap.elapsed_us, kind, names, **details))
+            if kind in ("restart", "lose", "freeze") or (kind == "heal" and self._lasting_faults()):
+                self._note_outage(details.get("ms", 0))
             fault()
 
         self._driver.at_once(inject)
+
+    def _note_outage(self, ms: float) -> None:
+        until_s = self._loop.time() + ms / 1_000 + _AFTER_OUTAGE_S
+        self._outage_until_s = max(self._outage_until_s, until_s)
+
+    def _has_outage_since(self, began_s: float) -> bool:
+        """Return whether a fault may have kept a call from its node since that time of the loop."""
+        return began_s <= self._outage_until_s or bool(self._lasting_faults())
 
     def _machine(self, name: str) -> Machine:
         if name not in self._machines:
@@ -382,12 +416,21 @@ class Regions:
             )
         return self._machines[name]
 
-    def _situation(self) -> str:
-        """Describe the seed, and the faults that last."""
+    def _lasting_faults(self) -> list[str]:
         faults = [f"{name} is down" for name in self._machines if not self.is_up(name)]
         faults += [f"{a} -> {b} is cut" for (a, b), one in self._network.links.items() if one.cut]
         faults += [f"{a} -> {b} is delayed" for (a, b), us in self._delays_us.items() if us]
-        return f"Seed {self.seed}; {', '.join(faults) or 'all regions and links work'}."
+        return faults
+
+    def _situation(self) -> str:
+        """Describe the seed, and the faults that last."""
+        text = f"Seed {self.seed}; {', '.join(self._lasting_faults()) or 'all regions and links work'}."
+        if self._killed:
+            text += (
+                f" The program in {self._killed[-1].name} was killed, and has cleaned nothing up: "
+                "if the programs share globals, give each its own with load()."
+            )
+        return text
 
     # ------------------------------------------------------------------ time
 
@@ -420,6 +463,8 @@ class Regions:
         heap = self._heap
         self.journal.append(FaultEntry(heap.elapsed_us, "advance", ms=ms))
         end_us = heap.now_us + round(ms * 1_000)
+        if not exact and ms > _EXACT_MS:
+            self._note_outage(ms)
         with self._loop.advancing():
             for left in range(0 if exact or ms <= _EXACT_MS else _JUMPS, 0, -1):
                 await asyncio.sleep(_AWAKE_MS / 1_000)

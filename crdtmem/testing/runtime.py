@@ -11,7 +11,7 @@ from typing import Any, Final
 from crdtmem.common.daemon_threads import fulfil
 from crdtmem.crdt.batch import Batch
 from crdtmem.engine import Engine
-from crdtmem.errors import Closed
+from crdtmem.errors import Closed, LocalError
 from crdtmem.replica.effects import Alarm, Effect
 from crdtmem.replica.group_commit import Flight
 from crdtmem.runtime.asyncio_runtime import Runtime
@@ -20,9 +20,19 @@ from crdtmem.simulated.devices import Clock, Device
 from crdtmem.simulated.event_heap import EventHeap
 from crdtmem.store import Store
 from crdtmem.testing.loop import InlineExecutor
+from crdtmem.testing.process import calling_program
 
 _ANSWER_US: Final = 200
 """The time from a commit to its answer. A crash in between keeps a write whose call fails."""
+
+
+def refuse_program(region: str) -> None:
+    """Raise ``LocalError`` if a program reaches for the memory inside a node."""
+    if calling_program() is not None:
+        raise LocalError(
+            "a program is a process of its own, and has no access to the memory in a node",
+            hint=f"use the client that it was given, or connect(regions.url({region!r}))",
+        )
 
 
 class _DiskWorker:
@@ -110,7 +120,8 @@ class VirtualRuntime(Runtime):
             super().log(alarm, fault)
 
     def check_alive(self) -> None:
-        """Raise ``Closed`` after a crash, else as the runtime."""
+        """Raise ``LocalError`` in a program, and ``Closed`` after a crash; else as the runtime."""
+        refuse_program(self.engine.identity.region)
         if self._has_crashed:
             raise self._crash_error()
         super().check_alive()

@@ -13,14 +13,15 @@ from dataclasses import KW_ONLY, dataclass
 from os import PathLike
 from typing import Any, Final
 
+from crdtmem.api.working import check_range
 from crdtmem.client.client import Client, connect
 from crdtmem.common.event_loops import refuse_on_own_loop
 from crdtmem.errors import InvalidValue
-from crdtmem.testing.hosted_run import HostedRun
+from crdtmem.testing.hosted_run import HostedRun, RunOptions
 from crdtmem.testing.program import Application
 from crdtmem.testing.regions import Regions, check_time
 from crdtmem.testing.reports import save_picture
-from crdtmem.testing.steps import PAUSE_MS, PROGRAM_FAULTS, Fault, Request, Turn
+from crdtmem.testing.steps import Fault, Request, Turn
 
 __tracebackhide__ = True  # pytest shows only the frames of the application.
 
@@ -28,6 +29,7 @@ DRAIN_MS: Final = 40_000
 """The time that workers get at the end of a run: more than the lease of ``Tasks.work``."""
 
 _DRAIN_WITHOUT_WORKER_MS: Final = 1_000
+_MOST_REPLICAS: Final = 16
 
 ON_EXAMPLE: Final[list[Callable[[], None]]] = []
 """Called before a schedule opens its regions."""
@@ -65,8 +67,9 @@ class Schedule:
             tell()
         with Regions(*self.names, seed=self.seed, **options) as regions:
             try:
+                regions._gateway()  # The locks that the test makes from now on take turns.
                 yield regions
-                if (failure := regions._loop.take_error()) is not None:
+                if (failure := regions._loop.errors.take()) is not None:
                     raise failure
             except BaseException as error:
                 if _hypothesis_prints_nothing():
@@ -86,33 +89,33 @@ class Schedule:
         serve: Callable[[Any], Any] | None = None,
         start: Callable[[str], Any] | None = None,
         home: str | None = None,
+        replicas: int = 1,
         resend: bool = False,
         drain_ms: float | None = None,
+        allow_failed_tasks: bool = False,
     ) -> list[Request]:
-        """Run the application as one program in each region, and return its requests.
+        """Run the application as ``replicas`` programs in each region, and return its requests.
 
         - ``handle(memory, request)`` serves a turn. Requests overlap, and faults strike in them.
         - ``serve(memory)`` is each program's worker.
         - ``start(region)`` returns the ``memory`` of these two, or a context manager for it. It is
           called again after each kill. By default it connects to the region's node.
-        - ``home`` is the region of all requests.
+        - ``home`` is the region of all requests. The programs of a region take them in turn.
         - ``resend`` sends each request without an answer once more, after the faults have ended.
         - ``drain_ms`` pass at the end: by default 40 s with ``serve``, or with ``start`` after a
           kill; otherwise 1 s.
 
         Each function may be ``async``. A plain one runs in a thread, with a blocking client.
 
-        ``Unreachable`` and ``NotCaughtUp`` leave a request unanswered, and start ``serve`` or
-        ``start`` again. The call raises any other error of these functions or of their tasks. At
-        its end the links are healed, the programs have stopped, and the regions have converged.
+        After a fault, ``Unreachable`` and ``NotCaughtUp`` leave a request unanswered, and start
+        ``serve`` or ``start`` again. The call raises any other error of these functions, or of
+        their tasks and threads. It raises ``ProgramFailed`` if a function never ran, or if errors
+        have used up the attempts of a task, unless ``allow_failed_tasks``. At its end the links are
+        healed, the programs have stopped, and the regions have converged.
         """
         refuse_on_own_loop("call schedule.run outside regions.run, and await nothing of it")
-        for name, function in ("handle", handle), ("serve", serve), ("start", start):
-            if not callable(function) and (function is not None or name == "handle"):
-                raise InvalidValue(
-                    f"{name} must be a function, not {function!r:.60}",
-                    hint="pass the function, without a call",
-                )
+        _check_functions(handle=handle, serve=serve, start=start)
+        check_range(replicas, 1, _MOST_REPLICAS, "replicas")
 
         async def connected(region: str) -> Client:
             return await connect(regions.url(region))
@@ -126,40 +129,24 @@ class Schedule:
             regions.is_up(name)
         steps = [*filter(None, [self.opening]), *self.steps]
         gaps_ms = sum(one.gap_ms for one in steps if isinstance(one, Turn))
-        regions._gateway()
-        hosted = HostedRun(regions, Application(start or connected, handle, serve), home)
-        regions._driver.wait(
-            lambda: hosted.run(steps, resend=resend, drain_ms=drain_ms), gaps_ms + drain_ms
-        )
+        regions._gateway().simulate_time()
+        options = RunOptions(home, replicas, resend, drain_ms, allow_failed_tasks)
+        hosted = HostedRun(regions, Application(start or connected, handle, serve), options)
+        regions._driver.wait(lambda: hosted.run(steps), gaps_ms + drain_ms)
         return hosted.requests
 
     def _ends_a_program(self) -> bool:
         faults = [step if isinstance(step, Fault) else step.fault for step in self.steps]
         return any(fault is not None and fault.kind in ("kill", "lose") for fault in faults)
 
-    def play(self, regions: Regions, *, pause_ms: float = PAUSE_MS) -> Iterator[Turn]:
-        """Inject the faults and yield the turns; a region that is down misses its turns.
 
-        The regions converge first, so all hold the test's initial data. ``pause_ms`` pass after
-        each turn. After the last step, links heal, crashed regions restart, and all converge;
-        clocks stay skewed. Iterate in blocking code, and call ``regions.run`` within a turn.
-
-        The test itself is the application here, so no fault strikes within a turn: see ``run``. A
-        turn that loses a disk does so at its end.
-        """
-        refuse_on_own_loop("play a schedule outside regions.run, and call run within each turn")
-        regions.converge()
-        for step in self.steps:
-            if isinstance(step, Fault):
-                if step.kind not in PROGRAM_FAULTS:
-                    getattr(regions, step.kind)(*step.regions, **step.options)
-            elif regions.is_up(step.region):
-                yield step
-                if step.fault is not None and step.fault.kind == "lose":
-                    regions.lose(*step.fault.regions_for(step.region))
-                regions.advance(pause_ms)
-        regions._recover()
-        regions.converge()
+def _check_functions(**functions: object) -> None:
+    for name, function in functions.items():
+        if not callable(function) and (function is not None or name == "handle"):
+            raise InvalidValue(
+                f"{name} must be a function, not {function!r:.60}",
+                hint="pass the function, without a call",
+            )
 
 
 def _hypothesis_prints_nothing() -> bool:

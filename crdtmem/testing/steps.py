@@ -44,10 +44,10 @@ class Fault:
 class Turn:
     """A moment at which the application acts in a region. ``action`` is a value of the test.
 
-    The other fields count only in ``Schedule.run``. The next step follows ``gap_ms`` after the
-    start of this one. ``fault`` strikes after ``at_frame`` more frames have passed between any
-    program and its node; without a region, it hits that of the next frame's program. A disk is
-    lost at the end of the turn's request at the latest, before its writes can have left.
+    The next step follows ``gap_ms`` after the start of this one. ``fault`` strikes after
+    ``at_frame`` more frames have passed between any program and its node; without a region, it hits
+    the next frame's program or its region. A disk is lost at the end of the turn's request at the
+    latest, before its writes can have left.
     """
 
     region: str
@@ -87,3 +87,5 @@ class Request:
     """Whether the handler has returned. If not, it may have done none, some or all of its work."""
     result: Any = None
     """The value that the handler has returned."""
+    replica: int = 1
+    """The number of the region's program that has got the request last, from 1."""

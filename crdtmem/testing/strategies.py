@@ -46,9 +46,9 @@ def schedules(
 
     With several regions and the fault ``cut``, most schedules begin with one region cut off.
 
-    ``Schedule.run`` also uses the gap after each turn, up to ``max_faults`` further faults that
-    strike within turns, and a clock that is wrong from the start. With ``lose_disk``, one
-    of those faults may replace the disk of a region.
+    A schedule also has a gap after each turn, up to ``max_faults`` further faults that strike
+    within turns, and a clock that is wrong from the start. With ``lose_disk``, one of those faults
+    may replace the disk of a region.
     """
     if not names:
         raise InvalidValue("a schedule needs regions", hint='write schedules("eu", "us", "ap")')
@@ -56,8 +56,7 @@ def schedules(
         raise InvalidValue(f"faults cannot be {faults!r:.80}", hint=f"list some of {ALL_FAULTS}")
     strikes = _strikes({*faults, *["lose"] * lose_disk} - (set() if names[1:] else {"cut"}))
     action = st.none() if actions is None else actions
-    # Gap, fault and frame are one draw. Hypothesis varies each draw alone in many examples, which
-    # would be the same schedule for ``play``.
+    # Gap, fault and frame are one draw, since Hypothesis varies each draw alone in many examples.
     turn = st.tuples(st.sampled_from(names), action, st.binary(min_size=3, max_size=3))
     skews: list[Fault | None] = [None]
     if "skew" in faults and max_faults:

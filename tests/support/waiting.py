@@ -7,6 +7,7 @@ condition every few milliseconds, and name it if it does not become true in time
 from __future__ import annotations
 
 import asyncio
+import inspect
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import TYPE_CHECKING, Any
@@ -86,7 +87,7 @@ async def pass_virtual_time(seconds: float) -> None:
 
 def pass_virtual_time_sync(seconds: float) -> None:
     """Do as ``pass_virtual_time`` in a function; fail unless regions simulate ``time.sleep``."""
-    assert hasattr(time.sleep, "__wrapped__"), "this call would really sleep"
+    assert not inspect.isbuiltin(time.sleep), "this call would really sleep"
     time.sleep(seconds)
 
 

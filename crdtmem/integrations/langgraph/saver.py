@@ -144,13 +144,16 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         self._timeout_ms = timeout_ms
         self._store_once = store_once
         self._ttl_ms = ttl_ms
-        self._recent = Recent()
-        self._arrived = FIFOCache[str, bool](_HANDOVERS_AT_MOST)
+        own = self._of_process
+        self._recent = own(Recent)
+        self._arrived: FIFOCache[str, bool] = own(lambda: FIFOCache(_HANDOVERS_AT_MOST))
         # The persons of recent checkpoints; under ``None`` those of the last one in a namespace.
-        self._persons = FIFOCache[tuple[Namespace, str | None], frozenset[str]](_PERSONS_AT_MOST)
+        self._persons: FIFOCache[tuple[Namespace, str | None], frozenset[str]]
+        self._persons = own(lambda: FIFOCache(_PERSONS_AT_MOST))
         # For calls outside a graph's run, such as ``update_state``: the read behind a checkpoint.
-        self._reads = FIFOCache[tuple[Namespace, str | None], Run](_READS_AT_MOST)
-        self._answered = FIFOCache[str, bool](_HANDOVERS_AT_MOST)
+        self._reads: FIFOCache[tuple[Namespace, str | None], Run]
+        self._reads = own(lambda: FIFOCache(_READS_AT_MOST))
+        self._answered: FIFOCache[str, bool] = own(lambda: FIFOCache(_HANDOVERS_AT_MOST))
         # Guards these three, which are used on the callers' threads.
         self._lock = threading.Lock()
 

@@ -1,0 +1,112 @@
+"""Fails a run whose programs have not done their work, since its checks would mean nothing."""
+
+from __future__ import annotations
+
+import inspect
+import re
+import sys
+import warnings
+from collections.abc import Iterable
+from contextlib import ExitStack
+from dis import opmap
+from typing import Any, Final
+
+from crdtmem.api.tasks.tasks import Task
+from crdtmem.api.working import TRANSIENT
+from crdtmem.crdt.space_names import space_text
+from crdtmem.memory import Memory
+from crdtmem.replica.tasks import SPACE_LABEL
+from crdtmem.testing.failures import ProgramFailed
+from crdtmem.testing.process import calling_program
+from crdtmem.testing.replacements import replace
+from crdtmem.testing.sources import source_of_frame
+from crdtmem.testing.threads.jobs import scheduler_of_caller
+
+__tracebackhide__ = True  # pytest shows only the frames of the application.
+
+_ENDED_LEASE: Final = re.compile("the lease of .* ended")
+_TELLING_FAILURES: Final = 3
+_WAY_OUT: Final = "If the test expects that, pass allow_failed_tasks=True to run."
+_DROPS_A_RESULT: Final = opmap["POP_TOP"]
+
+
+def require_run(result: object, function: str) -> None:
+    """Raise ``ProgramFailed`` if a function has only made a generator, without running its body."""
+    if inspect.isasyncgen(result) or inspect.isgenerator(result):
+        raise ProgramFailed(
+            f"{function} has returned the generator {getattr(result, '__qualname__', '')}, whose "
+            "body never ran. Iterate over it in a function of the test; a start with yield needs "
+            "the decorator contextmanager or asynccontextmanager."
+        )
+
+
+def refuse_missing_awaits(undo: ExitStack) -> None:
+    """Fail the test if a program's statement makes a coroutine and drops it, until ``undo``."""
+    real = vars(warnings)["_warn_unawaited_coroutine"]
+
+    def warn(coroutine: Any) -> None:
+        program, scheduler, frame = calling_program(), scheduler_of_caller(), sys._getframe(1)
+        is_dropped = frame.f_code.co_code[frame.f_lasti] == _DROPS_A_RESULT
+        if program and scheduler and is_dropped and source_of_frame(frame) == "application":
+            line = f"{frame.f_code.co_filename}:{frame.f_lineno}"
+            text = f"{coroutine.__qualname__} never ran, since its call at {line} lacks an await"
+            scheduler.failed(ProgramFailed(text), program)
+        elif program is None or not program.is_dead:
+            real(coroutine)
+
+    replace(undo, warnings, "_warn_unawaited_coroutine", warn)
+
+
+class Handlers:
+    """The outcomes of the handlers of ``Tasks.work`` and ``Stream.work`` within one run."""
+
+    def __init__(self) -> None:
+        self._has_returned = False
+        self._failures = 0
+        self._last: BaseException | None = None
+        self._failed_before: set[tuple[str, str]] = set()
+
+    def note_end(self, running: Any, is_outage: bool) -> None:
+        """Count a handler's task. With ``is_outage``, a fault explains that a node fails it."""
+        if running.process is None or running.process.is_dead or running.cancelled():
+            return
+        if (error := running._exception) is None:
+            self._has_returned = True
+            require_run(running.result(), "a worker's handler")
+        elif not (is_outage and isinstance(error, TRANSIENT)):
+            self._failures, self._last = self._failures + 1, error
+
+    async def note_start(self, memory: Memory) -> None:
+        """Set the tasks aside that have failed before the run."""
+        self._failed_before = {*await _failed_tasks(memory)}
+
+    async def check(self, memory: Memory, *, had_faults: bool) -> None:
+        """Raise ``ProgramFailed`` if errors have used up a task's attempts, or failed all calls."""
+        outages = _names_of(TRANSIENT) if had_faults else set()
+        for (space, name), task in (await _failed_tasks(memory)).items():
+            is_excused = _ENDED_LEASE.fullmatch(task.error) or task.error.split(":")[0] in outages
+            if not (is_excused or (space, name) in self._failed_before):
+                raise ProgramFailed(
+                    f"the task {task.value!r:.60} in {space} has used up its {task.max_claims} "
+                    f"attempts, the last by {task.error}. {_WAY_OUT}"
+                ) from self._last
+        if self._failures >= _TELLING_FAILURES and not self._has_returned:
+            raise ProgramFailed(
+                f"a worker's handler has failed all its {self._failures} calls, the last by "
+                f"{self._last!r}. {_WAY_OUT}"
+            ) from self._last
+
+
+async def _failed_tasks(memory: Memory) -> dict[tuple[str, str], Task]:
+    """Return the failed tasks, by the text of their space and their id."""
+    spaces = {table.space for table in memory.engine.state.tables.values()}
+    queues = sorted(space[:-1] for space in spaces if space[-1:] == (SPACE_LABEL,))
+    return {
+        (space_text(space), task.id): task
+        for space in queues
+        for task in await memory.space(*space).tasks.list("failed")
+    }
+
+
+def _names_of(kinds: Iterable[type]) -> set[str]:
+    return {name for kind in kinds for name in (kind.__name__, *_names_of(kind.__subclasses__()))}
