@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import aclosing, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import islice
 from typing import Any, Final
 
 from cachetools import FIFOCache
@@ -23,14 +24,19 @@ from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.transaction import Committed, Transaction
 from crdtmem.simulated.event_heap import EventHeap
+from crdtmem.synchronous.shell import carry_out
 from crdtmem.testing.call_texts import (
     answer_text,
+    persons_of,
     places_written,
     read_text,
+    removes,
     result_text,
+    returned_text,
     settlement_text,
     write_text,
 )
+from crdtmem.testing.method_texts import call_text, is_reading, is_removing
 from crdtmem.testing.origins import Origin, origin_of_caller, short
 from crdtmem.testing.process import CURRENT
 
@@ -58,6 +64,14 @@ _READS: Final[Mapping[str, int | None]] = {
 }  # fmt: skip
 """The methods of a backend that read, each with the position of its key; the space comes first."""
 
+_QUESTIONS: Final = (
+    "spaces", "usage", "mentions", "erasures", "receipt", "set_aside", "moment", "wait_for",
+)  # fmt: skip
+"""The further methods of a backend that read; they are shown as they were called."""
+
+_CHANGES: Final = ("move_facts", "rescue", "evict", "rejoin", "call")
+"""The methods of a backend that change data without a commit, besides ``erase``."""
+
 Place = tuple[SpaceName, str | None]
 """A key, or with ``None`` all keys of a space and of the spaces below it."""
 
@@ -75,13 +89,25 @@ class Call:
     text: str
     """The call, such as ``read flight['seat']`` or ``called Tasks.add('order 1')``."""
     method: str = ""
+    topics: Mapping[str, str] = field(default_factory=dict)
+    """The user, session, thread, key or stream of the method, by these words."""
     outcome: str = ""
-    """The result, or the error, as the end of a sentence."""
-    has_failed: bool = False
+    """The result, as the end of a sentence."""
+    failure: str = ""
+    """The same for the error of the last read or write; a method may have tried again."""
+    handler: Any = None
+    """The task of a worker's handler, if this is the delivery of an event."""
+    is_change: bool = False
+    """Whether the call has tried to write."""
+    is_in_background: bool = False
+    is_removal: bool = False
+    is_erasure: bool = False
+    persons: tuple[str, ...] = ()
+    """The persons whose data the call has written or erased."""
     active_us: int = 0
     answered_us: int = 0
     task: object = None
-    """The asyncio task that waits for the call; ``None`` for work in the background."""
+    """The asyncio task that waits for the call."""
     is_lost: bool = False
     """Whether an acknowledged write was lost with a disk."""
     open_requests: int = 0
@@ -111,6 +137,14 @@ class CallLog:
         """Record the calls of a memory or a client from now on."""
         for name in _READS:
             setattr(backend, name, partial(self._read, backend, name, getattr(backend, name)))
+        for name in "counts", "page":
+            read = getattr(backend.task_reads, name)
+            setattr(backend.task_reads, name, partial(self._read, backend, name, read))
+        for name in (*_QUESTIONS, *_CHANGES):
+            if (method := getattr(backend, name, None)) is not None:
+                setattr(backend, name, partial(self._method, backend, name, method))
+        backend.erase = partial(self._erase, backend, backend.erase)
+        backend.export = partial(self._export, backend, backend.export)
         backend._commit = partial(self._commit, backend, backend._commit)
         if backend._peek is not None:
             backend._peek = partial(self._peek, backend, backend._peek)
@@ -125,15 +159,8 @@ class CallLog:
         if running.origin.method == STREAM_WORK:
             text = f"handled the event {short(running.item.value)}"
             call = Call(self._heap.elapsed_us, process.region, "worker", running.origin.line, text)
+            call.handler = running
             self.calls.append(call)
-
-            def note_end(_: object) -> None:
-                if process.is_dead or running.cancelled():
-                    call.outcome = ", and was interrupted"
-                elif (error := running._exception) is not None:
-                    call.outcome = f", and raised {type(error).__name__}"
-
-            running.add_done_callback(note_end)
 
     def note_loss(self, vectors: list[Vector]) -> None:
         """Mark the calls whose writes are in none of the regions' version vectors any more."""
@@ -152,25 +179,24 @@ class CallLog:
         call = self._call_for(origin, backend.region if process is None else process.region, text)
         call.actor = call.actor or ACTOR.get()
         # The requests of other tasks are background work, such as a learner's wait for a turn.
-        is_awaited = task is call.task
+        is_awaited = task is call.task or _serves_blocking_call(task)
         call.open_requests += is_awaited
-        nested = _NESTED.set(task)
+        nested, failure, is_abandoned = _NESTED.set(task), "", False
         try:
             yield call
-        except Exception as error:
-            if is_awaited:
-                call.outcome, call.has_failed = f", which raised {type(error).__name__}", True
+        except GeneratorExit:  # The garbage collector closes the coroutine, in any context.
+            is_abandoned = True
             raise
-        else:
-            if call.has_failed and is_awaited:  # The method has tried again.
-                call.outcome, call.has_failed = "", False
+        except Exception as error:
+            failure = f", which raised {type(error).__name__}"
+            raise
         finally:
-            call.region, call.active_us = call.region or backend.region, self._heap.elapsed_us
-            if is_awaited:
-                call.answered_us = call.active_us
-            call.open_requests -= is_awaited and (process is None or not process.is_dead)
-            if task is not None and not task.done():
+            if not is_abandoned and (process is None or not process.is_dead):
                 _NESTED.reset(nested)
+                call.region, call.active_us = call.region or backend.region, self._heap.elapsed_us
+                if is_awaited:
+                    call.answered_us, call.failure = call.active_us, failure
+                    call.open_requests -= 1
 
     def _call_for(self, origin: Origin, region: str, text: Callable[[], str]) -> Call:
         """Return the open call of a method, or else a new call."""
@@ -178,15 +204,16 @@ class CallLog:
         known = self._by_origin.get(origin)
         if known is not None and (known.open_requests or now_us - known.active_us < _IDLE_US):
             return known
-        if not method or method == SETTLE:
-            said = text()
-        else:
-            said = f"{'called' if known is None else 'went on with'} {method}({origin.arguments})"
-        self.calls.append(call := Call(now_us, region, ACTOR.get(), origin.line, said, method))
-        if known is None:
-            call.task = asyncio.current_task()
-        if method and method != SETTLE:
+        is_whole = bool(method) and method != SETTLE
+        verb = "called" if known is None else "went on with"
+        said = f"{verb} {origin.text}" if is_whole else text()
+        call = Call(now_us, region, ACTOR.get(), origin.line, said, method, origin.topics)
+        call.task = asyncio.current_task() if known is None else known.task
+        call.is_in_background = origin.is_in_background
+        self.calls.append(call)
+        if is_whole:
             self._by_origin[origin] = call
+            origin.note_result = partial(_note_result, call)
         return call
 
     def _note_read(self, call: Call, backend: Any, place: Place) -> None:
@@ -195,6 +222,10 @@ class CallLog:
 
     def _note_write(self, call: Call, backend: Any, write: Transaction, done: Committed) -> None:
         if done.count:
+            call.persons = (*dict.fromkeys((*call.persons, *persons_of(write))),)[:_PLACES_KEPT]
+            if user := call.topics.get("user"):
+                call.persons += () if user in call.persons else (user,)
+            call.is_removal = is_removing(call.method) if call.method else removes(write)
             noted = self._heap.elapsed_us, self._vector_of(backend.region), done.first
             for place in places_written(write):
                 if len(call.writes) >= _PLACES_KEPT:
@@ -210,10 +241,10 @@ class CallLog:
             return value
 
     async def _read(self, backend: Any, name: str, read: Any, *given: Any, **options: Any) -> Any:
-        at = _READS[name]
+        at = _READS.get(name)
         first = getattr(given[0], "prefix", given[0]) if given else options.get("space")
         key = given[at] if at is not None and at < len(given) else None
-        with self._request(backend, lambda: read_text(name, _space_of(first), key)) as call:
+        with self._request(backend, lambda: read_text(name, _space_of(first), key, given)) as call:
             result = await read(*given, **options)
             if call is not None:
                 for one in given[1][:_PLACES_KEPT] if name == "get_many" and given[1:] else [key]:
@@ -228,8 +259,10 @@ class CallLog:
         self, backend: Any, commit: Any, write: Transaction, options: Any
     ) -> Committed:
         with self._request(backend, partial(write_text, write)) as call:
-            if call is not None and call.method == SETTLE:
-                call.text = settlement_text(write, self._contested.get(call.region))
+            if call is not None:
+                call.is_change = True
+                if call.method == SETTLE:
+                    call.text = settlement_text(write, self._contested.get(call.region))
             done: Committed = await commit(write, options)
             if call is not None:
                 self._note_write(call, backend, write, done)
@@ -243,14 +276,63 @@ class CallLog:
             if call is not None and outcome is not None:
                 self._note_read(call, backend, (space, None))
                 if outcome.committed is not None:
+                    call.is_change = True
                     self._note_write(call, backend, write[0], outcome.committed)
             return outcome
 
-    def _answer(self, backend: Any, answer: Any, verb: str, *values: Any) -> Awaitable[Any]:
-        if verb != "await_task":
-            result: Awaitable[Any] = answer(verb, *values)
+    async def _method(
+        self, backend: Any, name: str, method: Any, /, *given: Any, **options: Any
+    ) -> Any:
+        with self._request(backend, partial(_called, backend, name, given, options)) as call:
+            result = await method(*given, **options)
+            if call is not None and not call.method and name in _QUESTIONS:
+                call.outcome = returned_text(result)
+            if call is not None and name in ("mentions", "spaces"):
+                space = _space_of(options.get("space", options.get("prefix")))
+                self._note_read(call, backend, (space, None))
             return result
-        return self._await_task(backend, partial(answer, verb, *values))
+
+    async def _erase(self, backend: Any, erase: Any, /, subject: str, **options: Any) -> Any:
+        if isinstance(options.get("places"), Iterator):
+            options["places"] = [*options["places"]]
+        with self._request(backend, partial(_called, backend, "erase", [subject], options)) as call:
+            before = self._vector_of(backend.region)
+            identity = await erase(subject, **options)
+            if call is not None:
+                # The answer has no dot. Whoever lacks the node's next write lacks the erasure.
+                replica, vector = backend.replica_id, self._vector_of(backend.region)
+                dot = (replica << SEQUENCE_BITS) + before.get(replica, 0) + 1
+                call.is_change = call.is_erasure = True
+                call.persons = (subject,)
+                if holds(vector, dot):
+                    given = islice(options.get("places", ()), _PLACES_KEPT)
+                    places = [((), None), *((one.space, one.key) for one in given)]
+                    call.writes = dict.fromkeys(places, (self._heap.elapsed_us, vector, dot))
+            return identity
+
+    async def _export(
+        self, backend: Any, export: Any, /, *given: Any, **options: Any
+    ) -> AsyncIterator[Any]:
+        text = partial(_called, backend, "export", given, options)
+        async with aclosing(export(*given, **options)) as records:
+            # Between two records the application runs, so only the first one is the request.
+            with self._request(backend, text) as call:
+                first = await anext(records, None)
+                if call is not None:
+                    space = _space_of(given[0] if given else options.get("space"))
+                    self._note_read(call, backend, (space, None))
+                    if about := options.get("about"):
+                        call.topics = {"user": about}
+            if first is not None:
+                yield first
+                async for record in records:
+                    yield record
+
+    def _answer(self, backend: Any, answer: Any, verb: str, *values: Any) -> Awaitable[Any]:
+        if verb == "await_task":
+            return self._await_task(backend, partial(answer, verb, *values))
+        result: Awaitable[Any] = answer(verb, *values)
+        return result
 
     async def _await_task(self, backend: Any, answer: Callable[[], Awaitable[Any]]) -> Any:
         with self._request(backend, lambda: "waited for a task") as call:
@@ -261,6 +343,22 @@ class CallLog:
                 if call.method == "Tasks.claim":
                     call.at_us = self._heap.elapsed_us
             return awaited
+
+
+def _note_result(call: Call, result: object) -> None:
+    """Keep the result of a method that reads; that of a write is an id or a receipt."""
+    is_news = result is not None and not call.is_change
+    if not call.outcome and (is_news or is_reading(call.method)):
+        call.outcome = returned_text(result)
+
+
+def _called(backend: Any, name: str, given: Iterable[Any], options: Mapping[str, Any]) -> str:
+    return f"called {call_text(f'{type(backend).__name__}.{name}', given, options)}"
+
+
+def _serves_blocking_call(task: asyncio.Task[Any] | None) -> bool:
+    """Return whether a thread waits for a task. A blocking method has one for each step."""
+    return task is not None and getattr(task.get_coro(), "cr_code", None) is carry_out.__code__
 
 
 def _space_of(given: Any) -> SpaceName:

@@ -1,7 +1,7 @@
 """Explains a run of ``Regions``: in a few lines, and as the simulator's timeline.
 
-A report shows the faults and the application's calls. Where a call missed the write of another
-region, it names that write, but it does not claim that this has caused the failure.
+A report shows the faults and the application's calls. Where a call missed a write or an erasure
+of another region, it names that, but it does not claim that this has caused the failure.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from os import PathLike
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from crdtmem.simulated.event_heap import EPOCH_US
 from crdtmem.simulated.summary import Summary
@@ -48,7 +48,7 @@ class Run(Protocol):
 def report(regions: Run) -> str:
     """Return the seed, the last ten faults, and up to 20 calls of the application.
 
-    The calls that missed a write, lost one or got no answer come first, and then the latest.
+    Calls that missed a write, lost one, got no answer or erased come first, and then the latest.
     """
     events, remarks = _summary(regions)
     lines = [f"{at_us / 1e6:9.3f} s  {text}" for at_us, text in events]
@@ -85,7 +85,7 @@ def _summary(regions: Run) -> tuple[list[tuple[int, str]], list[str]]:
     calls = [call for call in regions._calls.calls if _is_of_interest(call)]
     misses = misses_of(calls)
     shown = _chosen(calls, misses)
-    events = [(call.at_us, _sentence(call, misses.get(call))) for call in shown]
+    events = [(call.at_us, _sentence(call, misses.get(call, []))) for call in shown]
     events += [(fault.at_us, _call_of(fault)) for fault in faults[-_FAULTS:]]
     # At the same moment a fault comes first: time passes after a call, but not after a fault.
     events.sort(key=lambda event: (event[0], " " in event[1].partition("(")[0]))
@@ -113,18 +113,21 @@ def _is_of_interest(call: Call) -> bool:
     """Return whether a call says anything: a worker claims, and checks its lease, for ever."""
     if call.method == STREAM_WORK:
         return False
+    if call.is_in_background:
+        return call.is_change and not call.method.startswith("Tasks.")
     if call.method == SETTLE:
         return call.text.startswith("settled")
     if call.method == "Tasks.claim":
-        return call.outcome.startswith(" and got")
+        return call.outcome.startswith(" and got task")
     return not (call.actor == "worker" and call.method in ("Tasks.get", "Tasks.work"))
 
 
-def _chosen(calls: list[Call], misses: dict[Call, Miss]) -> list[Call]:
+def _chosen(calls: list[Call], misses: dict[Call, list[Miss]]) -> list[Call]:
     """Return the calls to show, in their order."""
-    closest = sorted(misses, key=lambda call: not misses[call].is_of_same_key)[:_MISSES]
-    ranked = [one for call in closest for one in (call, misses[call].write)]
+    closest = sorted(misses, key=lambda call: min(miss.closeness for miss in misses[call]))
+    ranked = [one for call in closest[:_MISSES] for one in (call, *(m.write for m in misses[call]))]
     ranked += [call for call in calls if call.is_lost or call.open_requests][-_MISSES:]
+    ranked += [call for call in calls if call.is_erasure][-_MISSES:]
     # A test's checks read much at its end, so the calls of the programs come before them.
     ranked += [call for call in reversed(calls) if call.actor] + calls[::-1]
     chosen = {*[*dict.fromkeys(ranked)][:_CALLS]}
@@ -132,21 +135,32 @@ def _chosen(calls: list[Call], misses: dict[Call, Miss]) -> list[Call]:
 
 
 def _clause(call: Call) -> str:
-    return f"{call.region} {call.actor} {call.text}" if call.actor else f"{call.region} {call.text}"
+    actor = "in the background" if call.is_in_background else call.actor
+    return f"{call.region} {actor} {call.text}" if actor else f"{call.region} {call.text}"
 
 
-def _sentence(call: Call, miss: Miss | None) -> str:
-    text = _clause(call) + call.outcome
-    if call.open_requests and not call.has_failed:
+def _sentence(call: Call, misses: list[Miss]) -> str:
+    text = _clause(call) + (call.failure or call.outcome or _end_of_handler(call.handler))
+    if call.open_requests and not call.failure:
         text += ", and got no answer"
     elif call.answered_us > call.at_us + _SLOW_US:
         text += f", ending at {call.answered_us / 1e6:.3f} s"
     if call.is_lost:
         text += ", which was acknowledged, and lost with the disk"
     text += f"  ({call.line})"
-    if miss is not None:
+    for miss in misses:
         text += f"\n{'':13}  without seeing that {_clause(miss.write)}"
     return text
+
+
+def _end_of_handler(task: Any) -> str:
+    """Describe how the task of a handler has ended; that of a killed program never ends."""
+    if task is None:
+        return ""
+    if task.cancelled() or (task.process.is_dead and not task.done()):
+        return ", and was interrupted"
+    # ``exception()`` would mark the error as retrieved.
+    return "" if task._exception is None else f", and raised {type(task._exception).__name__}"
 
 
 def _call_of(fault: FaultEntry) -> str:

@@ -122,9 +122,10 @@ def test_turn_of_an_agent_is_two_calls(regions):
     with AgentMemory(regions.url("eu")) as memory:
         chat = memory.of("alice", "trip")
         chat.after("Noted.", chat.before("I fly to Rome."))
-    first, second = lines_of(regions)[1:]
-    assert re.fullmatch(r"eu called \w+\.a?before\('I fly to Rome.'\)", first)
-    assert re.fullmatch(r"eu called \w+\.a?after\('Noted.'.*\)", second)
+    assert lines_of(regions)[1:] == [
+        "eu called Conversation.before('I fly to Rome.') for user 'alice' and got []",
+        "eu called Conversation.after('Noted.', []) for user 'alice'",
+    ]
 
 
 def test_settled_conflict_is_not_reported_as_a_delete(regions):
