@@ -51,6 +51,7 @@ DOCUMENTED = {
     "crdtmem.integrations.pydantic_ai": "CrdtMemory",
     "crdtmem.testing": "Regions NotConverged Stuck Schedule Fault Turn report save_picture "
     "Request Summary save_summary",
+    "crdtmem.testing.laws": "check_laws LawBroken NothingChecked",
     "crdtmem.testing.strategies": "schedules",
     "simulations.stage": "Stage",
 }
@@ -80,6 +81,7 @@ Policy: chosen
 simulations.stage.Stage: correct_clock stores
 Space SyncSpace: update
 Memories: keeps_thinking
+crdtmem.testing.laws: check_laws LawBroken NothingChecked
 Turn: aabandon apause areject pause
 crdtmem.integrations.adk: CrdtSessionService
 crdtmem.integrations.adk.CrdtMemory: before_run_callback on_model_error_callback

@@ -1,0 +1,13 @@
+"""Checks the laws of a rule or a merge function. It needs the extra ``testing``.
+
+Regions converge under any rule, because they all keep one of its answers. So convergence does not
+show that the answer is independent of the accidents of replication: the order of the siblings,
+which of them met first, and which came twice. ``check_laws`` varies these accidents.
+"""
+
+from __future__ import annotations
+
+from crdtmem.testing.laws.check import check_laws
+from crdtmem.testing.laws.failures import LawBroken, NothingChecked
+
+__all__ = ["LawBroken", "NothingChecked", "check_laws"]
