@@ -2,7 +2,8 @@
 
 1. Votes whose texts differ only in case, spacing or a final stop form one *side*.
 2. A vote's weight halves with each half-life that it is older than the newest vote. The votes of
-   one agent share the weight of its newest, so an agent gains nothing by repeating itself.
+   one agent share the weight of its newest, so an agent gains no weight by repeating itself. The
+   number of votes only breaks a tie.
 3. A side is *earlier* if another side outweighs it, and each of its votes has a successor: a vote
    of at least its trust, over three half-lives newer, whose node held it. Votes from two ends of a
    partition have not met, so they stay a dispute however long it was.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 from typing import Any
 
 import pytest
@@ -10,71 +9,63 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from crdtmem.crdt.codec import freeze, pack
-from crdtmem.crdt.entries import NO_METADATA, Entry, Stamp, pack_dot
+from crdtmem.crdt.entries import CONFIDENCE, Stamp, pack_dot
 from crdtmem.crdt.resolvers import RESOLVERS, Resolver, find_resolver
+from crdtmem.testing.laws import LawBroken, check_laws
 from tests.support.depth import examples
 from tests.support.strategies import VALUES
 
-EVERY_RESOLVER = pytest.mark.parametrize(
-    "resolver", RESOLVERS.values(), ids=lambda resolver: f"{resolver.name}-{resolver.version}"
+STAMPS = st.sampled_from(
+    [{}, *({"metadata": {CONFIDENCE: one}} for one in (0.5, 1, float("nan"), "much", True))]
 )
 
-
-@st.composite
-def siblings(draw: st.DrawFn) -> list[Entry]:
-    """Return entries with distinct dots, and few distinct values and stamps: ties abound."""
-    dots = draw(st.lists(st.tuples(st.integers(1, 3), st.integers(1, 3)), min_size=1, unique=True))
-    values = draw(st.lists(VALUES, min_size=1, max_size=3))
-    confidences = st.sampled_from([None, 0.5, 1, float("nan"), "much", True])
-    entries: list[Entry] = []
-    for replica, sequence in sorted(dots):
-        confidence = draw(confidences)
-        stamp = Stamp(
-            replica,
-            draw(st.integers(1, 2)),
-            draw(st.integers(1, 2)),
-            author=draw(st.sampled_from(["", "ada", "bob"])),
-            trust=draw(st.integers(0, 1)),
-            metadata=NO_METADATA if confidence is None else {"c": confidence},
-        )
-        value = freeze(draw(st.sampled_from(values)))
-        entries.append((pack_dot(replica, sequence), value, stamp))
-    return entries
+EXEMPT = {
+    # It lists the siblings, so its answer is no value of the key.
+    "keep_all": ["identity", "repetition", "regrouping"],
+    # These count votes, and an answer is one vote.
+    "majority": ["regrouping"],
+    # Here each anonymous write is a voter too, and the number of writes breaks a tie of weights.
+    "support": ["repetition", "regrouping"],
+    # These merge dicts by name, but treat them otherwise beside a value of another type.
+    "union": ["regrouping"],
+    "merge": ["regrouping"],
+}
+"""The laws that resolvers break by design. A read resolves all siblings at once."""
 
 
-@EVERY_RESOLVER
-@settings(max_examples=examples(60))
-@given(data=st.data())
-def test_resolver_is_independent_of_order_of_siblings(
-    resolver: Resolver, data: st.DataObject
-) -> None:
-    entries = data.draw(siblings())
-    expected = resolver.resolve(tuple(entries))
-    shuffled = data.draw(st.permutations(entries))
-    assert pack(resolver.resolve(tuple(shuffled))) == pack(expected)
+@pytest.mark.property
+@pytest.mark.parametrize("resolver", RESOLVERS.values(), ids=lambda r: f"{r.name}-{r.version}")
+def test_resolver_obeys_laws_for_any_siblings(resolver: Resolver) -> None:
+    skip = EXEMPT.get(resolver.name, [])
+    tested = check_laws(
+        resolver.resolve, VALUES, kind="resolver", stamps=STAMPS, skip=skip, examples=examples(120)
+    )
+    assert {"order", "mutation", "totality"} <= tested.keys()
 
 
-@EVERY_RESOLVER
-@settings(max_examples=examples(60))
-@given(data=st.data())
-def test_resolver_accepts_any_siblings_and_returns_frozen_value(
-    resolver: Resolver, data: st.DataObject
-) -> None:
-    entries = tuple(data.draw(siblings()))
-    before = copy.deepcopy([value for _, value, _ in entries])
-    answer = resolver.resolve(entries)
-    assert pack(freeze(answer)) == pack(answer)
-    assert repr([value for _, value, _ in entries]) == repr(before)
+@pytest.mark.deep
+@pytest.mark.parametrize(("name", "law"), [(name, law) for name in EXEMPT for law in EXEMPT[name]])
+def test_resolver_breaks_each_law_that_it_is_exempt_from(name: str, law: str) -> None:
+    values = st.sampled_from([{"a": 1}, {"b": 1}, 0])
+    others = [other for other in EXEMPT[name] if other != law]
+    with pytest.raises(LawBroken) as caught:
+        check_laws(RESOLVERS[name, 1].resolve, values, kind="resolver", skip=others, examples=1_000)
+    assert caught.value.law == law
 
 
-@EVERY_RESOLVER
+@pytest.mark.property
+def test_union_can_be_regrouped_if_all_values_are_lists() -> None:
+    resolve, lists = RESOLVERS["union", 1].resolve, st.lists(VALUES, max_size=2)
+    assert check_laws(resolve, lists, kind="resolver", examples=examples(120))["regrouping"]
+
+
+@pytest.mark.parametrize("version", [1, 2])
 @settings(max_examples=examples(40))
 @given(value=VALUES)
-def test_resolver_returns_single_sibling_unchanged(resolver: Resolver, value: Any) -> None:
+def test_keep_all_lists_single_sibling(version: int, value: Any) -> None:
     frozen = freeze(value)
-    answer = resolver.resolve(((pack_dot(1, 1), frozen, Stamp(1, 1, 1)),))
-    expected = (frozen,) if resolver.name == "keep_all" else frozen
-    assert pack(answer) == pack(expected)
+    answer = RESOLVERS["keep_all", version].resolve(((pack_dot(1, 1), frozen, Stamp(1, 1, 1)),))
+    assert pack(answer) == pack((frozen,))
 
 
 def test_table_has_every_resolver() -> None:

@@ -88,6 +88,14 @@ def test_majority_distinguishes_one_and_true() -> None:
     assert repr(shown("majority", *entries)) == "1"
 
 
+def test_support_counts_repeated_value_only_in_tie_of_weights() -> None:
+    loud = [sibling(replica, "loud", author="ada") for replica in (1, 2, 3)]
+    quiet = [sibling(4, "quiet", author="bob"), sibling(5, "quiet", author="cyd")]
+    assert shown("support", *loud, *quiet) == "quiet"
+    assert shown("support", loud[0], quiet[0]) == "quiet"
+    assert shown("support", *loud, quiet[0]) == "loud"
+
+
 def test_manual_shows_none_while_siblings_differ() -> None:
     assert shown("manual", sibling(1, "a"), sibling(2, "b")) is None
     assert shown("manual", sibling(1, "a"), sibling(2, "a")) == "a"
