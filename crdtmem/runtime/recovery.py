@@ -70,6 +70,12 @@ RESTORED: Final = "restored"
 SHARD: Final = "shard"
 """The metadata with the shard of the store's replica ids; absent for shard 0."""
 
+_EVENTS_UNCHECKED: Final = "events unchecked"
+"""The metadata that is present from a change of the id until ``_recover_events`` has run.
+
+A state loses writes only together with its id, so other starts need not read the table of events.
+"""
+
 _EARLIER_MOST: Final = 100
 
 _HIGHEST_IDS: Final = 0xFFF << 51
@@ -116,7 +122,8 @@ def open_engine(
     engine.replica.recovered(metadata)
     engine.replica.erased.late_arrivals = int(LATE in metadata)
     engine.membership.lost = read_lost(metadata.get(LOST))
-    engine.sync.events.note(_recover_event_gaps(store, engine.state.vector))
+    is_unchecked = _EVENTS_UNCHECKED in metadata
+    engine.sync.events.note(_recover_events(store, engine.state.vector, is_unchecked=is_unchecked))
     # Clients may be served before the engine starts.
     engine.epoch.refresh(engine.state)
     is_joining = engine.node.joins and not engine.epoch.is_member
@@ -131,15 +138,21 @@ def open_engine(
     return engine
 
 
-def _recover_event_gaps(store: Store, joined: VersionVector) -> list[EventGap]:
-    """Return the ranges of events that streams still lack, shrunk to what ``joined`` covers.
+def _recover_events(store: Store, joined: VersionVector, *, is_unchecked: bool) -> list[EventGap]:
+    """Limit the table of events to what ``joined`` covers; return the ranges that streams lack.
 
-    A gap reaches beyond ``joined`` if the snapshot that opened it was quarantined.
+    A quarantined snapshot leaves its gaps behind, and the events that were filled into them. Those
+    would be read before their causes, and a cursor would pass the earlier events of their writers.
+    So they are deleted, and peers send them again. Cursors are vectors, and stay valid. A store
+    without peers keeps such events: it may have the only copy, and nothing arrives before them.
     """
     gaps = store.read_events(EventTable.gaps)
-    if all(joined.dominates(gap.through) for gap in gaps):
+    if not is_unchecked and all(joined.dominates(gap.through) for gap in gaps):
         return gaps
+    if store.boot.clustered:
+        store.change_events(partial(EventTable.remove_beyond, joined=joined))
     store.change_events(partial(EventTable.limit_gaps, joined=joined))
+    store.put_metadata({_EVENTS_UNCHECKED: None})
     store.sync()
     return store.read_events(EventTable.gaps)
 
@@ -242,6 +255,8 @@ def _claim(
     items |= dict.fromkeys((RETIRED, WHOLE, ACKNOWLEDGED, EXCLUSION))
     kept = () if store.boot.is_copy else (*_earlier_ids(metadata), former)
     items[EARLIER] = pack(kept[-_EARLIER_MOST:])
+    if former:
+        items[_EVENTS_UNCHECKED] = b""
     if store.boot.is_copy:
         items[RESTORED] = b"" if store.boot.reason.startswith(FROM_BACKUP) else None
     if former and (written or not _number(metadata, "predecessor")):

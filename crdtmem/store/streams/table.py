@@ -265,6 +265,20 @@ class EventTable:
                 change = "UPDATE event_gap SET through = ? WHERE position = ?"
                 self.connection.execute(change, (pack(through.flat()), gap.position))
 
+    def remove_beyond(self, joined: VersionVector) -> None:
+        """Delete the events that ``joined`` does not cover, inside a transaction.
+
+        They then get new positions when they arrive again, behind their causes. This reads the
+        whole table.
+        """
+        if not self.exists:
+            return
+        find = "SELECT replica, max(sequence) FROM event GROUP BY replica"
+        for stored, last in self.connection.execute(find).fetchall():
+            replica = unsigned(stored)
+            if last > (covered := joined.get(replica, 0)):
+                self.remove_from(replica, covered + 1)
+
     def remove_from(self, replica: int, sequence: int) -> None:
         """Delete the events of a replica from a sequence on, inside a transaction."""
         if self.exists:
