@@ -71,6 +71,28 @@ def test_stray_fact_in_the_other_place_hides_no_user(regions, is_more_in_group):
     assert BEES in agent(regions).of("alice").before("Any bees?").text
 
 
+def test_user_in_the_common_table_and_an_own_one_is_read_exported_and_erased_whole():
+    goats = "I keep goats."
+    with Regions("eu", "us") as regions:
+        regions.cut("eu")
+        agent(regions).of("alice").remember(BEES)
+        memory = regions.sync("us")
+        memory.space(*SPACE).facts.of(user="alice").add(goats)
+        regions.heal()
+        regions.converge()
+        state = memory.engine.replica.state
+        tables = [state.find(space, FACT) for space in (SPACE, user_space(SPACE, "alice"))]
+        assert [table.size for table in tables] == [1, 1]
+        prompt = agent(regions).of("alice").before("Bees or goats?", store=False).text
+        exported = repr(list(memory.export(SPACE, about="alice")))
+        for text in (BEES, goats):
+            assert text in prompt
+            assert text in exported
+        memory.erase("alice", reason="asked")
+        regions.converge()
+        assert counts(regions, "alice") == (0, 0)
+
+
 def test_own_space_with_the_name_of_a_group_spreads_nothing(regions):
     tenant = group_of(SPACE, "alice")
     regions.sync("eu").space(*tenant).facts.of(user="bruno").add(BEES)
