@@ -158,7 +158,7 @@ class CallLog:
             return
         if running.origin.method == STREAM_WORK:
             text = f"handled the event {short(running.item.value)}"
-            call = Call(self._heap.elapsed_us, process.region, "worker", running.origin.line, text)
+            call = Call(self._heap.elapsed_us, process.name, "worker", running.origin.line, text)
             call.handler = running
             self.calls.append(call)
 
@@ -176,7 +176,7 @@ class CallLog:
         if is_inner or (origin := origin_of_caller()) is None:
             yield None
             return
-        call = self._call_for(origin, backend.region if process is None else process.region, text)
+        call = self._call_for(origin, backend.region if process is None else process.name, text)
         call.actor = call.actor or ACTOR.get()
         # The requests of other tasks are background work, such as a learner's wait for a turn.
         is_awaited = task is call.task or _serves_blocking_call(task)

@@ -18,6 +18,7 @@ from typing import Final
 
 from crdtmem.testing.method_texts import describe_frame, method_name, receiver_of
 from crdtmem.testing.returns import on_return
+from crdtmem.testing.sources import source_of
 from crdtmem.testing.value_texts import SHOWN_CHARACTERS, cut
 
 _LOOP: Final = asyncio.Handle._run.__code__
@@ -187,18 +188,18 @@ def _is_adapter(kind: type) -> bool:
 
 @cache
 def _kind_of(code: CodeType, module: str) -> str:
-    package, name = module.partition(".")[0], code.co_qualname
+    source, name = source_of(module, code.co_filename), code.co_qualname
     if name == "BaseEventLoop._run_once":
         return "driver"
     is_public = name.count(".") == 1 and not any(one[0] in "_<" for one in name.split("."))
-    if package == "crdtmem":
+    if source == "crdtmem":
         if name == "sync_method.<locals>.call":
             return "blocking"
         is_step = module in _OF_STEPS and not name.startswith(_COMPOUND_METHODS)
         is_plain = is_step or name in _PLAIN_METHODS
         return "method" if is_public and module.startswith(_OF_API) and not is_plain else "inner"
-    if package in sys.stdlib_module_names:
+    if source == "stdlib":
         return "inner"
-    if "site-packages" in code.co_filename or "dist-packages" in code.co_filename:
+    if source == "library":
         return "library method" if is_public else "library"
     return "application"

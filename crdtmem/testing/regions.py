@@ -424,7 +424,8 @@ class Regions:
 
     def _situation(self) -> str:
         """Describe the seed, and the faults that last."""
-        text = f"Seed {self.seed}; {', '.join(self._lasting_faults()) or 'all regions and links work'}."
+        faults = ", ".join(self._lasting_faults()) or "all regions and links work"
+        text = f"Seed {self.seed}; {faults}."
         if self._killed:
             text += (
                 f" The program in {self._killed[-1].name} was killed, and has cleaned nothing up: "

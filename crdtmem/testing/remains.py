@@ -23,8 +23,8 @@ _CANCELLATIONS: Final = 1_000
 """How often a task of a dead process is cancelled before it counts as deaf to that."""
 
 _END_OF_WITH: Final = bytes([opmap["WITH_EXCEPT_START"]])
-_FREE_TOOLS: Final = (3, 4)
-"""The ids of ``sys.monitoring`` that are not meant for debuggers, profilers and the like."""
+_TOOL_IDS: Final = (5, 3, 4, 2)
+"""The ids of ``sys.monitoring``, but for those of debuggers and coverage; the rarest first."""
 
 _log = logging.getLogger("crdtmem.testing")
 
@@ -75,7 +75,7 @@ def _silenced(is_needed: bool) -> Iterator[None]:
     if not is_needed:
         yield
         return
-    tool = next(one for one in _FREE_TOOLS if monitoring.get_tool(one) is None)
+    tool = next(one for one in _TOOL_IDS if monitoring.get_tool(one) is None)
     monitoring.use_tool_id(tool, "crdtmem.testing")
     monitoring.register_callback(tool, monitoring.events.LINE, _refuse_line)
     monitoring.set_events(tool, monitoring.events.LINE)

@@ -167,6 +167,8 @@ def _call_of(fault: FaultEntry) -> str:
     arguments = [repr(name) for name in fault.regions]
     if fault.kind in {"delay", "skew", "freeze"}:
         arguments.append(f"ms={fault.ms}")
+    if fault.replica is not None:
+        arguments.append(f"replica={fault.replica}")
     if fault.one_way:
         arguments.append("one_way=True")
     return f"{fault.kind}({', '.join(arguments)})"
@@ -175,7 +177,8 @@ def _call_of(fault: FaultEntry) -> str:
 def _marks(regions: Run) -> Iterator[Record]:
     """Yield the records of a picture that the trace lacks."""
     for call in [call for call in regions._calls.calls if _is_of_interest(call)][-_MARKED_CALLS:]:
-        yield Record(EPOCH_US + call.at_us, "delta", call.region, f"({_clause(call)})", 0)
+        lane = call.region if call.region in regions.names else call.region.rpartition("#")[0]
+        yield Record(EPOCH_US + call.at_us, "delta", lane, f"({_clause(call)})", 0)
     for entry in regions.journal:
         if isinstance(entry, FaultEntry) and entry.kind == "skew":
             yield Record(EPOCH_US + entry.at_us, "clock", entry.regions[0], f"{entry.ms:+} ms", 0)
