@@ -14,7 +14,7 @@ from crdtmem.agent.open_turns import enclosing_turn, part_of_turn
 from crdtmem.agent.options import AgentOptions
 from crdtmem.api.facts.cross_encoder import load_cross_encoder
 from crdtmem.api.session import Session
-from crdtmem.common.event_loops import OWN_LOOPS, running_loop
+from crdtmem.common.event_loops import is_own_loop, running_loop
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.errors import CrdtmemError, Forbidden, LocalError, Unreachable
 from crdtmem.recall.embedders.static_files import download_hint
@@ -83,7 +83,7 @@ class MemoryLink:
     @property
     def may_block(self) -> bool:
         """Whether the caller can wait for the memory without stopping the memory's own loop."""
-        return can_block() or (self._memory.has_own_thread and running_loop() not in OWN_LOOPS)
+        return can_block() or (self._memory.has_own_thread and not is_own_loop(running_loop()))
 
     def unless_read_only(self) -> _UnlessReadOnly:
         """Return a block that ends at its first write if the API key may only read."""

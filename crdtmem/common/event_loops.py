@@ -39,9 +39,14 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
     return loop if getattr(loop, "_thread_id", caller) == caller else None
 
 
+def is_own_loop(loop: asyncio.AbstractEventLoop | None) -> bool:
+    """Return whether a running loop serves a memory; a simulated one also runs programs."""
+    return loop in OWN_LOOPS and not getattr(loop, "runs_program", False)
+
+
 def refuse_on_own_loop(instead: str = "await the asynchronous methods") -> None:
     """Raise ``LocalError`` on the event loop of a memory; ``instead`` is part of its hint."""
-    if (loop := running_loop()) is not None and loop in OWN_LOOPS:
+    if (loop := running_loop()) is not None and is_own_loop(loop):
         raise LocalError(
             "a blocking call was made on the event loop of a memory, which it would stop",
             hint=f"{instead} there, or call from another thread",

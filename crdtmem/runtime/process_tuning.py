@@ -39,7 +39,7 @@ _THRESHOLDS: Final = (5_000, 400, 1_000)
 _YOUNG_DELTAS: Final = 3_000
 """A node also collects the youngest generation after so many deltas: see ``note_deltas``."""
 
-_FROZEN_BY_PYTHON: Final = 2_000
+FROZEN_BY_PYTHON: Final = 2_000
 """Python may count some hundred immortal objects as frozen; ``gc.freeze`` adds thousands."""
 
 COLLECT_EVERY_US: Final = 120_000_000
@@ -171,7 +171,7 @@ def _collect_all() -> None:
 def _is_managed_by_program() -> bool:
     """Return whether the program manages the collector; ``gc.unfreeze`` would undo its freeze."""
     return not (gc.isenabled() and gc.get_threshold()[0]) or (
-        gc.get_freeze_count() > _FROZEN_BY_PYTHON
+        gc.get_freeze_count() > FROZEN_BY_PYTHON
     )
 
 

@@ -10,8 +10,9 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import Future
+from contextlib import contextmanager
 from functools import partial, wraps
 from os import PathLike, fspath
 from typing import Any, Self, cast
@@ -22,7 +23,7 @@ from crdtmem.client.address import environment_key
 from crdtmem.client.client import Client
 from crdtmem.client.connection import copy_error
 from crdtmem.client.simulation import SCHEME, Simulation
-from crdtmem.common.event_loops import OWN_LOOPS, running_loop
+from crdtmem.common.event_loops import is_own_loop, running_loop
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.subjects import subjects_of
 from crdtmem.errors import InvalidValue, LocalError
@@ -293,6 +294,17 @@ def can_block() -> bool:
     return (loop := running_loop()) is None or loop in _BLOCKED
 
 
+@contextmanager
+def outside_blocking_call(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
+    """Let a simulated loop run other coroutines while one of them waits in a ``sync_method``."""
+    method = _BLOCKED.pop(loop, None)
+    try:
+        yield
+    finally:
+        if method is not None:
+            _BLOCKED[loop] = method
+
+
 def sync_method[T](method: Callable[..., Coroutine[Any, Any, T]]) -> Callable[..., T]:
     """Wrap a coroutine method as a synchronous method.
 
@@ -304,7 +316,7 @@ def sync_method[T](method: Callable[..., Coroutine[Any, Any, T]]) -> Callable[..
     def call(self: object, *args: Any, **options: Any) -> T:
         loop = None if can_block() else running_loop()
         if loop is not None:
-            if loop in OWN_LOOPS:
+            if is_own_loop(loop):
                 raise _refusal(method.__name__)
             _BLOCKED[loop] = method.__name__
         try:

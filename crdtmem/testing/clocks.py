@@ -69,12 +69,14 @@ class SimulatedTime:
     perf_counter, perf_counter_ns = monotonic, monotonic_ns
 
     def sleep(self, seconds: float) -> None:
-        """Let virtual time pass. In a coroutine this stops the loop, and with it all regions."""
+        """Let virtual time pass. In a coroutine of the test, all regions stand still."""
         if seconds < 0:
             raise ValueError("sleep length must be non-negative")
         if (job := current_job()) is not None:
             job.sleep(seconds)
-        elif self._driver.loop.is_current:
+        elif (loop := self._driver.loop).is_current and calling_program() is not None:
+            loop.block(bool, loop.jobs.deadline_us(max(seconds, 1e-6)))
+        elif loop.is_current:
             self._heap.skip(round(seconds * 1e6))
         else:
             self._driver.wait(lambda: asyncio.sleep(seconds), seconds * 1_000)

@@ -23,13 +23,18 @@ from traceback import walk_stack
 from types import FrameType
 from typing import Any, Final, cast
 
-from crdtmem.common.event_loops import on_system_thread, refuse_on_own_loop, running_loop
+from crdtmem.common.event_loops import (
+    on_system_thread,
+    refuse_on_own_loop,
+    retrieve_error,
+    running_loop,
+)
 from crdtmem.errors import Closed
 from crdtmem.synchronous.shell import carry_out
 from crdtmem.testing.failures import Stuck
 from crdtmem.testing.loop import NumberedTask, VirtualLoop
 from crdtmem.testing.origins import Origin, origin_of_caller
-from crdtmem.testing.process import CURRENT, context_of, outside_process
+from crdtmem.testing.process import CURRENT, IS_OFF_LOOP, context_of, outside_process
 from crdtmem.testing.threads.jobs import Job, current_job
 
 __tracebackhide__ = True  # pytest shows only the frames of the application.
@@ -115,6 +120,13 @@ class Driver:
         refuse_on_own_loop("await a client of connect(regions.url(name)), or regions[name],")
         self.check_open()
         context, origin, job = copy_context(), origin_of_caller(), current_job()
+        context.run(IS_OFF_LOOP.set, True)
+        if self.loop.is_current:
+            task = cast("NumberedTask", self.loop.create_task(carry_out(call), context=context))
+            task.origin = origin
+            task.add_done_callback(retrieve_error, context=self.loop.own_context)
+            self.loop.block(task.done)
+            return task.result()
         if job is not None and job.scheduler is self.loop.jobs:
             if CURRENT not in context:  # A new context does not leave the process.
                 context.run(CURRENT.set, job.process)
@@ -146,7 +158,7 @@ class Driver:
         def begin() -> None:
             task = cast("NumberedTask", self.loop.create_task(carry_out(call)))
             task.origin = origin
-            task.add_done_callback(end, context=context_of(job.process))
+            task.add_done_callback(end, context=context_of(job.process, is_off_loop=True))
 
         def end(task: asyncio.Task[Any]) -> None:
             ended.append(task)
@@ -155,11 +167,7 @@ class Driver:
         if job.is_unwound:
             job.park()
         self.loop.call_soon_threadsafe(begin, context=context)
-        job.awaits_loop = True
-        try:
-            job.wait(lambda: bool(ended), [], math.inf)
-        finally:
-            job.awaits_loop = False
+        job.wait(lambda: bool(ended), [], math.inf)
         return ended[0].result()
 
     def wait(self, wait: Callable[[], Awaitable[None]], takes_ms: float = 0) -> Awaitable[None]:

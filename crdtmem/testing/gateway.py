@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Mapping, MutableMapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import count
 from typing import Any, Final
@@ -25,7 +25,7 @@ from crdtmem.testing.driver import Driver
 from crdtmem.testing.machine import Machine
 from crdtmem.testing.pacer import Pacer
 from crdtmem.testing.pipes import RETRANSMIT_US, End, NodeCarrier
-from crdtmem.testing.process import Process, calling_program, context_of
+from crdtmem.testing.process import IS_OFF_LOOP, Process, calling_program, context_of
 from crdtmem.testing.threads.guest_loop import GuestLoop
 from crdtmem.testing.threads.jobs import scheduler_of_caller
 from crdtmem.testing.threads.stand_ins import THREADS
@@ -125,7 +125,7 @@ class Gateway:
             raise ConnectionRefusedError
         virtual, node = self.driver.loop, machine.process
         served = NodeCarrier(machine.serve_clients())
-        near = End(virtual, loop, context_of(process), carrier, out)
+        near = End(virtual, loop, context_of(process, is_off_loop=True), carrier, out)
         far = End(virtual, virtual, node.new_context(), served, back)
         near.other, far.other = far, near
         for end, owner in (near, process), (far, node):
@@ -199,7 +199,12 @@ class _Door:
         return self._driver().run(call)
 
     async def ask(self, call: Callable[[], Any]) -> Any:
-        return await self._driver().ask(call)
+        driver, token = self._driver(), IS_OFF_LOOP.set(True)
+        try:
+            return await driver.ask(call)
+        finally:
+            with suppress(ValueError):  # The garbage collector closes the call, in any context.
+                IS_OFF_LOOP.reset(token)
 
     def loop_handle(self) -> _Door:
         return self
@@ -212,7 +217,7 @@ class _Door:
         process, loop = calling_program() or self._process, self.for_caller()._gateway.driver.loop
         if last is None or loop.is_closed() or (process is not None and process.is_dead):
             return
-        if loop.is_current:
+        if loop.is_current and not loop.runs_program:
             loop.create_task(last())
         else:
             self.run(last)

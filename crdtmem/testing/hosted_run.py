@@ -77,7 +77,7 @@ class HostedRun:
         regions = self._regions
         await regions.converge()
         began_s = self._loop.time()
-        await self._handlers.note_start(regions[next(filter(regions.is_up, regions))])
+        await self._handlers.note_start(regions._machine(next(filter(regions.is_up, regions))))
         with ExitStack() as undo:
             for install in _STAND_INS:
                 install(undo)
@@ -91,7 +91,7 @@ class HostedRun:
         await regions.converge()
         if not self._options.allow_failed_tasks:
             had_faults = regions._has_outage_since(began_s)
-            await self._handlers.check(regions[regions.names[0]], had_faults=had_faults)
+            await self._handlers.check(regions._machine(regions.names[0]), had_faults=had_faults)
 
     async def _host(self, steps: Iterable[Fault | Turn]) -> asyncio.Task[None]:
         """Play the steps until their end or a failure, and stop the programs."""

@@ -11,6 +11,7 @@ memory and block: see ``threads.jobs``.
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterator
@@ -28,8 +29,10 @@ from crdtmem.common.daemon_threads import DaemonThreads, fulfil
 from crdtmem.common.event_loops import OWN_LOOPS
 from crdtmem.errors import Closed, Unreachable
 from crdtmem.simulated.event_heap import EventHeap
+from crdtmem.synchronous.reach import outside_blocking_call
 from crdtmem.testing.origins import Origin, origin_of_caller
-from crdtmem.testing.process import CURRENT, calling_program, outside_process
+from crdtmem.testing.process import CURRENT, IS_OFF_LOOP, calling_program, outside_process
+from crdtmem.testing.remains import SILENCE
 from crdtmem.testing.threads.jobs import Scheduler
 from crdtmem.testing.threads.pools import Pool
 from crdtmem.testing.unhandled import UnhandledErrors
@@ -37,6 +40,7 @@ from crdtmem.testing.unhandled import UnhandledErrors
 _FREE_TURNS: Final = 5_000
 """After so many turns without a pause, turns take time, so that polling by ``sleep(0)`` ends."""
 
+_LONGEST_US: Final = 1e15
 _HANDLER: Final = Attempt._call.__code__
 
 
@@ -86,12 +90,15 @@ class _ReadyCallbacks(deque[Any]):
         self._skipped.cancel()
 
     def popleft(self) -> Any:
+        if not self:  # A call of ``VirtualLoop.block`` has run the rest of this round.
+            return self._skipped
         handle = super().popleft()
         if (process := handle._context.get(CURRENT)) is None:
             return handle
         if process.is_unwinding:
             return handle if _may_unwind(handle) else self._skipped
-        if process.freezes or process.is_dead:
+        is_blocked = process.blocks and not handle._context.get(IS_OFF_LOOP)
+        if process.freezes or process.is_dead or is_blocked:
             process.held.append(handle)
             return self._skipped
         return handle
@@ -167,6 +174,45 @@ class VirtualLoop(SocketlessLoop):
     def is_current(self) -> bool:
         """Whether the caller runs on this loop."""
         return asyncio._get_running_loop() is self
+
+    @property
+    def runs_program(self) -> bool:
+        """Whether production would run the caller on a program's loop, which it may block."""
+        return calling_program() is not None and not IS_OFF_LOOP.get()
+
+    def block(self, is_met: Callable[[], bool], until_us: float = math.inf) -> bool:
+        """Block a program's loop until a condition holds or a time comes; return whether it holds.
+
+        This loop goes on within the call, without that program's coroutines. A program that blocks
+        meanwhile lies above the caller on the stack, so its wait has to end first.
+        """
+        program, task = calling_program(), asyncio.current_task()
+        assert program is not None
+        delay_s = min(until_us - self.heap.now_us, _LONGEST_US) / 1e6
+        timer = self.call_later(delay_s, bool, context=self.own_context)
+        if task is not None:
+            asyncio._leave_task(self, task)
+        program.blocks += 1
+        try:
+            with outside_blocking_call(self):
+                while not program.is_dead:
+                    if not program.freezes and is_met():
+                        return True
+                    if not program.freezes and self.heap.now_us >= until_us:
+                        return False
+                    Context().run(self._run_once)  # type: ignore[attr-defined]
+        finally:
+            timer.cancel()
+            program.blocks -= 1
+            if task is not None:
+                asyncio._enter_task(self, task)
+            if not program.is_dead:
+                program.resume()
+        if program.is_killed:
+            # The stack cannot wait for the close of the regions, since the loop is beneath it.
+            SILENCE.__enter__()
+            self._ready.appendleft(asyncio.Handle(SILENCE.__exit__, (), self, self.own_context))
+        raise asyncio.CancelledError
 
     def note_end(self, task: NumberedTask) -> None:
         """Take a task off its process, and keep its error."""

@@ -21,6 +21,9 @@ from crdtmem.simulated.devices import Clock
 CURRENT: Final[ContextVar[Process | None]] = ContextVar("process", default=None)
 """The process of the running code."""
 
+IS_OFF_LOOP: Final = ContextVar("is_off_loop", default=False)
+"""Whether production would run this code on another thread than the program's event loop."""
+
 
 class Process:
     """The tasks, connections and clock of one process. Its methods are called on the loop.
@@ -41,8 +44,10 @@ class Process:
         self.is_starting = True
         self.freezes = 0
         """The number of freezes that have begun and not ended."""
+        self.blocks = 0
+        """The number of coroutines that block the program's event loop."""
         self.held: list[asyncio.Handle] = []
-        """The callbacks that became due while the process was frozen or dead."""
+        """The callbacks that became due while the process was frozen, blocked or dead."""
         self.tasks: dict[asyncio.Task[Any], None] = {}
         """The tasks that have not ended, oldest first."""
         self.generators = WeakKeyDictionary[AsyncGenerator[Any], None]()
@@ -101,10 +106,12 @@ class Process:
             task.cancel()
 
 
-def context_of(process: Process | None) -> Context:
+def context_of(process: Process | None, *, is_off_loop: bool = False) -> Context:
     """Return a new context whose code belongs to a process, or with ``None`` to the test."""
     context = Context()
     context.run(CURRENT.set, process)
+    if is_off_loop:
+        context.run(IS_OFF_LOOP.set, True)
     return context
 
 

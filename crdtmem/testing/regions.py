@@ -12,6 +12,7 @@ from os import PathLike
 from typing import Any, Final, Protocol, Self, cast
 
 from crdtmem.client.client import Client, connect
+from crdtmem.common.event_loops import is_own_loop, running_loop
 from crdtmem.crdt.findings import is_team_space
 from crdtmem.crdt.space_names import parse_space
 from crdtmem.errors import InvalidValue, LocalError, UnknownName
@@ -240,7 +241,7 @@ class Regions:
         is_of_test = calling_program() is None
         if client is not None and memory is node and is_of_test and not client._inner.nodes.closed:
             return client
-        if self._loop.is_current or not self.is_up(name):
+        if is_own_loop(running_loop()) or not self.is_up(name):
             unopened = Client(url)  # Its first call connects it.
             client = SyncClient(cast("Any", unopened.nodes.addresses[0].simulation), unopened)
         else:

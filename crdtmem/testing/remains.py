@@ -9,13 +9,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
-from collections.abc import AsyncGenerator, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import ExitStack, nullcontext
 from dis import opmap
 from types import CodeType
 from typing import Any, Final
 
 from crdtmem.testing.process import CURRENT, Process
+from crdtmem.testing.replacements import Replacements
 from crdtmem.testing.sources import source_of_frame
 from crdtmem.testing.threads.jobs import Scheduler
 
@@ -31,7 +32,7 @@ _log = logging.getLogger("crdtmem.testing")
 
 async def unwind(programs: Sequence[Process], scheduler: Scheduler) -> None:
     """Cancel the tasks and jobs of dead programs again at each wait, until all have ended."""
-    with _silenced(any(program.is_killed for program in programs)):
+    with SILENCE if any(program.is_killed for program in programs) else nullcontext():
         for program in programs:
             program.is_unwinding = True
             program.resume()
@@ -68,25 +69,23 @@ def _close(generator: AsyncGenerator[Any]) -> None:
         _log.debug("the generator of a dead program has ended with %r", end)
 
 
-@contextmanager
-def _silenced(is_needed: bool) -> Iterator[None]:
-    """Let no line of a killed application run within a block."""
+def _silence(undo: ExitStack) -> None:
     monitoring = sys.monitoring
-    if not is_needed:
-        yield
-        return
     tool = next(one for one in _TOOL_IDS if monitoring.get_tool(one) is None)
     monitoring.use_tool_id(tool, "crdtmem.testing")
-    monitoring.register_callback(tool, monitoring.events.LINE, _refuse_line)
-    monitoring.set_events(tool, monitoring.events.LINE)
-    try:
-        yield
-    finally:
-        monitoring.set_events(tool, monitoring.events.NO_EVENTS)
-        monitoring.free_tool_id(tool)
+    undo.callback(monitoring.free_tool_id, tool)
+    # A function of one line, such as a lambda, may have no event for that line.
+    for event in monitoring.events.PY_START, monitoring.events.LINE:
+        monitoring.register_callback(tool, event, _refuse_line)
+    monitoring.set_events(tool, monitoring.events.PY_START | monitoring.events.LINE)
+    undo.callback(monitoring.set_events, tool, monitoring.events.NO_EVENTS)
 
 
-def _refuse_line(code: CodeType, _line: int) -> object:
+SILENCE: Final = Replacements(_silence)
+"""Within this context manager, no line of a killed application runs."""
+
+
+def _refuse_line(code: CodeType, _place: int) -> object:
     frame = sys._getframe(1)
     if source_of_frame(frame) != "application":
         return sys.monitoring.DISABLE

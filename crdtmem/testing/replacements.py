@@ -8,10 +8,12 @@ from __future__ import annotations
 import gc
 import sys
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from types import CellType, FunctionType
 from typing import Any, Final, NamedTuple
+
+from crdtmem.runtime.process_tuning import FROZEN_BY_PYTHON
 
 _ABSENT: Final = object()
 
@@ -57,25 +59,31 @@ class References:
     ``within`` count. A search takes tens of milliseconds, so it is repeated only after an import.
     """
 
-    def __init__(self, pairs: Sequence[tuple[object, object]], within: Collection[str]) -> None:
+    def __init__(self, pairs: Sequence[tuple[Any, object]], within: Collection[str]) -> None:
         self._functions = [function for function, _ in pairs]
         self._stand_ins = {id(function): stand_in for function, stand_in in pairs}
         self._within = within
+        self._at_home = [_attribute(one.__self__, one.__name__) for one in self._functions]
         self._found: list[_Reference] = []
         self._modules = 0
 
     def replace(self, undo: ExitStack) -> None:
-        """Let each reference name the stand-in until ``undo`` closes."""
+        """Let each reference name the stand-in until ``undo`` closes.
+
+        A default argument keeps it, so that an object which is made between two searches, such as
+        a ``TTLCache``, gets the stand-in too.
+        """
         if self._modules != len(sys.modules):
-            self._modules, self._found = len(sys.modules), [*self._search()]
-        for reference in self._found:
+            with _thawed():
+                self._modules, self._found = len(sys.modules), [*self._search()]
+        # The test may have had a mock in the module itself during the search.
+        for reference in [*self._at_home, *self._found]:
             former = reference.read()
             if type(former) is tuple:
-                new: object = tuple(self._stand_ins.get(id(one), one) for one in former)
-            elif (new := self._stand_ins.get(id(former))) is None:
-                continue
-            reference.write(new)
-            undo.callback(_restore, reference, new, former)
+                reference.write(tuple(self._stand_ins.get(id(one), one) for one in former))
+            elif (stand_in := self._stand_ins.get(id(former))) is not None:
+                reference.write(stand_in)
+                undo.callback(_restore, reference, stand_in, former)
 
     def _search(self) -> Iterator[_Reference]:
         parts: list[Any] = []
@@ -106,6 +114,18 @@ class References:
         for name, value in [*held.items()]:
             if id(value) in self._stand_ins:
                 yield _Reference(partial(held.get, name), partial(held.__setitem__, name))
+
+
+@contextmanager
+def _thawed() -> Iterator[None]:
+    """Show the collector the objects that ``gc.freeze`` hides, as an open memory has called it."""
+    was_frozen = gc.get_freeze_count() > FROZEN_BY_PYTHON
+    gc.unfreeze()
+    try:
+        yield
+    finally:
+        if was_frozen:
+            gc.freeze()
 
 
 def _attribute(owner: object, name: str) -> _Reference:

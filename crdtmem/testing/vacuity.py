@@ -6,7 +6,7 @@ import inspect
 import re
 import sys
 import warnings
-from collections.abc import Iterable
+from collections.abc import Awaitable, Iterable
 from contextlib import ExitStack
 from dis import opmap
 from typing import Any, Final
@@ -17,6 +17,7 @@ from crdtmem.crdt.space_names import space_text
 from crdtmem.memory import Memory
 from crdtmem.replica.tasks import SPACE_LABEL
 from crdtmem.testing.failures import ProgramFailed
+from crdtmem.testing.machine import Machine
 from crdtmem.testing.process import calling_program
 from crdtmem.testing.replacements import replace
 from crdtmem.testing.sources import source_of_frame
@@ -76,14 +77,14 @@ class Handlers:
         elif not (is_outage and isinstance(error, TRANSIENT)):
             self._failures, self._last = self._failures + 1, error
 
-    async def note_start(self, memory: Memory) -> None:
+    async def note_start(self, machine: Machine) -> None:
         """Set the tasks aside that have failed before the run."""
-        self._failed_before = {*await _failed_tasks(memory)}
+        self._failed_before = {*await _as_node(machine)}
 
-    async def check(self, memory: Memory, *, had_faults: bool) -> None:
+    async def check(self, machine: Machine, *, had_faults: bool) -> None:
         """Raise ``ProgramFailed`` if errors have used up a task's attempts, or failed all calls."""
         outages = _names_of(TRANSIENT) if had_faults else set()
-        for (space, name), task in (await _failed_tasks(memory)).items():
+        for (space, name), task in (await _as_node(machine)).items():
             is_excused = _ENDED_LEASE.fullmatch(task.error) or task.error.split(":")[0] in outages
             if not (is_excused or (space, name) in self._failed_before):
                 raise ProgramFailed(
@@ -95,6 +96,11 @@ class Handlers:
                 f"a worker's handler has failed all its {self._failures} calls, the last by "
                 f"{self._last!r}. {_WAY_OUT}"
             ) from self._last
+
+
+def _as_node(machine: Machine) -> Awaitable[dict[tuple[str, str], Task]]:
+    """Read the failed tasks in the node's process, so that no report lists the call."""
+    return machine.process.spawn(_failed_tasks(machine.memory))
 
 
 async def _failed_tasks(memory: Memory) -> dict[tuple[str, str], Task]:

@@ -80,7 +80,7 @@ def test_user_in_the_common_table_and_an_own_one_is_read_exported_and_erased_who
         memory.space(*SPACE).facts.of(user="alice").add(goats)
         regions.heal()
         regions.converge()
-        state = memory.engine.replica.state
+        state = regions["us"].engine.replica.state
         tables = [state.find(space, FACT) for space in (SPACE, user_space(SPACE, "alice"))]
         assert [table.size for table in tables] == [1, 1]
         prompt = agent(regions).of("alice").before("Bees or goats?", store=False).text

@@ -12,7 +12,6 @@ import pytest
 from crdtmem.api.backend import NodeTime
 from crdtmem.api.checkpoints.threads import Threads
 from crdtmem.cli import main
-from crdtmem.client import node_clock
 from crdtmem.client.client import Client, connect
 from crdtmem.client.node_clock import NodeClock
 from crdtmem.synchronous import connect_sync
@@ -26,10 +25,9 @@ _true_ns = time.time_ns
 class Machine:
     """A wall clock and a monotonic one, in seconds."""
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, wall_s: int) -> None:
+    def __init__(self, wall_s: int) -> None:
         self.wall_s, self.monotonic_s = wall_s, 0
-        monkeypatch.setattr(node_clock, "now_us", lambda: self.wall_s * 1_000_000)
-        self.clock = NodeClock(lambda: self.monotonic_s)
+        self.clock = NodeClock(lambda: self.monotonic_s, lambda: self.wall_s * 1_000_000)
         self.clock.note(NodeTime(5_000_000_000, 4_000_000_000), 0)
 
     def shows_after(self, wall_s: int, monotonic_s: int) -> float:
@@ -40,7 +38,7 @@ class Machine:
 
 @pytest.mark.parametrize("wall_s", [1_400, 5_000, 8_600])
 def test_clock_carries_the_nodes_time_on_and_asks_again_after_a_minute(monkeypatch, wall_s):
-    machine = Machine(monkeypatch, wall_s)
+    machine = Machine(wall_s)
     assert machine.clock.recent() == (5_000_000_000, 4_000_000_000)
     assert (machine.shows_after(30, 30), machine.clock.is_outdated) == (5_030, False)
     assert machine.clock.recent() is None
@@ -53,7 +51,7 @@ def test_clock_carries_the_nodes_time_on_and_asks_again_after_a_minute(monkeypat
     ids=["suspended", "set back", "corrected"],
 )
 def test_clock_asks_again_after_a_jump(monkeypatch, wall_s, jump_s, shown_s):
-    machine = Machine(monkeypatch, wall_s)
+    machine = Machine(wall_s)
     assert (machine.shows_after(jump_s, 0), machine.clock.is_outdated) == (shown_s, True)
     assert machine.clock.recent() is None
 

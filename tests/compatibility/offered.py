@@ -50,7 +50,7 @@ DOCUMENTED = {
     "crdtmem.integrations.openai": "CrdtEvents CrdtMemory CrdtSession",
     "crdtmem.integrations.pydantic_ai": "CrdtMemory",
     "crdtmem.testing": "Regions NotConverged Stuck Schedule Fault Turn report save_picture "
-    "Request Summary save_summary",
+    "Request Summary save_summary ProgramFailed asgi_client load",
     "crdtmem.testing.laws": "check_laws LawBroken NothingChecked",
     "crdtmem.testing.strategies": "schedules",
     "simulations.stage": "Stage",
@@ -82,6 +82,7 @@ simulations.stage.Stage: correct_clock stores
 Space SyncSpace: update
 Memories: keeps_thinking
 crdtmem.testing.laws: check_laws LawBroken NothingChecked
+crdtmem.testing: ProgramFailed Request.replica asgi_client load
 Turn: aabandon apause areject pause
 crdtmem.integrations.adk: CrdtSessionService
 crdtmem.integrations.adk.CrdtMemory: before_run_callback on_model_error_callback

@@ -28,6 +28,7 @@ ANNOUNCED = {
     "crdtmem.integrations.langgraph.CrdtSaver takes store_once=True for store_once=False": (
         "still read a thread, pass `store_once=False`"
     ),
+    "crdtmem.testing.Schedule.play is gone": "call `schedule.run(regions, handle)`",
 }
 """The intended breaks, each with the words of its upgrade step in the changelog."""
 

@@ -43,7 +43,7 @@ def test_followed_index_equals_a_rebuilt_index(seed):
         for _ in range(40):
             regions.shared(draw.choice(["eu", "us"])).run(step)
             regions.advance(ms=400)
-            regions.shared("eu").run(compare)
+            regions.run(compare(regions["eu"]))
 
 
 def test_prompt_by_record_indexes_only_the_changed_topic(monkeypatch):

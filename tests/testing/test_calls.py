@@ -163,7 +163,7 @@ def test_learner_is_reported_apart_from_the_call_that_has_started_it(regions):
 
 
 def test_handler_is_interrupted_if_its_task_never_ends_in_a_dead_process(regions):
-    process = SimpleNamespace(region="eu", is_dead=False)
+    process = SimpleNamespace(name="eu", is_dead=False)
     running = SimpleNamespace(
         process=process,
         origin=Origin("shop.py:1", "Stream.work"),

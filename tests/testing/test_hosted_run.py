@@ -203,8 +203,10 @@ def test_task_is_done_although_its_home_has_lost_its_disk(names):
 
 
 def test_program_cannot_reach_into_a_node(regions):
-    with pytest.raises(LocalError, match="process of its own"):
-        run(regions, [Turn("eu")], lambda *_: regions.sync("eu"))
+    space = regions["eu"].space("s")
+    for handle in lambda *_: regions["eu"], lambda *_: space.put("a", 1), lambda *_: space.get("a"):
+        with pytest.raises(LocalError, match="process of its own"):
+            run(regions, [Turn("eu")], handle)
 
 
 def test_wrong_arguments_are_refused(regions):

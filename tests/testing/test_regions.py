@@ -12,7 +12,7 @@ import time
 
 import pytest
 
-from crdtmem.errors import Closed, InvalidValue, UnknownName
+from crdtmem.errors import Closed, InvalidValue, UnknownName, Unreachable
 from crdtmem.testing import NotConverged, Regions
 from tests.testing import busy_day
 
@@ -81,8 +81,10 @@ def test_crash_keeps_acknowledged_writes_and_may_keep_an_open_one(regions, caplo
 
 def test_crashed_region_refuses_calls_and_catches_up_after_restart(regions):
     regions.crash("eu")
-    with pytest.raises(Closed, match="eu has crashed"):
+    with pytest.raises(Unreachable, match="no node listens"):
         notes(regions, "eu").get("key")
+    with pytest.raises(Closed, match="eu has crashed"):
+        regions.run(regions["eu"].space("notes").get("key"))
     notes(regions, "us").put("key", True)
     regions.converge()
     assert not regions.is_up("eu")

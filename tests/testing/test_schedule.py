@@ -1,4 +1,4 @@
-"""Tests how a schedule is played."""
+"""Tests how a schedule is run."""
 
 from __future__ import annotations
 
@@ -12,27 +12,25 @@ from crdtmem.testing import Fault, Schedule, Turn
 NAMES = ("eu", "us")
 
 
-def test_play_skips_turn_of_crashed_region_and_converges_at_its_end() -> None:
+def test_run_leaves_turn_of_crashed_region_unanswered_and_converges_at_its_end() -> None:
     faults = [Fault("cut", "eu"), Fault("crash", "us"), Fault("skew", "eu", ms=60_000)]
     schedule = Schedule(NAMES, [*faults, Turn("us", 1), Turn("eu", 2)])
     with schedule.regions() as regions:
-        for turn in schedule.play(regions):
-            regions.sync(turn.region).space("s").log("turns").append(turn.action)
-        assert regions.sync("us").space("s").log("turns").get() == [2]
+        schedule.run(regions, lambda memory, turn: memory.space("s").log("l").append(turn.action))
+        assert regions.sync("us").space("s").log("l").get() == [2]
         assert regions["eu"].now_us() > regions["us"].now_us() + 59_000_000
 
 
-@pytest.mark.parametrize(("options", "count"), [({}, 2), ({"pause_ms": 0}, 1)])
-def test_turns_race_on_working_links_only_without_pause(
-    options: dict[str, int], count: int
-) -> None:
-    schedule = Schedule(NAMES, [Turn("us"), Turn("eu")])
+@pytest.mark.parametrize(("gap_ms", "count"), [(250, 2), (20, 1)])
+def test_turns_race_on_working_links_only_after_a_short_gap(gap_ms: int, count: int) -> None:
+    def add_one(memory, _request) -> None:
+        memory.space("s").put("n", memory.space("s").get("n") + 1)
+
+    schedule = Schedule(NAMES, [Turn("us", gap_ms=gap_ms), Turn("eu")])
     with schedule.regions() as regions:
         regions.sync("eu").space("s").put("n", 0)
-        for turn in schedule.play(regions, **options):
-            space = regions.sync(turn.region).space("s")
-            space.put("n", space.get("n") + 1)
-        assert space.get("n") == count
+        schedule.run(regions, add_one)
+        assert regions.sync("eu").space("s").get("n") == count
 
 
 def test_error_gets_one_report_and_saves_picture(tmp_path: Path) -> None:
@@ -49,9 +47,9 @@ def test_picture_that_cannot_be_saved_does_not_hide_the_error(tmp_path: Path) ->
         raise KeyError
 
 
-def test_play_in_coroutine_is_refused() -> None:
+def test_run_in_coroutine_is_refused() -> None:
     async def play() -> None:
-        next(schedule.play(regions))
+        schedule.run(regions, print)
 
     schedule = Schedule(NAMES, [Turn("eu")])
     with schedule.regions() as regions, pytest.raises(LocalError):

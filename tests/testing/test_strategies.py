@@ -21,20 +21,21 @@ def kinds_of(schedule: Schedule) -> list[str]:
 
 
 def loses_update(schedule: Schedule) -> bool:
+    async def add_one(memory, _request) -> None:
+        await memory.space("s").put("n", await memory.space("s").get("n", 0) + 1)
+
     with schedule.regions() as regions:
-        turns = 0
-        for turn in schedule.play(regions):
-            space = regions.sync(turn.region).space("s")
-            space.put("n", (space.get("n") or 0) + 1)
-            turns += 1
-        return (regions.sync("eu").space("s").get("n") or 0) != turns
+        answered = sum(one.is_answered for one in schedule.run(regions, add_one))
+        return regions.sync("eu").space("s").get("n", 0) < answered
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("seed", range(3))
-def test_lost_update_shrinks_to_one_cut_and_two_turns(seed: int) -> None:
+def test_lost_update_shrinks_to_two_turns_and_at_most_one_cut(seed: int) -> None:
     found = find(schedules("eu", "us", "ap"), loses_update, settings=SEARCH, random=Random(seed))
-    assert (kinds_of(found), len(found.steps), found.seed) == (["cut"], 3, 0), found
+    turns = [step for step in found.steps if isinstance(step, Turn)]
+    assert (len(turns), found.seed) == (2, 0), found
+    assert kinds_of(found) in ([], ["cut"]), found
     assert loses_update(eval(repr(found)))
 
 
@@ -48,12 +49,14 @@ def test_each_kind_of_fault_is_drawn(kind: str) -> None:
 
 @given(schedules("eu", "us", "ap", actions=st.integers(1, 9)))
 def test_counter_is_exact_after_any_schedule(schedule: Schedule) -> None:
+    async def count(memory, request) -> None:
+        await memory.space("s").counter(str(request.number)).increment(request.action)
+
     with schedule.regions() as regions:
-        total = 0
-        for turn in schedule.play(regions):
-            regions.sync(turn.region).space("s").counter("n").increment(turn.action)
-            total += turn.action
-        assert {regions.sync(name).space("s").counter("n").get() for name in regions} == {total}
+        for request in schedule.run(regions, count):
+            spaces = [regions.sync(name).space("s") for name in regions]
+            (total,) = {space.counter(str(request.number)).get() or 0 for space in spaces}
+            assert total == request.action or (total == 0 and not request.is_answered)
 
 
 @given(schedules("eu", "us", faults=["crash"], max_faults=1), schedules("eu", faults=["cut"]))

@@ -35,7 +35,6 @@ _LONGEST_TURN_S: Final = 30.0
 _CANCELLATIONS: Final = 1_000
 """How often a job of a dead process is cancelled before it counts as deaf to that."""
 
-_LONGEST_LOAN_S: Final = 600
 _JOB: Final = "_crdtmem_job"
 
 START_THREAD: Final = threading.Thread.start
@@ -106,22 +105,6 @@ class Scheduler:
         """Return the heap's time at the end of a time-out."""
         return math.inf if timeout_s is None else self.heap.now_us + timeout_s * 1e6
 
-    def lend_turns(self, is_met: Callable[[], bool], until_us: float) -> bool:
-        """Run the jobs of a coroutine that blocks the loop, and return whether its wait has ended.
-
-        As with ``time.sleep`` in a coroutine, all regions stand still while these jobs sleep.
-        """
-        until_us = min(until_us, self.deadline_us(_LONGEST_LOAN_S))
-        while not is_met():
-            parked = [job for job in self.of(CURRENT.get()) if job not in self.loose]
-            first = min(parked, key=lambda job: 0 if job.is_due else job.until_us, default=None)
-            if first is None or not (first.is_due or first.until_us <= until_us):
-                return False
-            if not first.is_due:
-                self.heap.skip(max(0, math.ceil(first.until_us - self.heap.now_us)))
-            first.give_turn()
-        return True
-
     def close(self) -> None:
         """Cancel the jobs that are left. Runs on the loop."""
         self.is_closing = True
@@ -143,12 +126,9 @@ class Job:
         self.scheduler, self.process, self.thread = scheduler, process, thread
         self.is_awaited = is_awaited
         self.is_due = self.has_ended = False
-        self.until_us = math.inf
-        """The time at which a parked job goes on by itself."""
-        self.awaits_loop = False
-        """Whether the job is parked within a call on the loop."""
+        self._until_us = math.inf
         self.joiners: list[Job] = []
-        self._context = context_of(process)
+        self._context = context_of(process, is_off_loop=True)
         self._timer: asyncio.TimerHandle | None = None
         self._has_turn = self._is_loose = False
         self._cancellations = 0
@@ -202,7 +182,7 @@ class Job:
         Raises ``CancelledError`` when the job is unwound.
         """
         self._raise_if_unwound()
-        self.until_us = until_us
+        self._until_us = until_us
         self._end_turn()
         self._turn.acquire()
         self._raise_if_unwound()
@@ -288,6 +268,6 @@ class Job:
         self._has_turn = False
         if self.is_due and was_loose:
             self.wake()
-        elif self.until_us < math.inf:
-            delay_s = (self.until_us - scheduler.heap.now_us) / 1e6
+        elif self._until_us < math.inf:
+            delay_s = (self._until_us - scheduler.heap.now_us) / 1e6
             self._timer = scheduler.loop.call_later(delay_s, self.give_turn, context=self._context)

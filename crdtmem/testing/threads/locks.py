@@ -10,7 +10,6 @@ programs share one through a global, a killed holder must therefore not block th
 from __future__ import annotations
 
 import asyncio
-import math
 import queue
 import sys
 import threading
@@ -21,7 +20,6 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Any, Final
 
-from crdtmem.errors import LocalError
 from crdtmem.testing.process import Process, calling_program, context_of
 from crdtmem.testing.replacements import replace
 from crdtmem.testing.sources import source_of, source_of_frame
@@ -29,7 +27,6 @@ from crdtmem.testing.threads.jobs import Job, current_job, scheduler_of_caller
 
 __tracebackhide__ = True  # pytest shows only the frames of the application.
 
-_BLOCKED_LOOP_S: Final = 1.0
 _THREADING: Final[Any] = threading
 
 
@@ -49,19 +46,10 @@ def wait_in_turn(
     until_us = scheduler.deadline_us(timeout_s)
     if (job := current_job()) is not None:
         return job.wait(is_met, waiters, until_us)
-    if scheduler.lend_turns(is_met, until_us):
-        return True
-    if not (jobs := scheduler.of(program)):
-        return wait_really(timeout_s)
-    if timeout_s is not None and not any(job.awaits_loop for job in jobs):
-        scheduler.heap.skip(max(0, math.ceil(until_us - scheduler.heap.now_us)))
-        return False
-    if wait_really(_BLOCKED_LOOP_S):
-        return True
-    raise LocalError(
-        "a coroutine blocks the event loop, while the thread that it waits for needs that loop",
-        hint="wait in asyncio.to_thread, or await asyncio.wrap_future(future)",
-    )
+    loop: Any = scheduler.loop
+    # Without any job, only a real thread can end the wait.
+    has_jobs = bool(scheduler.running)
+    return bool(loop.block(is_met, until_us)) if has_jobs else wait_really(timeout_s)
 
 
 class ParkingLock:

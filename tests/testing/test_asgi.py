@@ -1,0 +1,192 @@
+"""FastAPI services in programs: their modules, lifespans, plain endpoints and background tasks."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from contextlib import asynccontextmanager
+
+import anyio.from_thread
+import httpx
+import pytest
+from fastapi import BackgroundTasks, Depends, FastAPI, Request
+
+from crdtmem import connect_sync
+from crdtmem.errors import InvalidValue, LocalError
+from crdtmem.testing import Fault, Regions, Schedule, Turn, asgi_client, load
+from tests.support.waiting import pass_virtual_time, pass_virtual_time_sync
+
+NAMES = ("eu", "us")
+APART = [Fault("cut", "eu"), Turn("eu"), Turn("us"), Turn("us"), Fault("kill", "us"), Turn("us")]
+
+
+@asynccontextmanager
+async def lifespan(app):
+    with connect_sync(os.environ["SHOP_MEMORY"]) as app.state.memory:
+        app.state.served = []
+        yield {"opened": True}
+
+
+app = FastAPI(lifespan=lifespan)
+
+
+def shop(request: Request):
+    pass_virtual_time_sync(0.01)
+    yield request.app.state.memory.space("shop")
+
+
+@app.post("/visit")
+def visit(request: Request, space=Depends(shop)):  # noqa: B008
+    space.counter("visits").increment()
+    request.app.state.served.append(anyio.from_thread.run(pass_virtual_time, 0.01))
+    return space.counter("visits").get(), len(request.app.state.served), request.state.opened
+
+
+@app.post("/accept", status_code=202)
+async def accept(request: Request, later: BackgroundTasks, key: str | None = "order"):
+    later.add_task(pass_virtual_time, 0.5)
+    later.add_task(request.app.state.memory.space("shop").put, key or None, True)
+
+
+@pytest.fixture
+def regions():
+    with Regions(*NAMES) as made:
+        yield made
+
+
+def run(regions, steps, path, client=lambda: asgi_client(app), **options):
+    def start(region):
+        os.environ["SHOP_MEMORY"] = regions.url(region)
+        return client()
+
+    async def post(http, _):
+        began = time.monotonic()
+        response = (await http.post(path)).raise_for_status()
+        assert time.monotonic() - began < 0.1
+        return response.json() or response.status_code
+
+    return [one.result for one in Schedule(NAMES, steps).run(regions, post, start=start, **options)]
+
+
+@asynccontextmanager
+async def client_of_httpx():
+    async with (
+        app.router.lifespan_context(app),
+        httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://shop") as http,
+    ):
+        yield http
+
+
+def test_global_app_has_the_client_and_the_state_of_each_program(regions):
+    results = run(regions, APART, "/visit")
+    assert results == [[1, 1, True], [1, 1, True], [2, 2, True], [3, 1, True]]
+
+
+@pytest.mark.parametrize("client", [lambda: asgi_client(app), client_of_httpx])
+@pytest.mark.parametrize("fault", [None, Fault("kill", "eu")])
+def test_kill_falls_between_the_response_and_its_background_task(regions, client, fault):
+    assert run(regions, [Turn("eu"), *filter(None, [fault])], "/accept", client) == [202]
+    assert regions.sync("us").space("shop").get("order") is (None if fault else True)
+
+
+def test_error_of_a_background_task_fails_the_run(regions):
+    with pytest.raises(InvalidValue):
+        run(regions, [Turn("eu")], "/accept?key=")
+
+
+def test_outage_leaves_a_request_unanswered_and_loses_a_background_task(regions):
+    crash = Fault("crash", "eu")
+    assert run(regions, [crash, Turn("eu")], "/visit") == [None]
+    assert run(regions, [crash, Turn("eu", gap_ms=15_000)], "/accept") == [202]
+    assert regions.sync("us").space("shop").keys() == []
+
+
+def test_error_of_a_lifespan_fails_the_run(regions):
+    with pytest.raises(KeyError, match="SHOP_MEMORY"):
+        Schedule(NAMES, []).run(regions, print, start=lambda _: asgi_client(app))
+
+
+def test_application_without_a_lifespan_is_served(regions):
+    async def bare(scope, _receive, send):
+        assert scope["type"] == "http"
+        await send({"type": "http.response.start", "status": 200})
+        await send({"type": "http.response.body", "body": b"7"})
+
+    async def tolerant(scope, receive, send):
+        if scope["type"] != "http":
+            raise ValueError("only HTTP")
+        await bare(scope, receive, send)
+
+    assert run(regions, [Turn("eu")], "/", lambda: asgi_client(tolerant)) == [7]
+
+
+# ---------------------------------------------------------------------- load
+
+FILES = {
+    "settings_of_shop.py": "import os\nURL = os.environ['SHOP_MEMORY']",
+    "little_shop/__init__.py": "",
+    "little_shop/db.py": (
+        "from crdtmem import connect_sync\nfrom settings_of_shop import URL\n"
+        "memory, served = connect_sync(URL), []"
+    ),
+    "little_shop/main.py": """
+from __future__ import annotations
+from dataclasses import dataclass
+from importlib import import_module
+from fastapi import FastAPI
+from pydantic import BaseModel
+from . import db
+
+class Visit(BaseModel):
+    place: Place
+
+@dataclass
+class Place:
+    region: str
+    served: int
+
+app = FastAPI()
+
+@app.post("/visit")
+def visit() -> Visit:
+    from little_shop.db import served
+    import_module("little_shop.db").served.append(1)
+    return Visit(place=Place(db.memory.region, len(served)))
+""",
+}
+
+
+@pytest.fixture
+def project(tmp_path, monkeypatch):
+    (tmp_path / "little_shop").mkdir()
+    for name, text in FILES.items():
+        (tmp_path / name).write_text(text)
+    monkeypatch.syspath_prepend(tmp_path)
+
+
+@pytest.mark.usefixtures("project")
+def test_load_gives_each_program_its_own_modules_until_a_kill(regions):
+    results = run(regions, APART, "/visit", lambda: asgi_client(load("little_shop.main").app))
+    places = [(*one["place"].values(),) for one in results]
+    assert places == [("eu", 1), ("us", 1), ("us", 2), ("us", 1)]
+    assert not {"little_shop", "little_shop.db", "settings_of_shop"} & sys.modules.keys()
+
+
+@pytest.mark.usefixtures("project")
+def test_import_is_repeated_while_the_node_is_down(regions):
+    steps = [Fault("crash", "eu"), Fault("kill", "eu"), Fault("advance", ms=3_000)]
+    steps += [Fault("kill", "eu"), Fault("restart", "eu"), Turn("eu")]
+    (result,) = run(regions, steps, "/visit", lambda: asgi_client(load("little_shop.main").app))
+    assert result == {"place": {"region": "eu", "served": 1}}
+
+
+def test_wrong_uses_of_load_and_asgi_client_name_their_cause(regions):
+    with pytest.raises(LocalError, match="as start"):
+        load("json")
+    with pytest.raises(InvalidValue, match=r"shop.main"):
+        load("shop:app")
+    with pytest.raises(ModuleNotFoundError, match="absent_shop"):
+        run(regions, [], "/", lambda: load("absent_shop.main"))
+    with pytest.raises(InvalidValue, match="ASGI application"):
+        run(regions, [], "/", lambda: asgi_client("shop:app"))
