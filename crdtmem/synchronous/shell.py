@@ -73,6 +73,9 @@ class LoopCaller(Protocol):
     async def ask(self, call: Callable[[], Any]) -> Any:
         """Like ``run``, for a coroutine on any event loop."""
 
+    def check_open(self) -> None:
+        """Raise the errors with which ``run`` would refuse a call."""
+
     def close(self, last: Callable[[], Awaitable[None]] | None = None) -> None:
         """Release the loop, after a ``last`` call on it."""
 
@@ -263,6 +266,10 @@ class LoopHandle:
         """Like ``run``, for a coroutine on any event loop."""
         return await self.thread.ask(call)
 
+    def check_open(self) -> None:
+        """Raise the errors with which ``run`` would refuse a call."""
+        self.thread.check_open()
+
     def close(self, last: Callable[[], Awaitable[None]] | None = None) -> None:
         """End the loop and its thread, after a ``last`` call on it. Idempotent."""
         self.thread.close(last)
@@ -304,10 +311,7 @@ class Shell:
     def _make_handle(self, name: str, /, *args: Any, **kwargs: Any) -> Any:
         """Carry out a method that only names a place or options, without a change of threads."""
         self._follow_fork()
-        loop = self._loop.thread if isinstance(self._loop, LoopHandle) else self._loop
-        if not isinstance(loop, LoopThread):  # A virtual loop runs on this thread anyway.
-            return self._call(name, *args, **kwargs)
-        loop.check_open()
+        self._loop.check_open()
         return self._shell(getattr(self._inner, name)(*args, **kwargs))
 
     def _work(self, *args: Any, stop: Any = None, **kwargs: Any) -> None:

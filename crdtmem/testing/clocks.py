@@ -31,20 +31,27 @@ _RUNNING: Final[list[SimulatedTime]] = []
 
 
 class SimulatedTime:
-    """Simulates time for the calling thread, the loop and its jobs, until ``close``."""
+    """Simulates sleeping and the monotonic clocks for the loop and its jobs, until ``close``."""
 
     def __init__(self, driver: Driver) -> None:
         self._driver, self._heap = driver, driver.loop.heap
-        self._threads = {threading.get_ident(), threading.main_thread().ident}
+        self._threads: set[int | None] = set()
         # The monotonic clock goes on from the real one. Whole seconds round alike in every run.
         self._began_us = (int(_MONOTONIC.real()) + 1) * 1_000_000 - self._heap.now_us
-        _CLOCKS.__enter__()
+        self._undo = ExitStack()
+        self._undo.enter_context(_MONOTONIC_CLOCKS)
         _RUNNING.append(self)
+        self._undo.callback(_RUNNING.remove, self)
+
+    def include_test(self) -> None:
+        """Simulate these for the calling thread too, and the wall clock for all threads."""
+        if not self._threads:
+            self._undo.enter_context(_WALL_CLOCK)
+            self._threads = {threading.get_ident(), threading.main_thread().ident}
 
     def close(self) -> None:
         """Give the real time back, unless other regions simulate it."""
-        _RUNNING.remove(self)
-        _CLOCKS.__exit__()
+        self._undo.close()
 
     def schedules_caller(self) -> bool:
         """Return whether the calling thread is the test's, the loop's or a job's."""
@@ -102,12 +109,13 @@ class _StandIn:
 _MONOTONIC: Final = _StandIn("monotonic")
 _OTHERS: Final = ("monotonic_ns", "perf_counter", "perf_counter_ns", "sleep")
 _REFERENCES: Final = References(
-    [(one.real, one) for one in (_MONOTONIC, *map(_StandIn, _OTHERS))],
-    within={"time", *_WAITING_PACKAGES},
+    time,
+    [(one.__name__, one.real, one) for one in (_MONOTONIC, *map(_StandIn, _OTHERS))],
+    within=_WAITING_PACKAGES,
 )
 
 
-def _replace_clocks(undo: ExitStack) -> None:
+def _replace_wall_clock(undo: ExitStack) -> None:
     try:
         import time_machine
     except ImportError as error:
@@ -116,8 +124,10 @@ def _replace_clocks(undo: ExitStack) -> None:
         ) from error
     traveller: Any = undo.enter_context(time_machine.travel(0, tick=False))
     real_ns = time_machine.escape_hatch.time.time_ns
-    traveller.time_ns = lambda: next((one.time_ns for one in reversed(_RUNNING)), real_ns)()
-    _REFERENCES.replace(undo)
+    traveller.time_ns = lambda: next(
+        (one.time_ns for one in reversed(_RUNNING) if one._threads), real_ns
+    )()
 
 
-_CLOCKS: Final = Replacements(_replace_clocks)
+_WALL_CLOCK: Final = Replacements(_replace_wall_clock)
+_MONOTONIC_CLOCKS: Final = Replacements(_REFERENCES.replace)

@@ -81,7 +81,8 @@ def _following(kind: type) -> type:
 def follow[T](made: T, copy: Callable[[T], T]) -> T:
     """Return ``made``, which from now on stands for ``copy(made)`` in each other program."""
     vars(made)[_FAMILY] = _Family(made, copy)
-    made.__class__ = _following(type(made))
+    kind: type = type(made)
+    made.__class__ = _following(kind)
     return made
 
 
@@ -98,6 +99,7 @@ def copy_of_client(nearest: Nearest, client: Client) -> Client:
 def copy_of_shared(nearest: Nearest, shared: Shared) -> Shared:
     """Return a ``Shared`` with the options of another."""
     with outside_process():
-        given, options, is_lease = shared._urls, shared._options, isinstance(shared, Lease)
+        given: tuple[Any, ...] = shared._urls
+        options, is_lease = shared._options, isinstance(shared, Lease)
     urls = nearest(url for one in given for url in ([one] if isinstance(one, str) else one))
     return Lease(urls[0], **options) if is_lease else Shared(*urls, **options)

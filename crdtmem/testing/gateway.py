@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Mapping, MutableMapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from itertools import count
 from typing import Any, Final
@@ -47,9 +47,9 @@ class Gateway:
         self._network, self._machines = network, machines
         self.on_frame: Callable[[Process], None] | None = None
         self.test_leases: dict[object, Any] = {}
-        self._time: SimulatedTime | None = None
         self._stand_ins = ExitStack()
         self._stand_ins.enter_context(THREADS)
+        self.time = self._stand_ins.enter_context(closing(SimulatedTime(driver)))
         self._pacer: Pacer | None = None
         self._name = f"regions-{next(_NAMES)}"
         SIMULATIONS[self._name] = _Door(self, None)
@@ -59,11 +59,11 @@ class Gateway:
         """Return the URL of a region's node."""
         return f"{SCHEME}://{self._name}/{quote(region, safe='')}"
 
-    def simulate_time(self) -> None:
-        """Let ``time`` and ``datetime`` show the clocks of the regions from now on."""
-        if self._time is None:
-            self._time = SimulatedTime(self.driver)
-            self._stand_ins.callback(self._time.close)
+    def new_clock(self, process: Process | None) -> NodeClock:
+        """Return the clock of a client, which is its region's also while ``time.time`` is real."""
+        heap = self.driver.loop.heap
+        wall_us = (lambda: heap.now_us) if process is None else process.clock.now_us
+        return NodeClock(lambda: heap.elapsed_us / 1e6, wall_us)
 
     def new_program(self, region: str, replica: int) -> Process:
         """Return a new process of the application."""
@@ -87,10 +87,7 @@ class Gateway:
         if machine is None or self.driver.loop.is_closed():
             raise FileNotFoundError
         loop, carrier = asyncio.get_running_loop(), UnixCarrier(connection)
-        heap = self.driver.loop.heap
-        # The client reads its region's clock also while ``time`` is real.
-        wall_us = (lambda: heap.now_us) if process is None else process.clock.now_us
-        connection.clock = NodeClock(lambda: heap.elapsed_us / 1e6, wall_us)
+        connection.clock = self.new_clock(process)
         near = await self.driver.ask(partial(self._open, process, machine, loop, carrier))
         if loop is not self.driver.loop and not isinstance(loop, GuestLoop):
             self._pacer = self._pacer or Pacer(self.driver)
@@ -165,6 +162,7 @@ class _Door:
 
     def watch(self, memory: Any) -> None:
         if is_client := isinstance(memory, Client):
+            memory.nodes.clock = self._gateway.new_clock(self._process)
             self._gateway.calls.watch(memory)
         follow(memory, partial(copy_of_client if is_client else copy_of_shared, self._nearest))
 
@@ -205,6 +203,9 @@ class _Door:
         finally:
             with suppress(ValueError):  # The garbage collector closes the call, in any context.
                 IS_OFF_LOOP.reset(token)
+
+    def check_open(self) -> None:
+        self._driver().check_open()
 
     def loop_handle(self) -> _Door:
         return self

@@ -50,7 +50,7 @@ class End(asyncio.Transport):
         self._loop, self._context, self._protocol = loop, context, protocol
         self.before_arrival: Callable[[], None] = lambda: None
         self.after_write: Callable[[], None] = lambda: None
-        self.after_end: Callable[[], None] = lambda: None
+        self.after_end: Callable[[], object] = lambda: None
         self._is_open = True
         # The frames that this end has written, each with its time of arrival; ``None`` closes.
         self._under_way: deque[tuple[int, bytes | None]] = deque()

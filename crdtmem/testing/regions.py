@@ -185,7 +185,7 @@ class Regions:
         From the first call on, ``time`` and ``datetime`` are simulated until the regions close.
         """
         url = self._url(name)
-        self._gateway().simulate_time()
+        self._gateway().time.include_test()
         return url
 
     def _url(self, name: str) -> str:
@@ -234,7 +234,7 @@ class Regions:
     def sync(self, name: str) -> SyncClient:
         """Return a blocking client of a region's node, like ``connect_sync(regions.url(name))``.
 
-        Until the node restarts, the test gets the same client again. ``time`` stays real.
+        Until a restart, the test gets the same client again. The test's ``time`` stays real.
         """
         url, node = self._url(name), self._machine(name).memory
         memory, client = self._blocking.get(name, (None, None))
@@ -251,7 +251,7 @@ class Regions:
         return client
 
     def shared(self, name: str) -> Shared:
-        """Return ``Shared(regions.url(name))`` for an adapter, but let ``time`` stay real."""
+        """Return ``Shared(regions.url(name))`` for an adapter; the test's time stays real."""
         return Shared(self._url(name))
 
     def is_up(self, name: str) -> bool:

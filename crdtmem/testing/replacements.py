@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from types import CellType, FunctionType
+from types import CellType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from crdtmem.runtime.process_tuning import FROZEN_BY_PYTHON
@@ -55,15 +55,21 @@ class _Reference(NamedTuple):
 class References:
     """The references to some built-in functions: under any name, also as a default argument.
 
-    ``pairs`` has each function with its stand-in. Of the standard library, only the packages
-    ``within`` count. A search takes tens of milliseconds, so it is repeated only after an import.
+    ``triples`` has the name of each function in ``home``, the function, and its stand-in. Of the
+    standard library, only the packages ``within`` count. A search takes tens of milliseconds, so it
+    is repeated only after an import.
     """
 
-    def __init__(self, pairs: Sequence[tuple[Any, object]], within: Collection[str]) -> None:
-        self._functions = [function for function, _ in pairs]
-        self._stand_ins = {id(function): stand_in for function, stand_in in pairs}
+    def __init__(
+        self,
+        home: ModuleType,
+        triples: Sequence[tuple[str, object, object]],
+        within: Collection[str],
+    ) -> None:
+        self._functions = [function for _, function, _ in triples]
+        self._stand_ins = {id(function): stand_in for _, function, stand_in in triples}
         self._within = within
-        self._at_home = [_attribute(one.__self__, one.__name__) for one in self._functions]
+        self._at_home = [_attribute(home, name) for name, _, _ in triples]
         self._found: list[_Reference] = []
         self._modules = 0
 

@@ -129,7 +129,7 @@ class Schedule:
             regions.is_up(name)
         steps = [*filter(None, [self.opening]), *self.steps]
         gaps_ms = sum(one.gap_ms for one in steps if isinstance(one, Turn))
-        regions._gateway().simulate_time()
+        regions._gateway().time.include_test()
         options = RunOptions(home, replicas, resend, drain_ms, allow_failed_tasks)
         hosted = HostedRun(regions, Application(start or connected, handle, serve), options)
         regions._driver.wait(lambda: hosted.run(steps), gaps_ms + drain_ms)
@@ -151,5 +151,8 @@ def _check_functions(**functions: object) -> None:
 
 def _hypothesis_prints_nothing() -> bool:
     """Return whether a plugin, such as that of Schemathesis, has turned off printing examples."""
-    printing = sys.modules.get("hypothesis.vendor.pretty")
-    return printing is not None and not printing.pretty(0)
+    if (core := sys.modules.get("hypothesis.core")) is None:
+        return False
+    printer = core.RepresentationPrinter()
+    printer.pretty(0)
+    return not printer.getvalue()

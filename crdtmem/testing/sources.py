@@ -16,7 +16,8 @@ def source_of(module: str, path: str) -> Source:
     package = module.partition(".")[0]
     if package == "crdtmem":
         return "crdtmem"
-    if package in sys.stdlib_module_names:
+    # Code without a file is generated, as that of a named tuple, unless it was typed at a prompt.
+    if package in sys.stdlib_module_names or (path.startswith("<") and module != "__main__"):
         return "stdlib"
     return "library" if "site-packages" in path or "dist-packages" in path else "application"
 

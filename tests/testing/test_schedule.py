@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from hypothesis.vendor.pretty import RepresentationPrinter
 
 from crdtmem import LocalError, UnknownName
 from crdtmem.testing import Fault, Schedule, Turn
@@ -37,8 +38,14 @@ def test_error_gets_one_report_and_saves_picture(tmp_path: Path) -> None:
     schedule, picture = Schedule(NAMES, [], seed=3), tmp_path / "run.html"
     with pytest.raises(KeyError, match="seed=3") as raised, schedule.regions(picture=picture):
         raise KeyError
-    assert len(raised.value.__notes__) == 1
+    assert [note[:8] for note in raised.value.__notes__].count("Regions(") == 1
     assert picture.exists()
+
+
+def test_error_gets_the_schedule_if_a_plugin_keeps_hypothesis_from_printing(monkeypatch) -> None:
+    monkeypatch.setattr(RepresentationPrinter, "pretty", lambda *_: None)
+    with pytest.raises(KeyError, match=r"Schedule\(names="), Schedule(NAMES, []).regions():
+        raise KeyError
 
 
 def test_picture_that_cannot_be_saved_does_not_hide_the_error(tmp_path: Path) -> None:

@@ -183,6 +183,7 @@ def _new_signal() -> object:
 def replace_global_locks(undo: ExitStack) -> None:
     """Replace the locks that the application has made or imported before the regions opened."""
     stand_ins: dict[int, object] = {}  # Several modules may have imported one lock.
+    stand_in: object
     for names in _global_namespaces():
         for name, value in [*names.items()]:
             if type(value) is LockType and not value.locked():

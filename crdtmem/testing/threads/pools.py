@@ -61,7 +61,8 @@ class Pool:
         pools = program.own.setdefault(cls, WeakKeyDictionary())
         if executor not in pools:
             pools[executor] = cls(executor, scheduler, program)
-        return pools[executor]
+        pool: Pool = pools[executor]
+        return pool
 
     def submit(self, outcome: Future[Any], call: Callable[[], Any]) -> None:
         """Queue a call. Raises ``RuntimeError`` after ``shut_down``."""
