@@ -425,6 +425,16 @@ def decode_stamp(
     )
 
 
+def segment_stamp(stamp: Stamp, shared: Metadata, own: Metadata) -> Stamp:
+    """Return the stamp of a segment, whose own metadata overrides that of its transaction.
+
+    ``stamp`` and ``shared`` are those of the transaction. The writer makes its stamps here too:
+    reads depend on stamps, and no digest would show that it holds others than its peers decode.
+    """
+    metadata = ascending({**shared, **own})
+    return decode_stamp(stamp.replica, stamp.region, stamp.order, stamp.physical_us, metadata)
+
+
 def decode_segment(
     part: Any,
     names: list[SpaceName],
@@ -455,13 +465,7 @@ def decode_segment(
     if not count or not (values is None or (isinstance(values, tuple) and len(values) == count)):
         raise ValueError("a column of values is malformed")
     if metadata is not None:
-        stamp = decode_stamp(
-            stamp.replica,
-            stamp.region,
-            stamp.order,
-            stamp.physical_us,
-            ascending({**shared, **decode_metadata(metadata)}),
-        )
+        stamp = segment_stamp(stamp, shared, decode_metadata(metadata))
     return Segment(
         names[space],
         datatype,

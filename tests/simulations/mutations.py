@@ -61,6 +61,7 @@ _ALL: Final = (
     _plant(kernel.forgets_operation_ids, "retrying", "counters", seed=21, seeds=30),
     _plant(kernel.copies_are_not_compensated, "retrying", "counters", seed=9, seeds=20),
     _plant(kernel.late_copies_stay, "freezes", "lasting_clients", "semantics", seed=22, seeds=30),
+    _plant(kernel.writer_holds_another_operation_id, "registers", "agreement", seed=1),
     _plant(kernel.conditions_are_not_checked, "registers", "conditions", seed=1),
     _plant(kernel.trust_ignored, "trust", "trust", seed=1),
     _plant(kernel.sibling_limit_ignored, "tight", "sibling_limit", seed=1),

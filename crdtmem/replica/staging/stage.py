@@ -15,27 +15,31 @@ from dataclasses import dataclass, field
 from itertools import repeat
 from typing import Any, Final
 
-from crdtmem.crdt.batch import ReplicaTable, Segment, SpaceName, array_header, encode_dots_column
+from crdtmem.crdt.batch import (
+    ReplicaTable,
+    Segment,
+    SpaceName,
+    array_header,
+    decode_stamp,
+    encode_dots_column,
+    segment_stamp,
+)
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.columns import as_column
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.datatypes.counter import CounterType
 from crdtmem.crdt.entries import (
-    AUTHOR,
     EMPTY,
-    EXPIRY,
     NO_METADATA,
     OPERATION_ID,
     SEQUENCE_BITS,
     SEQUENCE_MASK,
-    TRUST,
     Entry,
     Field,
     Metadata,
     Siblings,
     Slot,
     Stamp,
-    ascending,
 )
 from crdtmem.crdt.id_records import record_key
 from crdtmem.crdt.join import has_higher_trust, join_slot
@@ -113,7 +117,7 @@ class TransactionStage:
             )
         self.order, self.physical_us = clock
         self.shared = transaction.shared_metadata()
-        self.stamp = self.stamp_of(NO_METADATA)
+        self.stamp = decode_stamp(batch.replica, batch.region, *clock, self.shared or NO_METADATA)
         self.first = batch.next
         # Counts the additions to spaces with a quota: see ``quotas.QuotaCheck``.
         self.quota_check: Any = None
@@ -143,27 +147,10 @@ class TransactionStage:
         return self.policies is not None and self.policies.is_upgraded
 
     def stamp_of(self, metadata: Metadata) -> Stamp:
-        """Return the stamp of an entry with some metadata of its own."""
-        transaction = self.transaction
-        rest = transaction.metadata
-        if metadata or transaction.operation_id:
-            rest = {**rest, **metadata}
-            rest.pop(EXPIRY, None)
-            rest.pop(AUTHOR, None)
-            rest.pop(TRUST, None)
-            if transaction.operation_id:
-                rest[OPERATION_ID] = transaction.operation_id
-            rest = ascending(rest)
-        return Stamp(
-            self.batch.replica,
-            self.order,
-            self.physical_us,
-            metadata.get(AUTHOR, transaction.author),
-            self.batch.region,
-            metadata.get(TRUST, transaction.trust),
-            metadata.get(EXPIRY),
-            rest or NO_METADATA,
-        )
+        """Return the stamp of an entry with some metadata of its own, as its peers decode it."""
+        if not metadata:
+            return self.stamp
+        return segment_stamp(self.stamp, self.shared or NO_METADATA, metadata)
 
     def slots_before(self) -> dict[tuple[int, Any], Slot | None]:
         """Return what earlier transactions had staged in the places of the journal.
@@ -299,7 +286,7 @@ class TransactionStage:
             or column.metadata is not metadata
         ):
             self.flush()
-            stamp = self.stamp if not metadata else self.stamp_of(metadata)
+            stamp = self.stamp_of(metadata)
             column = self._open = _Column(table, stamp, metadata, removal, self.batch.dot)
         dot = self.batch.dot
         overlay = self.overlay
@@ -403,7 +390,7 @@ class TransactionStage:
             or len(column.keys) >= _LONG_COLUMN
         ):
             self.flush()
-            stamp = self.stamp if not metadata else self.stamp_of(metadata)
+            stamp = self.stamp_of(metadata)
             column = self._open = _Column(table, stamp, metadata, removal, self.batch.dot)
         return column
 

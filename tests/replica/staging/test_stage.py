@@ -12,7 +12,7 @@ from crdtmem.crdt.batch import decode_batch
 from crdtmem.crdt.columns import COLUMN_FROM
 from crdtmem.crdt.datatypes import DATATYPES, NESTED
 from crdtmem.crdt.datatypes.running_totals import TOTAL_LIMIT
-from crdtmem.crdt.entries import as_siblings
+from crdtmem.crdt.entries import AUTHOR, OPERATION_ID, TRUST, Metadata, as_siblings
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
 from crdtmem.errors import InvalidValue, LimitExceeded
 from crdtmem.replica.transaction import CountRun, PutRun, Transaction
@@ -248,3 +248,34 @@ def counted(items: dict[str, int]) -> Transaction:
     for key, amount in items.items():
         transaction.count(SPACE, COUNTER, key, amount)
     return transaction
+
+
+_METADATA = st.fixed_dictionaries(
+    {}, optional={"c": st.sampled_from([0.5, 1.0]), "note": st.text("ab", max_size=1)}
+)
+_RESERVED = st.fixed_dictionaries(
+    {}, optional={AUTHOR: st.just("bob"), OPERATION_ID: st.just(b"own"), TRUST: st.just(2)}
+)
+
+
+@given(
+    st.sampled_from([None, b"shared"]),
+    st.sampled_from([("", 0), ("ann", 1)]),
+    _METADATA,
+    st.lists(st.tuples(_METADATA, _RESERVED), min_size=1, max_size=3),
+)
+def test_writer_holds_the_stamps_that_its_peers_decode(
+    identity: bytes | None, writer: tuple[str, int], shared: Metadata, steps: list[Any]
+) -> None:
+    """The transaction is not finalized, like those that a replica makes from its entries."""
+    node, peer = KernelNode(1), KernelNode(2)
+    author, trust = writer
+    transaction = Transaction(author=author, trust=trust, operation_id=identity, metadata=shared)
+    for number, (own, reserved) in enumerate(steps):
+        transaction.add(operation("log", "l", "append", number, metadata=own | reserved))
+    node.apply(node.replica.submit(1, transaction, node.now_us))
+    node.run()
+    peer.join(node)
+    held = [[entry for *_, entry in one.replica.state.entries()] for one in (node, peer)]
+    assert len(held[0]) == len(steps)
+    assert held[0] == held[1]

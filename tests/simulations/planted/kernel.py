@@ -11,7 +11,7 @@ from crdtmem.crdt import join as joining
 from crdtmem.crdt import table
 from crdtmem.crdt.batch import Batch, Segment
 from crdtmem.crdt.digest import DotDigest
-from crdtmem.crdt.entries import EMPTY, Entry, Slot, as_siblings
+from crdtmem.crdt.entries import EMPTY, OPERATION_ID, Entry, Slot, Stamp, as_siblings
 from crdtmem.crdt.hybrid_clock import HybridClock
 from crdtmem.crdt.table import Overlay
 from crdtmem.engine import Engine
@@ -358,6 +358,16 @@ def forgets_operation_ids(patches: Patches) -> None:
 def copies_are_not_compensated(patches: Patches) -> None:
     """The second copy of a retried operation is not compensated."""
     patches.replace(Retries, "due", lambda self, *_: [])
+
+
+def writer_holds_another_operation_id(patches: Patches) -> None:
+    """A writer's entries hold another operation id than its batch; the digests stay equal."""
+
+    def decode_stamp(*origin_and_metadata: Any) -> Stamp:
+        *origin, metadata = origin_and_metadata
+        return decoded(*origin, {**metadata, OPERATION_ID: b"other"})
+
+    decoded = patches.replace(staging, "decode_stamp", decode_stamp)
 
 
 def conditions_are_not_checked(patches: Patches) -> None:
