@@ -6,7 +6,8 @@ copy still holds that entry when the later copy arrives, and appends it again in
 no value is kept aside, where an erasure would have to find it.
 
 The new entry names the old one as its origin, and has its metadata, trust and expiry. It has no
-author: an undo would take it for a new write of that author. Nothing returns that was erased, or
+author: an undo would take it for a new write of that author. It has an operation id of its own, so
+it takes the place of the copies that a retried append has left. Nothing returns that was erased, or
 that another write has removed too, as far as this replica knows.
 """
 
@@ -14,7 +15,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from hashlib import blake2b
 from typing import NamedTuple
 
 from crdtmem.crdt.batch import REMOVED, Batch, Segment
@@ -22,6 +22,7 @@ from crdtmem.crdt.datatypes.codes import LOG, MAP
 from crdtmem.crdt.datatypes.log import canonical_order
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.entries import (
+    OPERATION_ID,
     ORIGIN,
     SEQUENCE_BITS,
     Entry,
@@ -36,9 +37,9 @@ from crdtmem.replica.group_commit import Flight
 from crdtmem.replica.id_digests import is_other_write
 from crdtmem.replica.known_operations import KnownOperations
 from crdtmem.replica.place_operations import Place, operation_at
-from crdtmem.replica.retried_writes import RETRY_PREFIX, RetriedWrites
+from crdtmem.replica.retried_writes import RetriedWrites, Write, return_id
 from crdtmem.replica.subjects.erased import ErasedSubjects
-from crdtmem.replica.transaction import Options, Transaction
+from crdtmem.replica.transaction import Operation, Options, Transaction
 
 
 class _Taken(NamedTuple):
@@ -89,14 +90,25 @@ class RepeatedPops:
             whole = flight.overlay.slot(flight.overlay.state.table(*key[:2]), place.key, WHOLE_KEY)
             spans = spans_of_key({WHOLE_KEY: whole}) if whole else ()
             ends_us = prolonged(((dot, value, stamp),), spans)[0][2].expires_at_us
-            options = Options(
-                expires_at_us=ends_us, metadata={ORIGIN: dot_text(dot), **stamp.metadata}
-            )
+            metadata = {ORIGIN: dot_text(dot), **stamp.metadata}
+            # Under the old id, readers would hide it as a copy of the other entries of that write.
+            metadata.pop(OPERATION_ID, None)
+            options = Options(expires_at_us=ends_us, metadata=metadata)
             # With this id, readers see the entry once if two replicas put it back.
-            identity = RETRY_PREFIX + blake2b(dot_text(dot).encode(), digest_size=16).digest()
-            transaction = Transaction(trust=stamp.trust, operation_id=identity)
+            transaction = Transaction(trust=stamp.trust, operation_id=return_id(dot))
             transaction.steps.append(operation_at(place, "append", value, options=options))
+            if write is not None:
+                transaction.steps += _withdrawals(write)
             yield transaction
+
+
+def _withdrawals(write: Write) -> list[Operation]:
+    """Return the removals of the live copies of a retried append, for which one entry returns.
+
+    To rely on such a copy instead could lose the value: a peer may remove it as outdated.
+    """
+    dots, write.live = sorted(write.live), set()
+    return [Operation(*write.key, "_erase", (write.copies[dot].field, (dot,))) for dot in dots]
 
 
 def _taken_by(copy: list[Segment]) -> dict[int, _Taken]:

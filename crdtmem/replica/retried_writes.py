@@ -12,6 +12,7 @@ For the same reason, a retried removal does not remove a write whose first copy 
 
 Counters are compensated for instead (see ``membership.deduplication``), and the readers of a stream
 skip copies. The removal of a copy, of an expired entry or of a moved one replaces nothing.
+An entry that ``repeated_pops`` puts back replaces the write of its original.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.edits import MARKS, is_stub
-from crdtmem.crdt.entries import OPERATION_ID, Field, Stamp, is_moved
+from crdtmem.crdt.entries import OPERATION_ID, Field, Stamp, dot_text, is_moved
 from crdtmem.crdt.name_changes import CHANGES
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.prolonging import PROLONGS
@@ -46,6 +47,11 @@ MOST_ENTRIES: Final = 100_000
 def compensation_id(identity: bytes) -> bytes:
     """Return the operation id of the compensation for a copy of an operation."""
     return RETRY_PREFIX + hashlib.blake2b(identity, digest_size=16).digest()
+
+
+def return_id(dot: int) -> bytes:
+    """Return the operation id under which ``repeated_pops`` puts an entry back."""
+    return compensation_id(dot_text(dot).encode())
 
 
 class Key(NamedTuple):
@@ -177,6 +183,8 @@ class RetriedWrites:
         """The entries that were removed as copies; for the caller to clear."""
         self._of_copy: dict[int, Write] = {}
         self._replaced_by: dict[int, set[Write]] = {}
+        # The writes of the entries that were removed from logs and maps, by the id of their return.
+        self._returnable: dict[bytes, Write] = {}
         self._noted: dict[int, int] = {}
         self._tables: set[tuple[SpaceName, int]] = set()
 
@@ -212,6 +220,9 @@ class RetriedWrites:
             identity = segment.stamp.metadata.get(OPERATION_ID, b"")
             operation = self.operations.get(identity) if type(identity) is bytes else None
             is_copy = operation is not None and segment.values is not None and is_followed(segment)
+            if (returned := self._returnable.pop(identity, None)) is not None:
+                returned.removals.append(Retried())
+                self.changed[returned.key] = None
             if is_copy or (segment.space, segment.datatype) in self._tables:
                 self._note_segment(segment, operation or Retried(), appended if is_copy else None)
         return True
@@ -282,4 +293,6 @@ class RetriedWrites:
             if withdraws:
                 self.withdrawn[dot] = write
             elif replaces and identity != write.identity and not (removes and has_expired):
+                if removes and write.key.datatype in (LogType.code, MapType.code):
+                    self._returnable[return_id(dot)] = write
                 yield write
