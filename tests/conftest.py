@@ -255,3 +255,22 @@ def short_folder() -> Iterator[Path]:
     """Return a folder whose name is short enough for the path of a Unix socket."""
     with tempfile.TemporaryDirectory(prefix="cm-", dir="/tmp") as name:
         yield Path(name)
+
+
+@pytest.fixture
+def embedded_sync(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let ``Regions.sync`` return the memory inside the node, as ``SyncMemory.open`` would.
+
+    Unlike a client, it gives a write no operation id, and goes on after its writes were lost.
+    """
+    from crdtmem import SyncMemory
+    from crdtmem.testing import Regions
+
+    monkeypatch.setattr(Regions, "sync", lambda self, name: SyncMemory(self._driver, self[name]))
+
+
+@pytest.fixture(params=["embedded", "client"])
+def either_sync(request: pytest.FixtureRequest) -> None:
+    """Run a test with ``embedded_sync``, and with the client that ``Regions.sync`` returns."""
+    if request.param == "embedded":
+        request.getfixturevalue("embedded_sync")

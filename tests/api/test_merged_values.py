@@ -19,7 +19,7 @@ PROFILE = {"name": "Ada", "dose": "2 mg", "city": "Rome", "phone": "555", "aller
 
 
 @pytest.fixture
-def regions():
+def regions(either_sync):
     with Regions("eu", "us") as made:
         yield made
 

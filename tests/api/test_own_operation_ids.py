@@ -21,6 +21,8 @@ from tests.support.kernel_node import snapshot_of
 from tests.support.store_places import place_of
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.usefixtures("either_sync")
+
 Block = Callable[[Any], object]
 DAY_MS = 86_400_000
 

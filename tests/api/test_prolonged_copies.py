@@ -15,6 +15,8 @@ from crdtmem.api.importing.writing import import_events
 from crdtmem.api.undo import keys
 from crdtmem.testing import Regions
 
+pytestmark = pytest.mark.usefixtures("either_sync")
+
 MINUTE_MS = 60_000
 
 

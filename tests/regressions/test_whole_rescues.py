@@ -13,7 +13,7 @@ from crdtmem.membership.node_info import NodeInfo
 from crdtmem.runtime.checkpoints import Checkpointer
 from crdtmem.testing import Regions
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("embedded_sync")]
 
 
 @pytest.fixture

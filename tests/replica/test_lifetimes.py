@@ -23,7 +23,7 @@ MINUTE_MS, HOUR_MS = 60_000, 3_600_000
 
 
 @pytest.fixture
-def regions() -> Iterator[Regions]:
+def regions(either_sync: None) -> Iterator[Regions]:
     with Regions("eu") as opened:
         yield opened
 

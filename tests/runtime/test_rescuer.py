@@ -15,7 +15,7 @@ from crdtmem.membership.node_info import NodeInfo
 from crdtmem.replica.transaction import Operation, Options, Transaction
 from crdtmem.testing import Regions
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("embedded_sync")]
 
 
 @pytest.fixture

@@ -61,7 +61,7 @@ each_case = pytest.mark.parametrize("case", CASES.values(), ids=CASES)
 
 
 @pytest.fixture
-def regions() -> Iterator[Regions]:
+def regions(either_sync: None) -> Iterator[Regions]:
     with Regions("eu", "us", "ap") as opened:
         yield opened
 

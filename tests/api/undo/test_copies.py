@@ -12,7 +12,7 @@ from crdtmem.testing import Regions
 
 
 @pytest.fixture
-def regions() -> Iterator[Regions]:
+def regions(either_sync: None) -> Iterator[Regions]:
     with Regions("eu", "us") as both:
         yield both
 

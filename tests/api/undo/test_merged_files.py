@@ -26,7 +26,7 @@ ACTIONS = {
 
 
 @pytest.fixture
-def regions() -> Iterator[Regions]:
+def regions(either_sync: None) -> Iterator[Regions]:
     with Regions("eu", "us", "ap") as opened:
         yield opened
 

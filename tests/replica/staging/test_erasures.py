@@ -12,6 +12,8 @@ from crdtmem.crdt.prolonging import is_prolongation
 from crdtmem.testing import Regions
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.usefixtures("either_sync")
+
 MINUTE_MS, HOUR_MS = 60_000, 3_600_000
 ADA, BOB = "ada-lovelace", "bob-kowalski"
 
