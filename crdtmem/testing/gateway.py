@@ -22,13 +22,13 @@ from crdtmem.testing.calls import CallLog
 from crdtmem.testing.clocks import SimulatedTime
 from crdtmem.testing.copies import copy_of_client, copy_of_shared, follow
 from crdtmem.testing.driver import Driver
+from crdtmem.testing.guest_loop import GuestLoop
 from crdtmem.testing.machine import Machine
 from crdtmem.testing.pacer import Pacer
 from crdtmem.testing.pipes import RETRANSMIT_US, End, NodeCarrier
 from crdtmem.testing.process import IS_OFF_LOOP, Process, calling_program, context_of
-from crdtmem.testing.threads.guest_loop import GuestLoop
+from crdtmem.testing.thread_stand_ins import THREADS
 from crdtmem.testing.threads.jobs import scheduler_of_caller
-from crdtmem.testing.threads.stand_ins import THREADS
 
 _NAMES: Final = count(1)
 

@@ -110,7 +110,7 @@ async def _failed_tasks(memory: Memory) -> dict[tuple[str, str], Task]:
     return {
         (space_text(space), task.id): task
         for space in queues
-        for task in await memory.space(*space).tasks.list("failed")
+        for task in await memory.space(space).tasks.list("failed")
     }
 
 

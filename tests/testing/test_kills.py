@@ -21,7 +21,7 @@ from tests.support.waiting import pass_virtual_time, pass_virtual_time_sync
 
 KILL = Fault("kill", "eu")
 POOL = ThreadPoolExecutor(1)
-LOCK, REENTRANT_LOCK = threading.Lock(), threading.RLock()
+LOCK, REENTRANT_LOCK, SEMAPHORE = threading.Lock(), threading.RLock(), threading.Semaphore()
 
 
 def run(steps, handle, names=("eu",), **options):
@@ -184,7 +184,7 @@ def test_thread_that_ignores_its_cancellation_does_not_block_the_end():
 # ---------------------------------------------------------------------- locks and queues
 
 
-@pytest.mark.parametrize("name", ["LOCK", "REENTRANT_LOCK"])
+@pytest.mark.parametrize("name", ["LOCK", "REENTRANT_LOCK", "SEMAPHORE"])
 def test_global_lock_orders_threads_and_a_kill_releases_it(name):
     def count(memory, _):
         with globals()[name]:
@@ -193,7 +193,8 @@ def test_global_lock_orders_threads_and_a_kill_releases_it(name):
 
     steps = [Turn("eu", fault=Fault("kill"), at_frame=1), Turn("eu", gap_ms=0), Turn("eu")]
     assert run(steps, count) == [None, 1, 2]
-    assert not globals()[name].locked()
+    assert globals()[name].acquire(blocking=False)
+    globals()[name].release()
 
 
 @pytest.mark.parametrize("kind", [asyncio.Lock, asyncio.Semaphore])

@@ -174,6 +174,8 @@ def replace_locks(undo: ExitStack) -> None:
     for kind in asyncio.Lock, asyncio.Semaphore:
         replace(undo, kind, "__aenter__", _enter)
         replace(undo, kind, "__aexit__", _exit)
+    replace(undo, threading.Semaphore, "__enter__", _enter_semaphore)
+    replace(undo, threading.Semaphore, "__exit__", _release)
 
 
 def _new_signal() -> object:
@@ -240,9 +242,20 @@ def _give_up(lock: asyncio.Lock | asyncio.Semaphore, waiting: asyncio.Task[Any])
 
 
 async def _exit(lock: asyncio.Lock | asyncio.Semaphore, *_: object) -> None:
+    _release(lock)
+
+
+def _enter_semaphore(semaphore: threading.Semaphore) -> bool:
+    semaphore.acquire()
     if (program := calling_program()) is not None:
-        if program.is_dead:
-            return
+        program.releases[semaphore, object()] = semaphore.release
+    return True
+
+
+def _release(lock: asyncio.Lock | asyncio.Semaphore | threading.Semaphore, *_: object) -> None:
+    """End a ``with`` block, unless a kill has released its lock."""
+    if (program := calling_program()) is not None:
         held = (key for key in program.releases if type(key) is tuple and key[0] is lock)
-        program.releases.pop(next(held, None), None)
+        if program.releases.pop(next(held, None), None) is None and program.is_dead:
+            return
     lock.release()

@@ -15,10 +15,10 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any, Final
 
+from crdtmem.testing.guest_loop import GuestLoop
 from crdtmem.testing.loop import VirtualLoop
 from crdtmem.testing.process import Process, calling_program, outside_process
 from crdtmem.testing.replacements import Replacements, replace
-from crdtmem.testing.threads.guest_loop import GuestLoop
 from crdtmem.testing.threads.jobs import (
     JOIN_THREAD,
     START_THREAD,
