@@ -49,21 +49,24 @@ async def run_callback(function: Callable[..., Any], *arguments: Any) -> Any:
         side = _SIDE_LOOPS[loop] = _SIDE_LOOPS[loop] or _SideLoop()
         call = run_callback(function, *arguments)
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(call, side.loop))
+    # The caller may set a failing function aside. The loop of ``crdtmem.testing`` must know.
+    note = getattr(loop, "note_callback", lambda *_: None)
     try:
         # A coroutine that a thread makes is never awaited if this call is cancelled meanwhile.
         if any(map(inspect.iscoroutinefunction, (function, type(function).__call__))):
-            return await function(*arguments)
-        answer = await call_in_thread(function, *arguments)
-        return await answer if inspect.isawaitable(answer) else answer
-    except AssertionError as error:
-        # The caller may set a failing function aside. The loop of ``crdtmem.testing`` must know.
-        getattr(loop, "note_failed_assertion", lambda _: None)(error)
+            answer = await function(*arguments)
+        elif inspect.isawaitable(answer := await call_in_thread(function, *arguments)):
+            answer = await answer
+    except Exception as error:
+        note(function, error)
         raise
     except asyncio.CancelledError as error:
         if (task := asyncio.current_task()) is None or task.cancelling():
             raise
         # The function has awaited something else that was cancelled. That must not end its caller.
         raise RuntimeError("a function of the program raised CancelledError") from error
+    note(function, None)
+    return answer
 
 
 async def call_in_thread[T](function: Callable[..., T], *arguments: Any) -> T:

@@ -85,7 +85,8 @@ class _Call:
         elif self._waited_ms >= self._timeout_ms:
             self._give_up(
                 f"the call has not ended within {self._timeout_ms / 1_000:g} s of virtual time. If "
-                "this is not a deadlock, let time pass with advance(), or raise run()'s timeout_ms."
+                "this is not a deadlock, let time pass with advance(), or raise the timeout_ms of "
+                "Regions.run."
             )
         else:
             self._timer = self._loop.call_later(_CHECK_MS / 1_000, self._check)

@@ -12,21 +12,22 @@ from typing import Any, Final
 
 from crdtmem.common.event_loops import retrieve_error
 from crdtmem.errors import InvalidValue
-from crdtmem.testing.asgi import answer_early_through_httpx
 from crdtmem.testing.failures import ProgramFailed, Stuck
 from crdtmem.testing.modules import separate_modules
 from crdtmem.testing.own_mappings import separate_environments
 from crdtmem.testing.process import Process
 from crdtmem.testing.program import Application, Program
 from crdtmem.testing.regions import Regions
-from crdtmem.testing.remains import unwind
+from crdtmem.testing.remains import note_generators, unwind
+from crdtmem.testing.responses import answer_as_a_server
 from crdtmem.testing.steps import PROGRAM_FAULTS, Fault, Request, Turn
-from crdtmem.testing.threads.locks import replace_global_locks
+from crdtmem.testing.system_stand_ins import end_with_programs
 from crdtmem.testing.vacuity import Handlers, refuse_missing_awaits
 
 __tracebackhide__ = True  # pytest shows only the frames of the application.
 
 _START_S: Final = 60
+_SHUTDOWN_S: Final = 120
 _TIME_OUTS_S: Final = 15
 """How long the faults outlast the last turn while requests are open: a client gives up in 10 s."""
 
@@ -39,8 +40,8 @@ _SETTLING_S: Final = 0.25
 
 
 _STAND_INS: Final = (
-    separate_environments, separate_modules, replace_global_locks, answer_early_through_httpx,
-    refuse_missing_awaits,
+    separate_environments, separate_modules, answer_as_a_server, refuse_missing_awaits,
+    note_generators, end_with_programs,
 )  # fmt: skip
 
 
@@ -97,6 +98,7 @@ class HostedRun:
         """Play the steps until their end or a failure, and stop the programs."""
         self._regions._hosted, self._gateway.on_frame = self, self._count_frame
         self._loop.on_handler.append(self._watch_handler)
+        self._loop.on_callback.append(self._count_callback)
         playing = self._loop.create_task(self._play(steps))
         try:
             ends: list[asyncio.Future[Any]] = [playing, self._failure]
@@ -105,6 +107,7 @@ class HostedRun:
             playing.cancel()
             self._regions._hosted = self._gateway.on_frame = None
             self._loop.on_handler.remove(self._watch_handler)
+            self._loop.on_callback.remove(self._count_callback)
             self._armed, processes = [], [one.process for one in self._programs.values()]
             for process in processes:
                 process.stop(is_killed=False)
@@ -139,6 +142,8 @@ class HostedRun:
                 self._send(request, "resent ")
                 await self._await_requests()
         await self._pass(options.drain_ms / 1_000)
+        if stopping := [one.lifetime for one in self._programs.values() if one.shut_down()]:
+            await asyncio.wait(stopping, timeout=_SHUTDOWN_S)
 
     async def _inject(self, fault: Fault) -> None:
         waiting = getattr(self._regions, fault.kind)(*fault.regions, **fault.options)
@@ -243,6 +248,10 @@ class HostedRun:
             lambda _: self._handlers.note_end(running, self._regions._has_outage_since(began_s)),
             context=self._loop.own_context,
         )
+
+    def _count_callback(self, function: object, error: BaseException | None) -> None:
+        name = f"the function {getattr(function, '__qualname__', type(function).__name__)}"
+        self._handlers.count(name, error, self._regions._has_outage_since(self._loop.time()))
 
     def _require_fault(
         self, process: Process, actor: str, error: BaseException, began_s: float

@@ -40,6 +40,7 @@ from crdtmem.testing.unhandled import UnhandledErrors
 _FREE_TURNS: Final = 5_000
 """After so many turns without a pause, turns take time, so that polling by ``sleep(0)`` ends."""
 
+_OF_DEAD_PROGRAMS: Final = (Closed, Unreachable, GeneratorExit, asyncio.CancelledError)
 _LONGEST_US: Final = 1e15
 _HANDLER: Final = Attempt._call.__code__
 
@@ -129,6 +130,19 @@ class SocketlessLoop(asyncio.BaseEventLoop):
         """Schedule a call at least a microsecond ahead, so a wait for a rounding error ends."""
         return super().call_later(max(delay, 1e-6), *call, **options)
 
+    def _asyncgen_firstiter_hook(self, generator: AsyncGenerator[Any]) -> None:
+        if (program := calling_program()) is None:
+            super()._asyncgen_firstiter_hook(generator)  # type: ignore[misc]
+        else:
+            program.suspended[generator] = None
+
+    def add_signal_handler(self, *_: Any) -> None:  # type: ignore[override]
+        """Do nothing: a program gets no signal that it could handle."""
+
+    def remove_signal_handler(self, sig: int) -> bool:
+        """Return ``False``."""
+        return False
+
     def _process_events(self, _events: None) -> None:
         """Do nothing: there are no sockets."""
 
@@ -158,6 +172,7 @@ class VirtualLoop(SocketlessLoop):
         """The context of callbacks that belong to no process."""
         self.on_handler: list[Callable[[NumberedTask], None]] = []
         """Are called with each new task that runs the handler of a worker."""
+        self.on_callback: list[Callable[[object, BaseException | None], None]] = []
         self.errors = UnhandledErrors()
         self.jobs = Scheduler(self, heap, self.errors.note)
         self._ready = _ReadyCallbacks(self)
@@ -220,10 +235,13 @@ class VirtualLoop(SocketlessLoop):
             del task.process.tasks[task]
         self.errors.note_task(task.process, task, task.item)
 
-    def note_failed_assertion(self, error: BaseException) -> None:
-        """Keep the failed ``assert`` of a function that a program has given to crdtmem."""
+    def note_callback(self, function: object, error: BaseException | None) -> None:
+        """Take the outcome of a function that a program has given to crdtmem, such as its model."""
         if (process := CURRENT.get()) is not None:
-            self.errors.note(error, process)
+            if isinstance(error, AssertionError):
+                self.errors.note(error, process)
+            for tell in self.on_callback:
+                tell(function, error)
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """Keep the error of a callback for the test, and log it as asyncio does."""
@@ -234,17 +252,11 @@ class VirtualLoop(SocketlessLoop):
         )
         if process is not None and process.is_dead:
             return
-        if future is not None and isinstance(error, Closed | Unreachable | GeneratorExit):
+        if future is not None and isinstance(error, _OF_DEAD_PROGRAMS):
             return  # A killed program has left a call behind.
         if error is not None and handle is not None:
             self.errors.note(error, process)
         super().call_exception_handler(context)
-
-    def _asyncgen_firstiter_hook(self, generator: AsyncGenerator[Any]) -> None:
-        if (program := calling_program()) is None:
-            super()._asyncgen_firstiter_hook(generator)  # type: ignore[misc]
-        else:
-            program.generators[generator] = None
 
     def resume(self, handles: list[asyncio.Handle]) -> None:
         """Run the callbacks that were held back while their process was halted."""
@@ -298,7 +310,7 @@ class VirtualLoop(SocketlessLoop):
             with outside_process():
                 wait([outcome := executor.submit(func, *args)])
         elif isinstance(executor, ThreadPoolExecutor) and program is not None:
-            Pool.of(executor, self.jobs, program).submit(outcome, call)
+            Pool.of(executor, self.jobs, program).submit(outcome, call, origin_of_caller())
         elif executor is None or isinstance(executor, DaemonThreads) or program is None:
             outcome.set_running_or_notify_cancel()
             thread = threading.Thread(target=fulfil, args=(outcome, call), name="crdtmem-job")
@@ -315,5 +327,6 @@ def _reporting_assertions[T](loop: VirtualLoop, call: Callable[[], T]) -> T:
     try:
         return call()
     except AssertionError as error:
-        loop.note_failed_assertion(error)
+        if (process := CURRENT.get()) is not None:
+            loop.errors.note(error, process)
         raise

@@ -12,7 +12,6 @@ import importlib
 import sys
 from collections.abc import Sequence
 from contextlib import ExitStack
-from functools import partial
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from importlib.util import module_from_spec, resolve_name
 from pathlib import Path
@@ -20,11 +19,18 @@ from types import ModuleType
 from typing import Any, Final
 
 from crdtmem.errors import InvalidValue, LocalError
+from crdtmem.testing.fakes import carry_patches, imports_of
 from crdtmem.testing.process import calling_program
-from crdtmem.testing.replacements import replace
+from crdtmem.testing.replacements import wrap
 from crdtmem.testing.sources import source_of
 
 __tracebackhide__ = True  # pytest shows only the frames of the application.
+
+_SECOND_IMPORT: Final = (
+    "is imported anew for each program. If it can be imported only once, as when it registers a "
+    "metric, import it in the test's file, so that the programs share it. If it has the app, pass "
+    "the app that the test has imported to asgi_client, without load."
+)
 
 _PROXIES: Final[dict[str, ModuleType | None]] = {}
 """The names in ``sys.modules`` that a proxy has taken, each with the test's own module."""
@@ -40,7 +46,9 @@ def load(name: str) -> Any:
     ```
 
     The program gets its own globals, and a kill loses them. That holds for the module's package,
-    and for the modules beside that package which it imports. Installed libraries stay shared.
+    and for the modules beside that package which it imports. Installed libraries stay shared, and
+    so do the other modules that the calling file imports itself, such as fakes and exceptions. A
+    function or class that the test has patched in its copy of a module is patched in the new one.
 
     Raises ``LocalError`` outside a program of ``Schedule.run``, and the errors of the import.
     """
@@ -54,7 +62,10 @@ def load(name: str) -> Any:
             hint="call it in the function that you pass to schedule.run as start",
         )
     importer: _Importer = program.own.setdefault(_Importer, _Importer())
-    return importer.load(name)
+    caller = sys._getframe(1)
+    return importer.load(
+        name, imports_of(caller.f_code.co_filename, caller.f_globals.get("__package__"))
+    )
 
 
 def _find(name: str, path: Sequence[str] | None = None) -> ModuleSpec | None:
@@ -74,10 +85,13 @@ class _Importer:
         self.modules: dict[str, ModuleType] = {}
         self._folders: set[Path] = set()
         self._owns: dict[str, bool] = {}
+        self._shared: set[str] = set()
         self._builtins = {**vars(builtins), "__import__": self._statement}
 
-    def load(self, name: str) -> ModuleType:
-        package = name.partition(".")[0]
+    def load(self, name: str, of_test: frozenset[str]) -> ModuleType:
+        package, parts = name.partition(".")[0], name.split(".")
+        self._shared |= of_test
+        self._shared -= {".".join(parts[:end]) for end in range(1, len(parts) + 1)}
         if (spec := _find(package)) is not None:
             self._folders.add(_place_of(spec).parent)
         self._owns[package] = True
@@ -103,21 +117,32 @@ class _Importer:
         parent = self.import_module(parent_name) if parent_name else None
         if name in self.modules:  # The package has imported it.
             return self.modules[name]
+        of_test = _PROXIES[name] if name in _PROXIES else sys.modules.get(name)
+        if of_test is not None and name in self._shared:
+            if parent is not None:
+                setattr(parent, last, of_test)
+            return self.modules.setdefault(name, of_test)
         spec = _find(name, None if parent is None else getattr(parent, "__path__", ()))
         if spec is None:
             raise ModuleNotFoundError(f"No module named {name!r}", name=name)
         self.modules[name] = module = module_from_spec(spec)
         if isinstance(spec.loader, SourceFileLoader):
             vars(module)["__builtins__"] = self._builtins
+        was_imported = of_test is not None or name in _PROXIES
         if name not in _PROXIES:
-            _PROXIES[name] = sys.modules.get(name)
-            sys.modules[name] = _Proxy(name, _PROXIES[name] or module)
+            _PROXIES[name] = of_test
+            sys.modules[name] = _Proxy(name, of_test or module)
         try:
             if spec.loader is not None:
                 spec.loader.exec_module(module)
-        except BaseException:
+        except BaseException as error:
             del self.modules[name]
+            is_explained = _SECOND_IMPORT in "".join(getattr(error, "__notes__", ()))
+            if was_imported and not is_explained:
+                error.add_note(f"{name} {_SECOND_IMPORT}")
             raise
+        if of_test is not None:
+            carry_patches(of_test, module, name, self.modules)
         if parent is not None:
             setattr(parent, last, module)
         return module
@@ -170,7 +195,7 @@ def _import_module(real: Any, name: str, package: str | None = None) -> Any:
 
 def separate_modules(undo: ExitStack) -> None:
     """Let programs load modules, which leave ``sys.modules`` when ``undo`` closes."""
-    replace(undo, importlib, "import_module", partial(_import_module, importlib.import_module))
+    wrap(undo, importlib, "import_module", _import_module)
 
     @undo.callback
     def remove_proxies() -> None:

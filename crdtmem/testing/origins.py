@@ -19,6 +19,7 @@ from typing import Final
 from crdtmem.testing.method_texts import describe_frame, method_name, receiver_of
 from crdtmem.testing.returns import on_return
 from crdtmem.testing.sources import source_of
+from crdtmem.testing.threads.jobs import current_job
 from crdtmem.testing.value_texts import SHOWN_CHARACTERS, cut
 
 _LOOP: Final = asyncio.Handle._run.__code__
@@ -88,7 +89,7 @@ def origin_of_caller() -> Origin | None:
     """Return the call of the application that has led here; ``None`` for crdtmem's own work."""
     loop = asyncio._get_running_loop()
     task = None if loop is None else asyncio.current_task(loop)
-    inherited: Origin | None = getattr(task, "origin", None)
+    inherited: Origin | None = getattr(task or current_job(), "origin", None)
     stack = _walk(sys._getframe(1))
     if stack.caller is None:
         if inherited is None:

@@ -10,7 +10,7 @@ callback. So a killed process stops where it is: ``remains`` unwinds its stacks 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, MutableMapping
 from contextlib import contextmanager
 from contextvars import Context, ContextVar
 from typing import Any, Final
@@ -41,7 +41,7 @@ class Process:
         self.is_dead = False
         """Whether the process was killed, or has stopped at the end of its run."""
         self.is_killed = self.is_unwinding = False
-        self.is_starting = True
+        self.is_starting, self.is_stopping = True, False
         self.freezes = 0
         """The number of freezes that have begun and not ended."""
         self.blocks = 0
@@ -50,7 +50,10 @@ class Process:
         """The callbacks that became due while the process was frozen, blocked or dead."""
         self.tasks: dict[asyncio.Task[Any], None] = {}
         """The tasks that have not ended, oldest first."""
-        self.generators = WeakKeyDictionary[AsyncGenerator[Any], None]()
+        self.background: dict[asyncio.Task[Any], None] = {}
+        """The tasks for which a server would wait before it shuts down."""
+        self.suspended: MutableMapping[Any, None] = WeakKeyDictionary()
+        """The generators and coroutines that the loop would not end by cancelling the tasks."""
         self.releases: dict[object, Callable[[], None]] = {}
         """Functions that each end an open connection, or release a lock."""
         self.own: dict[object, Any] = {}
@@ -91,6 +94,7 @@ class Process:
     def stop(self, *, is_killed: bool) -> None:
         """Run nothing of this process any more, end its connections, and release its locks."""
         self.is_dead, self.is_killed, self.freezes = True, is_killed, 0
+        self.suspended = dict(self.suspended)  # The garbage collector would run their clean-up.
         # This runs no task. It keeps a queue of the test from handing an item to a dead one.
         self.cancel_tasks()
         self.release_all()

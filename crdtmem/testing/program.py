@@ -6,13 +6,14 @@ import asyncio
 import inspect
 import logging
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
     AsyncExitStack,
     ExitStack,
+    asynccontextmanager,
 )
 from contextvars import copy_context
 from dataclasses import dataclass
@@ -30,6 +31,7 @@ from crdtmem.testing.vacuity import require_run
 __tracebackhide__ = True  # pytest shows only the frames of the application.
 
 _RESTART_S: Final = 1.0
+_BACKGROUND_S: Final = 60
 _log = logging.getLogger("crdtmem.testing")
 
 
@@ -58,8 +60,10 @@ class Program:
         self._application, self.process, self._require_fault = application, process, require_fault
         self._loop = asyncio.get_running_loop()
         self._started: asyncio.Future[Any] = self._loop.create_future()
+        self._stop: asyncio.Future[None] = self._loop.create_future()
+        self._has_manager = False
         self.lifetime = process.spawn(self._live())
-        """Ends before the process only with an error of ``start`` or ``serve``."""
+        """Ends after ``shut_down``, or with an error of ``start`` or ``serve``."""
 
     @property
     def has_started(self) -> bool:
@@ -71,20 +75,39 @@ class Program:
             ACTOR.set("start")
             self._started.set_result(await self._patiently("start", lambda: self._start(stack)))
             self.process.is_starting = False
-            if (serve := self._application.serve) is not None:
-                ACTOR.set("worker")
-                await self._patiently("serve", lambda: self._call("serve", serve))
-            await asyncio.Event().wait()
+            ACTOR.set("worker")
+            working = asyncio.create_task(self._work())
+            await asyncio.wait([working, self._stop], return_when=asyncio.FIRST_COMPLETED)
+            if working.done():
+                working.result()
+                await self._stop
+            ACTOR.set("shutdown")
+            if self.process.background:
+                await asyncio.wait(self.process.background, timeout=_BACKGROUND_S)
+            self.process.is_stopping = True
+            working.cancel()
+            await asyncio.wait([working])
+
+    async def _work(self) -> None:
+        if (serve := self._application.serve) is not None:
+            await self._patiently("serve", lambda: self._call("serve", serve))
+
+    def shut_down(self) -> bool:
+        """Begin to leave the context manager of ``start``; return whether the program has one."""
+        if self._has_manager and not self._stop.done():
+            self._stop.set_result(None)
+        return self._has_manager
 
     async def _start(self, stack: AsyncExitStack) -> Any:
         made = await run_callback(self._application.start, self.process.region)
         require_run(made, "start")
         if isinstance(made, Client):
             return made
+        self._has_manager = isinstance(made, AbstractAsyncContextManager | AbstractContextManager)
         if isinstance(made, AbstractAsyncContextManager):
             return await stack.enter_async_context(made)
         if isinstance(made, AbstractContextManager):
-            return await _entered_by_job(made)
+            return await stack.enter_async_context(_entered_by_job(made))
         return made
 
     async def handle(self, request: Any, actor: str) -> None:
@@ -125,19 +148,22 @@ class Program:
             await asyncio.sleep(_RESTART_S)
 
 
-async def _entered_by_job(manager: AbstractContextManager[Any]) -> Any:
-    """Enter a context manager on a thread, which stays within its block until the process ends."""
-    entered: Future[Any] = Future()
+@asynccontextmanager
+async def _entered_by_job(manager: AbstractContextManager[Any]) -> AsyncIterator[Any]:
+    """Enter and leave a context manager on one thread."""
+    entered, left = Future[Any](), threading.Event()
 
     def stay() -> None:
         with ExitStack() as stack:
             fulfil(entered, lambda: stack.enter_context(manager))
             if entered.exception() is None:
-                threading.Event().wait()
+                left.wait()
 
     entered.set_running_or_notify_cancel()
-    asyncio.get_running_loop().run_in_executor(None, copy_context().run, stay)
-    return await asyncio.wrap_future(entered)
+    staying = asyncio.get_running_loop().run_in_executor(None, copy_context().run, stay)
+    yield await asyncio.wrap_future(entered)
+    left.set()
+    await staying
 
 
 def _is_async(function: Callable[..., Any]) -> bool:

@@ -7,21 +7,23 @@ So each line of the application raises at once while a killed program is unwound
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import inspect
 import logging
 import sys
-from collections.abc import AsyncGenerator, Sequence
-from contextlib import ExitStack, nullcontext
+from collections.abc import Sequence
+from contextlib import ExitStack
 from dis import opmap
 from types import CodeType
 from typing import Any, Final
 
-from crdtmem.testing.process import CURRENT, Process
-from crdtmem.testing.replacements import Replacements
+from crdtmem.testing.process import CURRENT, Process, calling_program
+from crdtmem.testing.replacements import Replacements, wrap
 from crdtmem.testing.sources import source_of_frame
 from crdtmem.testing.threads.jobs import Scheduler
 
-_CANCELLATIONS: Final = 1_000
-"""How often a task of a dead process is cancelled before it counts as deaf to that."""
+_ROUNDS: Final = 200
+"""How often a task or job of a dead process is cancelled before it counts as deaf to that."""
 
 _END_OF_WITH: Final = bytes([opmap["WITH_EXCEPT_START"]])
 _TOOL_IDS: Final = (5, 3, 4, 2)
@@ -31,42 +33,66 @@ _log = logging.getLogger("crdtmem.testing")
 
 
 async def unwind(programs: Sequence[Process], scheduler: Scheduler) -> None:
-    """Cancel the tasks and jobs of dead programs again at each wait, until all have ended."""
-    with SILENCE if any(program.is_killed for program in programs) else nullcontext():
+    """Cancel the tasks and jobs of dead programs again at each wait, until all have ended.
+
+    A program that ignores this, as a loop with a bare ``except`` does, is then killed.
+    """
+    for program in programs:
+        program.is_unwinding = True
+        program.resume()
+    if any(program.is_killed for program in programs) or not await _ended(programs, scheduler):
         for program in programs:
-            program.is_unwinding = True
-            program.resume()
-        for _ in range(_CANCELLATIONS):
-            if not any([_cancel(program, scheduler) for program in programs]):  # noqa: C419 - all
-                break
+            program.is_killed = True
+        with SILENCE:
+            await _ended(programs, scheduler)
+
+
+async def _ended(programs: Sequence[Process], scheduler: Scheduler) -> bool:
+    """Unwind programs, and return whether nothing is left of them."""
+    for _ in range(_ROUNDS):
+        if not any([_cancel(program, scheduler) for program in programs]):  # noqa: C419 - all
+            for program in programs:
+                program.release_all()
+                program.new_context().run(program.own.clear)
             await asyncio.sleep(0)
-        for program in programs:
-            program.release_all()
-            program.new_context().run(program.own.clear)
+            return True
         await asyncio.sleep(0)
+    return False
 
 
 def _cancel(program: Process, scheduler: Scheduler) -> bool:
     """Cancel what is left of a program, and return whether anything is."""
     jobs = [job for job in scheduler.of(program) if job not in scheduler.loose]
     for job in jobs:
-        job.give_turn()
+        job.cancel()
     program.cancel_tasks()
-    if not program.tasks:
-        generators, program.generators = [*program.generators], type(program.generators)()
-        for generator in generators:
-            program.new_context().run(_close, generator)
+    while program.suspended and not (program.tasks or jobs):
+        program.new_context().run(_close, program.suspended.popitem()[0])
     return bool(program.tasks or jobs)
 
 
-def _close(generator: AsyncGenerator[Any]) -> None:
-    """Close a generator, and end each ``await`` of its clean-up by an error."""
+def _close(suspended: Any) -> None:
+    """End a generator or coroutine, and each ``await`` of its clean-up by an error."""
     try:
-        (closing := generator.aclose()).send(None)
-        for _ in range(_CANCELLATIONS):
-            closing.throw(asyncio.CancelledError())
-    except (asyncio.CancelledError, Exception) as end:  # noqa: BLE001 - it has no node
+        if inspect.isasyncgen(suspended):
+            (suspended := suspended.aclose()).send(None)
+        for _ in range(_ROUNDS):
+            suspended.throw(asyncio.CancelledError())
+    except (asyncio.CancelledError, GeneratorExit, Exception) as end:  # noqa: BLE001 - it is dead
         _log.debug("the generator of a dead program has ended with %r", end)
+
+
+def _note_generator(real: Any, manager: Any) -> Any:
+    """Keep the generator of a ``contextmanager``: a framework may enter it and never leave it."""
+    program, frame = calling_program(), getattr(manager.gen, "gi_frame", None)
+    if program is not None and frame is not None and source_of_frame(frame) == "application":
+        program.suspended[manager.gen] = None
+    return real(manager)
+
+
+def note_generators(undo: ExitStack) -> None:
+    """Let the context managers of programs be unwound with them, until ``undo`` closes."""
+    wrap(undo, vars(contextlib)["_GeneratorContextManager"], "__enter__", _note_generator)
 
 
 def _silence(undo: ExitStack) -> None:

@@ -47,6 +47,12 @@ def replace(undo: ExitStack, owner: object, name: str, stand_in: object) -> None
         undo.callback(setattr, owner, name, former)
 
 
+def wrap(undo: ExitStack, owner: object, name: str, stand_in: Callable[..., Any]) -> None:
+    """Replace a function or method by a stand-in that gets the real one as its first argument."""
+    real = getattr(owner, name)
+    replace(undo, owner, name, lambda *given, **named: stand_in(real, *given, **named))
+
+
 class _Reference(NamedTuple):
     read: Callable[[], Any]
     write: Callable[[Any], None]

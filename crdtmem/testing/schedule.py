@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import KW_ONLY, dataclass
 from os import PathLike
 from typing import Any, Final
@@ -22,6 +22,7 @@ from crdtmem.testing.program import Application
 from crdtmem.testing.regions import Regions, check_time
 from crdtmem.testing.reports import save_picture
 from crdtmem.testing.steps import Fault, Request, Turn
+from crdtmem.testing.threads.locks import replace_earlier_locks
 
 __tracebackhide__ = True  # pytest shows only the frames of the application.
 
@@ -65,9 +66,10 @@ class Schedule:
         """
         for tell in ON_EXAMPLE:
             tell()
-        with Regions(*self.names, seed=self.seed, **options) as regions:
+        with ExitStack() as undo, Regions(*self.names, seed=self.seed, **options) as regions:
             try:
-                regions._gateway()  # The locks that the test makes from now on take turns.
+                regions._gateway()  # The locks that the test makes from now on take turns too.
+                replace_earlier_locks(undo)
                 yield regions
                 if (failure := regions._loop.errors.take()) is not None:
                     raise failure
@@ -132,7 +134,9 @@ class Schedule:
         regions._gateway().time.include_test()
         options = RunOptions(home, replicas, resend, drain_ms, allow_failed_tasks)
         hosted = HostedRun(regions, Application(start or connected, handle, serve), options)
-        regions._driver.wait(lambda: hosted.run(steps), gaps_ms + drain_ms)
+        with ExitStack() as undo:
+            replace_earlier_locks(undo)
+            regions._driver.wait(lambda: hosted.run(steps), gaps_ms + drain_ms)
         return hosted.requests
 
     def _ends_a_program(self) -> bool:

@@ -17,8 +17,9 @@ from typing import Any, Final
 
 from crdtmem.testing.guest_loop import GuestLoop
 from crdtmem.testing.loop import VirtualLoop
+from crdtmem.testing.origins import origin_of_caller
 from crdtmem.testing.process import Process, calling_program, outside_process
-from crdtmem.testing.replacements import Replacements, replace
+from crdtmem.testing.replacements import Replacements, replace, wrap
 from crdtmem.testing.threads.jobs import (
     JOIN_THREAD,
     START_THREAD,
@@ -71,7 +72,9 @@ def _submit(real: Any, executor: Any, call: Any, /, *args: Any, **kwargs: Any) -
     else:
         loop: Any = caller[0].loop
         (outcome := WatchedFuture()).add_done_callback(partial(loop.errors.note_future, caller[1]))
-        Pool.of(executor, *caller).submit(outcome, partial(call, *args, **kwargs))
+        Pool.of(executor, *caller).submit(
+            outcome, partial(call, *args, **kwargs), origin_of_caller()
+        )
     return outcome
 
 
@@ -83,7 +86,7 @@ def _shutdown(real: Any, executor: Any, wait: bool = True, *, cancel_futures: bo
 
 
 def _new_event_loop(real: Callable[[], asyncio.AbstractEventLoop]) -> asyncio.AbstractEventLoop:
-    return real() if (caller := _caller()) is None else GuestLoop(caller[0])
+    return real() if (caller := _caller()) is None else GuestLoop(*caller)
 
 
 async def _run_for_anyio(
@@ -126,21 +129,15 @@ def _replace_anyio(undo: ExitStack) -> None:
     replace(undo, AsyncIOBackend, "run_sync_in_worker_thread", staticmethod(run))
 
 
-def _wrap(undo: ExitStack, owner: object, name: str, stand_in: Callable[..., Any]) -> None:
-    """Replace a function or method by a stand-in that gets the real one as its first argument."""
-    real = getattr(owner, name)
-    replace(undo, owner, name, lambda *given, **named: stand_in(real, *given, **named))
-
-
 def _replace_threads(undo: ExitStack) -> None:
     replace_locks(undo)
     replace(undo, threading.Thread, "start", _start)
     replace(undo, threading.Thread, "join", _join)
-    _wrap(undo, ThreadPoolExecutor, "submit", _submit)
-    _wrap(undo, ThreadPoolExecutor, "shutdown", _shutdown)
-    _wrap(undo, ProcessPoolExecutor, "submit", _submit)
-    _wrap(undo, asyncio, "new_event_loop", _new_event_loop)
-    _wrap(undo, sys.modules["asyncio.events"], "new_event_loop", _new_event_loop)
+    wrap(undo, ThreadPoolExecutor, "submit", _submit)
+    wrap(undo, ThreadPoolExecutor, "shutdown", _shutdown)
+    wrap(undo, ProcessPoolExecutor, "submit", _submit)
+    wrap(undo, asyncio, "new_event_loop", _new_event_loop)
+    wrap(undo, sys.modules["asyncio.events"], "new_event_loop", _new_event_loop)
     _replace_anyio(undo)
 
 

@@ -17,7 +17,7 @@ _MISTAKES: Final = (AttributeError, NameError, TypeError)
 
 
 class UnhandledErrors:
-    """The errors of tasks, callbacks and threads. Those of a dead process do not count."""
+    """The errors of tasks, callbacks and threads. Those of a process that ends do not count."""
 
     def __init__(self) -> None:
         # Each error has a function that says whether it is still unhandled.
@@ -30,7 +30,7 @@ class UnhandledErrors:
         counts: Callable[[], bool] = lambda: True,
     ) -> None:
         """Keep an error."""
-        if process is None or not process.is_dead:
+        if process is None or not (process.is_dead or process.is_stopping):
             if len(self._kept) >= _MOST_KEPT:
                 self._kept = [one for one in self._kept if one[1]()][: _MOST_KEPT // 2]
             self._kept.append((error, counts))

@@ -6,6 +6,7 @@ import inspect
 import re
 import sys
 import warnings
+from collections import Counter
 from collections.abc import Awaitable, Iterable
 from contextlib import ExitStack
 from dis import opmap
@@ -26,6 +27,7 @@ from crdtmem.testing.threads.jobs import scheduler_of_caller
 __tracebackhide__ = True  # pytest shows only the frames of the application.
 
 _ENDED_LEASE: Final = re.compile("the lease of .* ended")
+_HANDLER: Final = "a worker's handler"
 _TELLING_FAILURES: Final = 3
 _WAY_OUT: Final = "If the test expects that, pass allow_failed_tasks=True to run."
 _DROPS_A_RESULT: Final = opmap["POP_TOP"]
@@ -59,23 +61,28 @@ def refuse_missing_awaits(undo: ExitStack) -> None:
 
 
 class Handlers:
-    """The outcomes of the handlers of ``Tasks.work`` and ``Stream.work`` within one run."""
+    """The outcomes of the functions that crdtmem calls in one run: handlers, models and rules."""
 
     def __init__(self) -> None:
-        self._has_returned = False
-        self._failures = 0
-        self._last: BaseException | None = None
+        self._returned: set[str] = set()
+        self._failures = Counter[str]()
+        self._last: dict[str, BaseException] = {}
         self._failed_before: set[tuple[str, str]] = set()
 
     def note_end(self, running: Any, is_outage: bool) -> None:
-        """Count a handler's task. With ``is_outage``, a fault explains that a node fails it."""
-        if running.process is None or running.process.is_dead or running.cancelled():
-            return
-        if (error := running._exception) is None:
-            self._has_returned = True
-            require_run(running.result(), "a worker's handler")
-        elif not (is_outage and isinstance(error, TRANSIENT)):
-            self._failures, self._last = self._failures + 1, error
+        """Count the task of a worker's handler."""
+        if not (running.process is None or running.process.is_dead or running.cancelled()):
+            self.count(_HANDLER, running._exception, is_outage)
+            if running._exception is None:
+                require_run(running.result(), _HANDLER)
+
+    def count(self, name: str, error: BaseException | None, is_outage: bool) -> None:
+        """Count a call. With ``is_outage``, a fault explains that a node has failed it."""
+        if error is None:
+            self._returned.add(name)
+        elif not (is_outage and _is_transient(error)):
+            self._failures[name] += 1
+            self._last[name] = error
 
     async def note_start(self, machine: Machine) -> None:
         """Set the tasks aside that have failed before the run."""
@@ -90,12 +97,17 @@ class Handlers:
                 raise ProgramFailed(
                     f"the task {task.value!r:.60} in {space} has used up its {task.max_claims} "
                     f"attempts, the last by {task.error}. {_WAY_OUT}"
-                ) from self._last
-        if self._failures >= _TELLING_FAILURES and not self._has_returned:
-            raise ProgramFailed(
-                f"a worker's handler has failed all its {self._failures} calls, the last by "
-                f"{self._last!r}. {_WAY_OUT}"
-            ) from self._last
+                ) from self._last.get(_HANDLER)
+        for name, failures in self._failures.items():
+            if failures >= _TELLING_FAILURES and name not in self._returned:
+                raise ProgramFailed(
+                    f"{name} has failed all its {failures} calls, the last by "
+                    f"{self._last[name]!r}. {_WAY_OUT}"
+                ) from self._last[name]
+
+
+def _is_transient(error: BaseException) -> bool:
+    return BaseExceptionGroup("", [error]).split(TRANSIENT)[1] is None
 
 
 def _as_node(machine: Machine) -> Awaitable[dict[tuple[str, str], Task]]:

@@ -79,9 +79,9 @@ async def eventually_answered[T](
 
 async def pass_virtual_time(seconds: float) -> None:
     """Take time on the loop of simulated regions, as a model does; fail on a real loop."""
-    from crdtmem.testing.loop import VirtualLoop
+    from crdtmem.testing.loop import SocketlessLoop
 
-    assert isinstance(asyncio.get_running_loop(), VirtualLoop), "this loop would really sleep"
+    assert isinstance(asyncio.get_running_loop(), SocketlessLoop), "this loop would really sleep"
     await asyncio.sleep(seconds)
 
 

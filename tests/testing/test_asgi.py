@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import sys
 import time
 from contextlib import asynccontextmanager
+from unittest import mock
 
 import anyio.from_thread
 import httpx
 import pytest
 from fastapi import BackgroundTasks, Depends, FastAPI, Request
+from fastapi.responses import StreamingResponse
 
 from crdtmem import connect_sync
 from crdtmem.errors import InvalidValue, LocalError
-from crdtmem.testing import Fault, Regions, Schedule, Turn, asgi_client, load
+from crdtmem.testing import Fault, ProgramFailed, Regions, Schedule, Turn, asgi_client, load
 from tests.support.waiting import pass_virtual_time, pass_virtual_time_sync
 
 NAMES = ("eu", "us")
@@ -45,8 +48,18 @@ def visit(request: Request, space=Depends(shop)):  # noqa: B008
 
 @app.post("/accept", status_code=202)
 async def accept(request: Request, later: BackgroundTasks, key: str | None = "order"):
-    later.add_task(pass_virtual_time, 0.5)
+    later.add_task(pass_virtual_time, 5)
     later.add_task(request.app.state.memory.space("shop").put, key or None, True)
+
+
+@app.get("/events")
+def events(fail_at: int = -1):
+    async def chunks():
+        for number in itertools.count():
+            yield f"{1 // (number != fail_at) * number}\n"
+            await pass_virtual_time(1)
+
+    return StreamingResponse(chunks())
 
 
 @pytest.fixture
@@ -98,8 +111,34 @@ def test_error_of_a_background_task_fails_the_run(regions):
 def test_outage_leaves_a_request_unanswered_and_loses_a_background_task(regions):
     crash = Fault("crash", "eu")
     assert run(regions, [crash, Turn("eu")], "/visit") == [None]
-    assert run(regions, [crash, Turn("eu", gap_ms=15_000)], "/accept") == [202]
+    assert run(regions, [crash, Turn("eu", gap_ms=20_000)], "/accept") == [202]
     assert regions.sync("us").space("shop").keys() == []
+
+
+@pytest.mark.parametrize("path", ["/visits", "/events"])
+def test_request_that_no_endpoint_takes_fails_the_run(regions, path):
+    with pytest.raises(ProgramFailed, match=f"no endpoint ran for POST {path}"):
+        run(regions, [Turn("eu")], path)
+
+
+def test_chunks_of_an_endless_stream_arrive_when_they_are_sent(regions):
+    async def listen(http, request):
+        began, lines = time.monotonic(), []
+        async with http.stream("GET", f"/events?fail_at={request.action}") as response:
+            async for line in response.aiter_lines():
+                lines.append((line, round(time.monotonic() - began)))
+                if len(lines) == 3:
+                    return lines
+        return None
+
+    def start(region):
+        os.environ["SHOP_MEMORY"] = regions.url(region)
+        return asgi_client(app)
+
+    (request,) = Schedule(NAMES, [Turn("eu", -1)]).run(regions, listen, start=start)
+    assert request.result == [("0", 0), ("1", 1), ("2", 2)]
+    with pytest.raises(ZeroDivisionError):
+        Schedule(NAMES, [Turn("eu", 2)]).run(regions, listen, start=start)
 
 
 def test_error_of_a_lifespan_fails_the_run(regions):
@@ -126,6 +165,18 @@ def test_application_without_a_lifespan_is_served(regions):
 FILES = {
     "settings_of_shop.py": "import os\nURL = os.environ['SHOP_MEMORY']",
     "little_shop/__init__.py": "",
+    "fakes_of_shop.py": "MAILS = []",
+    "little_shop/once.py": "import fakes_of_shop as f\nassert not f.MAILS\nf.MAILS.append(1)",
+    "little_shop/pay.py": """
+from fakes_of_shop import MAILS
+class Bank:
+    def refund(self): return "real"
+def charge(): return "real"
+def untouched(): return globals()
+gateway = Bank()
+def work():
+    MAILS.append((charge(), Bank().refund(), gateway.refund(), untouched() is globals()))
+""",
     "little_shop/db.py": (
         "from crdtmem import connect_sync\nfrom settings_of_shop import URL\n"
         "memory, served = connect_sync(URL), []"
@@ -163,6 +214,9 @@ def project(tmp_path, monkeypatch):
     for name, text in FILES.items():
         (tmp_path / name).write_text(text)
     monkeypatch.syspath_prepend(tmp_path)
+    yield
+    for name in "fakes_of_shop", "little_shop", "little_shop.pay":
+        sys.modules.pop(name, None)
 
 
 @pytest.mark.usefixtures("project")
@@ -179,6 +233,30 @@ def test_import_is_repeated_while_the_node_is_down(regions):
     steps += [Fault("kill", "eu"), Fault("restart", "eu"), Turn("eu")]
     (result,) = run(regions, steps, "/visit", lambda: asgi_client(load("little_shop.main").app))
     assert result == {"place": {"region": "eu", "served": 1}}
+
+
+@pytest.mark.usefixtures("project")
+def test_loaded_module_has_the_patches_and_the_imports_of_the_test(regions, monkeypatch):
+    from fakes_of_shop import MAILS
+
+    class Gateway:
+        def refund(self):
+            return "fake"
+
+    monkeypatch.setattr("little_shop.pay.Bank.refund", lambda _: "patched")
+    monkeypatch.setattr("little_shop.pay.gateway", Gateway())
+    with mock.patch("little_shop.pay.charge", return_value="mocked"):
+        Schedule(NAMES, [Turn("eu")]).run(regions, lambda *_: load("little_shop.pay").work())
+    assert MAILS == [("mocked", "patched", "fake", True)]
+
+
+@pytest.mark.usefixtures("project")
+def test_module_that_can_be_imported_only_once_names_the_way_out(regions):
+    import fakes_of_shop
+
+    with pytest.raises(AssertionError, match=r"little_shop.once is imported anew.*the test's file"):
+        Schedule(NAMES, []).run(regions, print, start=lambda _: load("little_shop.once"))
+    assert fakes_of_shop.MAILS == [1]
 
 
 def test_wrong_uses_of_load_and_asgi_client_name_their_cause(regions):

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
 import gc
 import inspect
 import queue
+import signal
+import sqlite3
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, closing, contextmanager
 
 import anyio.to_thread
 import pytest
@@ -123,10 +126,21 @@ def in_own_loop(done):
     asyncio.run(main())
 
 
+def in_own_loop_left_open(done):
+    with closing(asyncio.new_event_loop()) as loop:
+        loop.run_until_complete(in_finally(done))
+
+
+async def in_manager_of_a_framework(done):
+    await asyncio.to_thread((manager := cleaning(done)).__enter__)
+    await pass_virtual_time(1)
+    manager.__exit__(None, None, None)
+
+
 LATER = [
     in_finally, in_except, in_finally_blocking, in_finally_of_blocked_loop, in_context_manager,
     in_async_context_manager, in_timer, in_done_callback, in_thread, in_timer_thread,
-    in_global_pool, in_anyio, in_own_loop,
+    in_global_pool, in_anyio, in_own_loop, in_own_loop_left_open, in_manager_of_a_framework,
 ]  # fmt: skip
 
 
@@ -168,17 +182,59 @@ def test_start_is_left_at_the_end_of_the_run_but_not_after_a_kill(manager):
     assert done == ["cleaned"]
 
 
-def test_thread_that_ignores_its_cancellation_does_not_block_the_end():
+@pytest.mark.parametrize("is_blocking", [False, True])
+def test_program_shuts_down_with_its_node_at_the_end_of_the_run(is_blocking):
+    @contextmanager
+    def blocking(region):
+        with connect_sync(regions.url(region)) as memory:
+            yield
+            memory.space("s").put("flushed", True)
+        raise KeyError("at shutdown")
+
+    @asynccontextmanager
+    async def awaiting(region):
+        with blocking(region):
+            yield
+
+    with Regions("eu") as regions:
+        with pytest.raises(KeyError, match="at shutdown"):
+            Schedule(("eu",), []).run(regions, print, start=blocking if is_blocking else awaiting)
+        assert regions.sync("eu").space("s").get("flushed")
+
+
+def test_thread_that_ignores_its_cancellation_ends_with_the_run():
     def stubborn():
-        for _ in range(2_000):
+        while True:
             try:
                 threading.Event().wait()
-            except asyncio.CancelledError:
-                attempts.append(1)
+            except BaseException as error:  # noqa: BLE001 - the mistake under test
+                errors.append(error)
 
-    attempts = []
-    run([Turn("eu")], lambda *_: threading.Thread(target=stubborn).start())
-    assert len(attempts) >= 1_000
+    errors, thread = [], threading.Thread(target=stubborn)
+    run([Turn("eu")], lambda *_: thread.start())
+    assert errors
+    assert not thread.is_alive()
+
+
+def test_kill_rolls_a_transaction_of_sqlite_back(tmp_path):
+    def note(memory, request):
+        with closing(sqlite3.connect(tmp_path / "side.db", timeout=0)) as side, side:
+            side.execute("CREATE TABLE IF NOT EXISTS seen (number)")
+            side.execute("INSERT INTO seen VALUES (?)", [request.number])
+            memory.space("s").put("a", 1)
+            return side.execute("SELECT * FROM seen").fetchall()
+
+    assert run([Turn("eu", fault=Fault("kill")), Turn("eu")], note) == [None, [(1,)]]
+
+
+def test_program_may_handle_signals_and_its_exit_functions_never_run():
+    async def start(_):
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, print)
+        atexit.register(pytest.fail, "a program's function has run at the exit")
+
+    before = atexit._ncallbacks()
+    assert run([KILL], print, start=start) == []
+    assert atexit._ncallbacks() == before
 
 
 # ---------------------------------------------------------------------- locks and queues
@@ -195,6 +251,29 @@ def test_global_lock_orders_threads_and_a_kill_releases_it(name):
     assert run(steps, count) == [None, 1, 2]
     assert globals()[name].acquire(blocking=False)
     globals()[name].release()
+
+
+def test_lock_that_a_fake_had_before_the_regions_opened_is_released_by_a_kill():
+    class Payments:
+        def __init__(self):
+            self.lock = threading.Lock()
+
+        def charge(self, _memory, request):
+            with self.lock:
+                pass_virtual_time_sync(1)
+            return request.number
+
+    payments = Payments()
+    assert run([Turn("eu"), KILL, Turn("eu")], payments.charge) == [None, 1]
+
+
+def test_lock_of_asyncio_serves_several_examples():
+    async def charge(_, request):
+        async with lock:
+            return await pass_virtual_time(1) or request.number
+
+    lock = asyncio.Lock()
+    assert [run([Turn("eu"), Turn("eu")], charge) for _ in range(2)] == [[0, 1]] * 2
 
 
 @pytest.mark.parametrize("kind", [asyncio.Lock, asyncio.Semaphore])

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from crdtmem import connect
+from crdtmem import AgentMemory, ModelExtractor, connect
 from crdtmem.errors import Unreachable
 from crdtmem.testing import Fault, ProgramFailed, Regions, Schedule, Turn
 from tests.support.waiting import pass_virtual_time
@@ -148,3 +148,18 @@ def test_task_that_a_kill_has_failed_or_that_succeeds_later_fails_nothing(region
     run(regions, add, steps, serve=worker_of(slow_or_flaky))
     counts = regions.sync("eu").space("s").tasks.counts()
     assert (counts.failed, counts.done) == (1, 1)
+
+
+def test_model_that_never_answers_fails_the_run(regions):
+    def model(_instructions, _question):
+        raise KeyError("choices")
+
+    async def chat(memory, _):
+        conversation = memory.of("alice", "monday")
+        await conversation.aafter("Nice!", await conversation.abefore("I moved to Oslo."))
+
+    def start(region):
+        return AgentMemory(regions.url(region), ModelExtractor.using(model, "stand-in"))
+
+    with pytest.raises(ProgramFailed, match=r"model has failed all.*choices"):
+        run(regions, chat, start=start, drain_ms=40_000)

@@ -18,7 +18,7 @@ from _thread import allocate_lock
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from crdtmem.simulated.event_heap import EventHeap
 from crdtmem.testing.process import CURRENT, Process, context_of, outside_process
@@ -32,8 +32,8 @@ _IDLE_PROCESSOR_S: Final = 0.005
 _LONGEST_TURN_S: Final = 30.0
 """The real time after which a job becomes loose although the process computes."""
 
-_CANCELLATIONS: Final = 1_000
-"""How often a job of a dead process is cancelled before it counts as deaf to that."""
+_CANCELLATIONS_PER_TURN: Final = 5
+"""A job that is unwound parks again after so many errors, in case it catches them all."""
 
 _JOB: Final = "_crdtmem_job"
 
@@ -110,7 +110,7 @@ class Scheduler:
         self.is_closing = True
         for job in [*self.running.values()]:
             if job not in self.loose:
-                job.give_turn()
+                job.cancel()
 
 
 class Job:
@@ -128,10 +128,12 @@ class Job:
         self.is_due = self.has_ended = False
         self._until_us = math.inf
         self.joiners: list[Job] = []
+        self.origin: Any = None
+        """The application's call for which a pool's job works."""
         self._context = context_of(process, is_off_loop=True)
         self._timer: asyncio.TimerHandle | None = None
         self._has_turn = self._is_loose = False
-        self._cancellations = 0
+        self._cancellations = _CANCELLATIONS_PER_TURN
         # The job waits for the first lock, and the loop for the second.
         self._turn, self._pause, self._gate = allocate_lock(), allocate_lock(), allocate_lock()
         self._turn.acquire()
@@ -188,10 +190,9 @@ class Job:
         self._raise_if_unwound()
 
     def _raise_if_unwound(self) -> None:
-        if self.is_unwound:
-            self._cancellations += 1
-            if self._cancellations <= _CANCELLATIONS:
-                raise asyncio.CancelledError
+        if self.is_unwound and self._cancellations:
+            self._cancellations -= 1
+            raise asyncio.CancelledError
 
     def wait(self, is_met: Callable[[], bool], waiters: list[Job], until_us: float) -> bool:
         """Park among ``waiters`` until a condition holds or a time comes; return if it holds."""
@@ -222,6 +223,11 @@ class Job:
     def _resume(self) -> None:
         if self.is_due:
             self.give_turn()
+
+    def cancel(self) -> None:
+        """Give an unwound job a turn in which its waits raise ``CancelledError``."""
+        self._cancellations = _CANCELLATIONS_PER_TURN
+        self.give_turn()
 
     def resume_now(self) -> None:
         """Give a parked job its turn, and a loose one another turn once it has parked."""

@@ -15,18 +15,21 @@ import sys
 import threading
 from _thread import LockType, allocate_lock
 from _thread import RLock as RLockType
-from collections.abc import Callable, Iterator
+from asyncio import mixins
+from collections.abc import Callable, Container, Iterator
 from contextlib import ExitStack
 from functools import partial
+from traceback import walk_stack
 from typing import Any, Final
 
 from crdtmem.testing.process import Process, calling_program, context_of
-from crdtmem.testing.replacements import replace
+from crdtmem.testing.replacements import replace, wrap
 from crdtmem.testing.sources import source_of, source_of_frame
 from crdtmem.testing.threads.jobs import Job, current_job, scheduler_of_caller
 
 __tracebackhide__ = True  # pytest shows only the frames of the application.
 
+_NESTED_OBJECTS: Final = 2
 _THREADING: Final[Any] = threading
 
 
@@ -174,6 +177,7 @@ def replace_locks(undo: ExitStack) -> None:
     for kind in asyncio.Lock, asyncio.Semaphore:
         replace(undo, kind, "__aenter__", _enter)
         replace(undo, kind, "__aexit__", _exit)
+    wrap(undo, vars(mixins)["_LoopBoundMixin"], "_get_loop", _loop_of_lock)
     replace(undo, threading.Semaphore, "__enter__", _enter_semaphore)
     replace(undo, threading.Semaphore, "__exit__", _release)
 
@@ -182,11 +186,11 @@ def _new_signal() -> object:
     return allocate_lock() if calling_program() is None else _Signal()
 
 
-def replace_global_locks(undo: ExitStack) -> None:
+def replace_earlier_locks(undo: ExitStack) -> None:
     """Replace the locks that the application has made or imported before the regions opened."""
     stand_ins: dict[int, object] = {}  # Several modules may have imported one lock.
     stand_in: object
-    for names in _global_namespaces():
+    for names in _namespaces():
         for name, value in [*names.items()]:
             if type(value) is LockType and not value.locked():
                 stand_in = ParkingLock()
@@ -198,20 +202,33 @@ def replace_global_locks(undo: ExitStack) -> None:
             undo.callback(names.__setitem__, name, value)
 
 
-def _global_namespaces() -> Iterator[dict[str, Any]]:
-    """Yield the globals of the application, and the attributes of its global objects."""
+def _namespaces() -> Iterator[Any]:
+    """Yield the application's globals, the variables of the test, and their objects' attributes."""
     modules = {
         name: vars(module)
         for name, module in [*sys.modules.items()]
         if type(module) is type(sys)
         and source_of(name, vars(module).get("__file__") or "site-packages") == "application"
     }
-    for names in modules.values():
-        yield names
-        for value in [*names.values()]:
-            kind = type(value)
-            if kind.__dictoffset__ and kind.__module__ in modules and not isinstance(value, type):
-                yield vars(value)
+    frames = (frame for frame, _ in walk_stack(None) if source_of_frame(frame) == "application")
+    found: list[Any] = [*modules.values(), *(frame.f_locals for frame in frames)]
+    for _ in range(_NESTED_OBJECTS):
+        yield from found
+        values = (value for names in found for value in [*names.values()])
+        found = [vars(one) for one in values if _is_object_of(modules, one)]
+    yield from found
+
+
+def _is_object_of(modules: Container[str], value: object) -> bool:
+    kind = type(value)
+    return kind.__module__ in modules and bool(kind.__dictoffset__) and not issubclass(kind, type)
+
+
+def _loop_of_lock(real: Any, lock: Any) -> Any:
+    """Let a global lock, event or queue of asyncio serve the next example too."""
+    if hasattr(lock._loop, "jobs") and lock._loop.is_closed():
+        lock._loop = None
+    return real(lock)
 
 
 async def _enter(lock: asyncio.Lock | asyncio.Semaphore) -> None:

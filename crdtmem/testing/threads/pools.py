@@ -49,7 +49,7 @@ class Pool:
         self._scheduler, self._program = scheduler, program
         self._most, self._name = executor._max_workers, executor._thread_name_prefix
         self._new_worker_context = executor._create_worker_context
-        self._calls: deque[tuple[Future[Any], Callable[[], Any]]] = deque()
+        self._calls: deque[tuple[Future[Any], Callable[[], Any], object]] = deque()
         self._idle: list[Job] = []
         self._jobs: list[Job] = []
         self._is_shut_down = False
@@ -64,11 +64,11 @@ class Pool:
         pool: Pool = pools[executor]
         return pool
 
-    def submit(self, outcome: Future[Any], call: Callable[[], Any]) -> None:
-        """Queue a call. Raises ``RuntimeError`` after ``shut_down``."""
+    def submit(self, outcome: Future[Any], call: Callable[[], Any], origin: object) -> None:
+        """Queue a call, with its ``Origin``. Raises ``RuntimeError`` after ``shut_down``."""
         if self._is_shut_down:
             raise RuntimeError("cannot schedule new futures after shutdown")
-        self._calls.append((outcome, call))
+        self._calls.append((outcome, call, origin))
         if (idle := next((job for job in self._idle if not job.is_due), None)) is not None:
             idle.wake()
         elif len(self._jobs) < self._most:
@@ -83,9 +83,11 @@ class Pool:
             job.wait(lambda: bool(self._calls) or self._is_shut_down, self._idle, math.inf)
             if job.is_dead or not self._calls:
                 return
-            outcome, call = self._calls.popleft()
+            outcome, call, job.origin = self._calls.popleft()
             if outcome.set_running_or_notify_cancel():
-                fulfil(outcome, call)
+                fulfil(ended := Future[Any](), call)
+                if not job.is_dead:
+                    fulfil(outcome, ended.result)
 
     def shut_down(self, *, wait: bool, cancel_futures: bool) -> None:
         """Do the same as ``Executor.shutdown``."""

@@ -13,7 +13,7 @@ from langgraph.checkpoint.base import id as checkpoint_ids
 from langgraph.graph import START, MessagesState, StateGraph
 from langgraph.types import Command, interrupt
 
-from crdtmem import Memory
+from crdtmem import Client
 from crdtmem.api.checkpoints import lineage
 from crdtmem.api.checkpoints.threads import Threads
 from crdtmem.errors import ConditionFailed, NotCovered
@@ -349,7 +349,7 @@ def test_cluster_that_is_not_upgraded_gets_no_leaves(regions, monkeypatch):
         return False
 
     with monkeypatch.context() as patch:
-        patch.setattr(Memory, "_is_upgraded", never)
+        patch.setattr(Client, "_is_upgraded", never)
         eu, us = begun(regions)
     assert regions.sync("eu").space("checkpoints", "channels", "t", "-").get("/leaves") is None
     with apart(regions):
