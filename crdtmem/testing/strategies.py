@@ -73,14 +73,16 @@ def schedules(
 
     @st.composite
     def schedule(draw: st.DrawFn) -> Schedule:
+        # Hypothesis shrinks a draw by raising a later one, step by step. A seed at the end would
+        # take 255 such steps, each of several runs.
+        seed = draw(st.integers(0, _LAST_SEED))
         turns = draw(st.lists(turn, min_size=1, max_size=max_turns))
         steps: list[Fault | Turn] = [*_turns(turns, strikes, max_faults)]
         opening = draw(st.sampled_from(openings))
         room = max_faults - len(opening) if families else 0
         for place, drawn in draw(st.lists(placed, max_size=room)):
             steps.insert(place % (len(steps) + 1), drawn)
-        skew, seed = draw(st.sampled_from(skews)), draw(st.integers(0, _LAST_SEED))
-        return Schedule(names, [*opening, *steps], seed, opening=skew)
+        return Schedule(names, [*opening, *steps], seed, opening=draw(st.sampled_from(skews)))
 
     return schedule()
 
