@@ -143,6 +143,6 @@ async def _respond(httpx: Any, real: Any, transport: Any, request: Any) -> Any:
 
 def answer_as_a_server(undo: ExitStack) -> None:
     """Replace the method of the transport, also in the fork ``httpx2``, until ``undo`` closes."""
-    found = [find_spec("httpx") and import_module("httpx"), modules.get("httpx2")]
-    for httpx in filter(None, found):
+    for name in ["httpx"] * bool(find_spec("httpx")) + ["httpx2"] * ("httpx2" in modules):
+        httpx = import_module(name)
         wrap(undo, httpx.ASGITransport, "handle_async_request", partial(_respond, httpx))
