@@ -18,7 +18,7 @@ from _thread import RLock as RLockType
 from asyncio import mixins
 from collections.abc import Callable, Container, Iterator
 from contextlib import ExitStack
-from functools import partial
+from functools import lru_cache, partial
 from traceback import walk_stack
 from typing import Any, Final
 
@@ -204,12 +204,7 @@ def replace_earlier_locks(undo: ExitStack) -> None:
 
 def _namespaces() -> Iterator[Any]:
     """Yield the application's globals, the variables of the test, and their objects' attributes."""
-    modules = {
-        name: vars(module)
-        for name, module in [*sys.modules.items()]
-        if type(module) is type(sys)
-        and source_of(name, vars(module).get("__file__") or "site-packages") == "application"
-    }
+    modules = _modules_of_application(len(sys.modules))
     frames = (frame for frame, _ in walk_stack(None) if source_of_frame(frame) == "application")
     found: list[Any] = [*modules.values(), *(frame.f_locals for frame in frames)]
     for _ in range(_NESTED_OBJECTS):
@@ -217,6 +212,17 @@ def _namespaces() -> Iterator[Any]:
         values = (value for names in found for value in [*names.values()])
         found = [vars(one) for one in values if _is_object_of(modules, one)]
     yield from found
+
+
+@lru_cache(maxsize=1)
+def _modules_of_application(_imported: int) -> dict[str, dict[str, Any]]:
+    """Return the globals of the application's modules, which change with the number of all."""
+    return {
+        name: vars(module)
+        for name, module in [*sys.modules.items()]
+        if type(module) is type(sys)
+        and source_of(name, vars(module).get("__file__") or "site-packages") == "application"
+    }
 
 
 def _is_object_of(modules: Container[str], value: object) -> bool:
