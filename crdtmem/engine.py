@@ -342,9 +342,7 @@ class Engine:
         """Answer ``ticket`` once ``vector`` has the requested durability, or at the deadline."""
         waits = self.durability
         effects = waits.wait(ticket, vector, durability, now_us, deadline_us, self.limits.waiters)
-        return effects + (
-            self.sync.acknowledger.request_expedited_all(now_us) if len(waits) else []
-        )
+        return effects + (self.sync.awaited.request(now_us) if len(waits) else [])
 
     def catch_up(self, ticket: Any, now_us: int, deadline_us: int) -> list[Effect]:
         """Answer ``ticket`` with the members that were not caught up with: ``sync.catch_up``."""

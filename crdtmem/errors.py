@@ -223,7 +223,8 @@ class NotCaughtUp(Overloaded):
 class DurabilityTimeout(LocalError):
     """The write is done and durable here, but has not yet reached as many nodes as was asked.
 
-    Do not repeat it: it keeps spreading. ``details["reached"]`` lists the regions that have it.
+    Do not repeat it: it keeps spreading. ``details["reached"]`` lists the regions in which a
+    lasting member has it.
     ``details["context"]`` covers the write, so a read elsewhere can wait for it.
     """
 

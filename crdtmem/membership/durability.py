@@ -2,7 +2,7 @@
 
 Every acknowledgement names a durable version vector, so "durable in most regions" is a comparison
 of vectors. A waiting caller is answered once its level is reached. At its deadline it gets an error
-that names the regions reached; the write stays. A region counts once one of its members has
+that names the regions reached; the write stays. A region is reached once one of its members has
 acknowledged the whole vector. Short-lived members do not count, since their disks may end with
 them; only for ``region`` do they stand in, where a region has no lasting member.
 
@@ -136,22 +136,31 @@ class DurabilityWaits:
         effects: list[Effect] = []
         waiting, self._waits = self._waits, {}
         for number, item in waiting.items():
-            reached = sorted(self._epoch.regions_reached(item.needed))
-            if self._is_reached(item):
-                effects.append(Reply(item.ticket, reached))
+            holders = self._epoch.acknowledged_by(item.needed)
+            if self._is_reached(item, holders):
+                effects.append(Reply(item.ticket, sorted(self._regions_counted(holders))))
             elif item.deadline_us <= now_us:
-                error = DurabilityTimeout(
-                    f"durable in {', '.join(reached) or 'no region'} so far, not yet as widely "
-                    f"as asked ({item.durability})",
-                    hint="nothing is undone; wait longer, or ask for less",
-                    reached=reached,
-                    # The write stands, so a caller may continue after it.
-                    context=str(Context(item.vector)),
-                )
-                effects.append(Reply(item.ticket, error=error))
+                effects.append(Reply(item.ticket, error=self._time_out(item, holders)))
             else:
                 self._waits[number] = item
         return effects
+
+    def _time_out(self, item: _Wait, holders: AbstractSet[int]) -> DurabilityTimeout:
+        reached = self._regions_counted(holders)
+        uncounted = ", ".join(sorted(set(map(self._epoch.region_of, holders)) - reached))
+        remark = f"; in {uncounted} only members that are short-lived or leaving hold it"
+        return DurabilityTimeout(
+            f"durable in {', '.join(sorted(reached)) or 'no region'} so far, not yet as widely as "
+            f"asked ({item.durability}){remark if uncounted else ''}",
+            hint="nothing is undone; wait longer, or ask for less",
+            reached=sorted(reached),
+            # The write stands, so a caller may continue after it.
+            context=str(Context(item.vector)),
+        )
+
+    def _regions_counted(self, holders: AbstractSet[int]) -> set[str]:
+        """Return the regions that count, and in which a lasting member is among the holders."""
+        return set(map(self._epoch.region_of, holders & self._epoch.voters)) & self.regions()
 
     def regions(self) -> set[str]:
         """Return the regions that count: those in which a lasting member stays."""
@@ -159,20 +168,18 @@ class DurabilityWaits:
         staying = epoch.present - epoch.leaving
         return set(map(epoch.region_of, staying & epoch.voters or staying))
 
-    def _is_reached(self, item: _Wait) -> bool:
+    def _is_reached(self, item: _Wait, holders: AbstractSet[int]) -> bool:
         """Return whether a write is as durable as its caller requested."""
         epoch = self._epoch
         if item.durability == "local":
             return True
-        holders = epoch.acknowledged_by(item.needed)
         if not isinstance(item.durability, str):
             return item.durability <= holders
         if item.durability == "region":
             staying = epoch.present - epoch.leaving
             mates = {member for member in staying if epoch.region_of(member) == self._region}
             return holders >= (mates & epoch.voters or mates)
-        regions = self.regions()
-        reached = set(map(epoch.region_of, holders & epoch.voters)) & regions
+        regions, reached = self.regions(), self._regions_counted(holders)
         if item.durability == "majority":
             return 2 * len(reached) > len(regions)
         return reached >= regions

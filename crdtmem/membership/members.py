@@ -728,10 +728,6 @@ class Epoch:
             if replica == self.own or self.acknowledged(replica).dominates(vector)
         }
 
-    def regions_reached(self, vector: Mapping[int, int]) -> set[str]:
-        """Return the regions in which at least one member durably holds ``vector``."""
-        return {self.region_of(replica) for replica in self.acknowledged_by(vector)}
-
     def lag(self, replica: int, own_vector: Mapping[int, int]) -> int:
         """Return how many deltas of ``own_vector`` a replica has not acknowledged yet."""
         if replica == self.own:

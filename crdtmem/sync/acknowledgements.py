@@ -4,7 +4,8 @@ A later acknowledgement covers an earlier one, so they are delayed and merged, a
 a quarter of a second where no caller waits. They go out without delay to a peer that requests log
 ranges or waits for durability, and to all peers while membership changes. Acknowledgements of
 other members are forwarded more seldom, and merged (``replica_names``), to peers without a
-connection of their own to that member; ten times as often to a peer that waits for durability.
+connection of their own to that member; ten times as often to a peer at which a caller waits, and at
+once if the caller waits for its own write (``awaited``).
 Only published state is acknowledged, once per connection and peer.
 
 A replica with many connections spares those that reach nothing new, such as most within a region:
@@ -101,6 +102,8 @@ class Acknowledger:
         changed = _take_advanced(session)
         to_forward = self.vectors_to_forward(session, now_us)
         effects = self._announce_connections(session)
+        if session.awaited_members:
+            to_forward |= self._take_awaited(session, now_us)
         merged = [session.send(session.urgent_names.merge(to_forward))] if to_forward else []
         if changed or self._hides_backlog(session, now_us):
             effects.append(self._send(session, changed))
@@ -267,16 +270,7 @@ class Acknowledger:
         to_forward: dict[int, VersionVector] = {}
         numbers = recurring = 0
         for replica in (*turn[start:], *turn[:start]):
-            vector = others[replica]
-            known = session.forwarded_vectors.get(replica)
-            if known is None:
-                known = session.forwarded_vectors[replica] = VersionVector()
-            if known == vector:
-                continue
-            forwarded = known.get
-            news = VersionVector({r: last for r, last in vector.items() if last > forwarded(r, 0)})
-            if news:
-                known.update(news)
+            if news := _take_news(session, replica, others[replica]):
                 to_forward[replica] = news
                 session.forwarded_member = replica
                 numbers += len(news)
@@ -288,6 +282,34 @@ class Acknowledger:
         session.forwarded_us, session.forward_pause_us = now_us, pause_us
         return to_forward
 
+    def forward_awaited(
+        self, session: PeerSession, members: Iterable[int], now_us: int
+    ) -> list[Effect]:
+        """Forward the vectors of some members now, or merge them with the next if one just left."""
+        session.awaited_members.update(members)
+        if not session.awaited_members:
+            return []
+        due_us = session.awaited_sent_us + self.config.acknowledge_us
+        if now_us < due_us:
+            self._schedule(session, due_us)
+            return []
+        news = self._take_awaited(session, now_us)
+        return [session.send(session.urgent_names.merge(news))] if news else []
+
+    def _take_awaited(self, session: PeerSession, now_us: int) -> dict[int, VersionVector]:
+        others = self.host.acknowledged()
+        members = sorted((session.awaited_members & others.keys()) - {session.replica})
+        session.awaited_members.clear()
+        found, numbers = dict[int, VersionVector](), 0
+        for member in members:
+            # The rest follows with the other vectors that are forwarded.
+            if numbers < _FORWARDED_NUMBERS and (
+                news := _take_news(session, member, others[member])
+            ):
+                found[member], session.awaited_sent_us = news, now_us
+                numbers += len(news)
+        return found
+
     def note_vector_news(self, source: PeerSession, now_us: int) -> None:
         """Schedule forwarding what a peer has just reported to the peers at which callers wait."""
         if now_us < self._awaited_until_us:
@@ -298,7 +320,9 @@ class Acknowledger:
                     self._schedule_forwarding(session, now_us)
 
     def _schedule_forwarding(self, session: PeerSession, now_us: int) -> None:
-        due_us = max(now_us, _forward_due_us(session, now_us))
+        self._schedule(session, max(now_us, _forward_due_us(session, now_us)))
+
+    def _schedule(self, session: PeerSession, due_us: int) -> None:
         if session.acknowledge_due_us is None or due_us < session.acknowledge_due_us:
             session.acknowledge_due_us = due_us
             self.next_us = min(self.next_us, due_us)
@@ -310,6 +334,19 @@ def _take_advanced(session: PeerSession) -> VersionVector:
     changed = {one: last for one, last in session.advanced.items() if last > told(one, 0)}
     session.advanced.clear()
     return VersionVector(changed)
+
+
+def _take_news(session: PeerSession, member: int, vector: VersionVector) -> VersionVector | None:
+    """Return the part of a member's vector that a peer has not been told, and count it as told."""
+    known = session.forwarded_vectors.get(member)
+    if known is None:
+        known = session.forwarded_vectors[member] = VersionVector()
+    if known == vector:
+        return None
+    forwarded = known.get
+    news = VersionVector({one: last for one, last in vector.items() if last > forwarded(one, 0)})
+    known.update(news)
+    return news
 
 
 def _forward_due_us(session: PeerSession, now_us: int) -> int:

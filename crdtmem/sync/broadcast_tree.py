@@ -132,8 +132,10 @@ class BroadcastTree:
     def _children_of(self, origin: int) -> tuple[PeerSession, ...]:
         """Return the sessions that an origin's deltas are forwarded to."""
         source = self._sources.get(origin)
-        if source is None:
-            return ()
+        return () if source is None else self.children_of(origin, source)
+
+    def children_of(self, origin: int, source: PeerSession) -> tuple[PeerSession, ...]:
+        """Return the sessions to which this node forwards what ``source`` brings of an origin."""
         return tuple(
             session
             for session in self._by_replica.values()

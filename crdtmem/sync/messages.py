@@ -1020,6 +1020,25 @@ class Prune(Message):
 
 
 @dataclass(slots=True, unsafe_hash=True)
+class Awaits(Message):
+    """Says that a caller waits at a replica, whose last write has the sequence ``last``.
+
+    The receiver acknowledges to the sender without delay, and so do the peers that it relays to.
+    """
+
+    CODE: ClassVar[int] = 78
+
+    replica: int
+    last: int
+
+    @classmethod
+    def parse(cls, parts: tuple[Any, ...]) -> Self:
+        """Check the fields."""
+        replica, last = parts
+        return cls(positive(replica), positive(last))
+
+
+@dataclass(slots=True, unsafe_hash=True)
 class Holders(Message):
     """Forwards the acknowledgements of other members, merged: see ``sync.replica_names``.
 

@@ -341,6 +341,9 @@ class PeerSession:
     # Until when a caller at the peer waits for other members, and whether it may lack their news.
     awaited_until_us: int = -(1 << 60)
     has_vector_news: bool = False
+    # The members whose acknowledgements a caller at or behind the peer awaits, and their last turn.
+    awaited_members: set[int] = field(default_factory=set)
+    awaited_sent_us: int = -(1 << 60)
     # The short names of urgent messages, and those of the bulk lane.
     urgent_names: ReplicaNames = field(default_factory=ReplicaNames)
     bulk_names: ReplicaNames = field(default_factory=ReplicaNames)

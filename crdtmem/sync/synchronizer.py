@@ -28,6 +28,7 @@ from crdtmem.errors import CrdtmemError, MalformedFrame, RemoteError
 from crdtmem.replica.effects import Disconnect, Effect, FillHistory, ReadHistory
 from crdtmem.sync.acknowledgements import NEVER_US, Acknowledger, ConnectionProbes
 from crdtmem.sync.anti_entropy import Repair, fingerprint_of, state_hashes
+from crdtmem.sync.awaited import AwaitedAcknowledgements
 from crdtmem.sync.broadcast_tree import BroadcastTree
 from crdtmem.sync.catch_up import CatchUps
 from crdtmem.sync.framing import FrameReader
@@ -46,6 +47,7 @@ from crdtmem.sync.lanes import BrokenFrames, bytes_of
 from crdtmem.sync.messages import (
     BULK,
     Acknowledge,
+    Awaits,
     Batches,
     ComparisonAnswer,
     Credit,
@@ -134,6 +136,9 @@ class Sync:
         )
         self.sender = BatchSender(host, config)
         self.acknowledger = Acknowledger(host, config, self.by_replica)
+        self.awaited = AwaitedAcknowledgements(
+            self.acknowledger, self.broadcast_tree, self.by_replica
+        )
         self.probes = ConnectionProbes(
             config, self.sessions, self._close, self.acknowledger.acknowledge, self._compare
         )
@@ -165,6 +170,7 @@ class Sync:
             Pong: self._pong,
             Evicted: self._evicted,
             Hurry: self.acknowledger.hurry,
+            Awaits: self.awaited.notice,
             Hears: self._hears,
             Prune: self.broadcast_tree.prune,
             SnapshotRequest: self.outbound.request,
@@ -522,17 +528,18 @@ class Sync:
         if own > session.own_sent:
             session.own_sent = own
             effects += self.sender.push(session, [])
-        return effects
+        return effects + self.awaited.reported(session, {session.replica: message.changed}, now_us)
 
     def _holders(self, session: PeerSession, message: Holders, now_us: int) -> list[Effect]:
         """Record what other members have acknowledged, and that this peer knows of it."""
         effects: list[Effect] = []
-        for replica, vector in session.urgent_names.split(message).items():
+        vectors = session.urgent_names.split(message)
+        for replica, vector in vectors.items():
             session.forwarded_vectors.setdefault(replica, VersionVector()).join(vector)
             if replica != self.host.replica_id:
                 effects += self.host.acknowledge(replica, vector, now_us)
         self.acknowledger.note_vector_news(session, now_us)
-        return effects
+        return effects + self.awaited.reported(session, vectors, now_us)
 
     def _request(self, session: PeerSession, message: Request, now_us: int) -> list[Effect]:
         # A peer that requests ranges finds the next ones only through our acknowledgements.

@@ -182,3 +182,16 @@ def test_durability_counts_lasting_members(
         epoch.acknowledge(ids[holder], written)
     waits = DurabilityWaits(epoch, own.split()[0])
     assert bool(waits.wait("ticket", written, durability, 0, 1, 10)) == is_reached
+
+
+def test_time_out_names_only_the_regions_that_count() -> None:
+    epoch, written = Epoch(1), {1: 1}
+    epoch.records = {
+        one: Member(one, name.split()[0], "", 1, 1, None, 0, (), 0, is_short_lived=" " in name)
+        for one, name in enumerate(["eu", "us", "ap", "us pod", "edge pod"], 1)
+    }
+    for holder in 4, 5:
+        epoch.acknowledge(holder, written)
+    (reply,) = DurabilityWaits(epoch, "eu").wait("ticket", written, "majority", 0, 0, 10)
+    assert reply.error.details["reached"] == ["eu"]
+    assert "in edge, us only members that are short-lived" in str(reply.error)

@@ -30,9 +30,6 @@ class TwoRegions:
     def acknowledged_by(self, _: object) -> set[int]:
         return {1}
 
-    def regions_reached(self, _: object) -> set[str]:
-        return {"eu"}
-
 
 class Home:
     """The files of one node, over several starts."""

@@ -32,6 +32,7 @@ from crdtmem.replica.effects import (
 )
 from crdtmem.sync.framing import HEADER_BYTES, MESSAGES, encode_frame
 from crdtmem.sync.messages import (
+    Awaits,
     Credit,
     EventsPart,
     EventsRequest,
@@ -70,7 +71,7 @@ def corpus() -> tuple[bytes, ...]:
         cluster.settle()
         a.run(a.sync.acknowledger.request_expedited_all(cluster.now_us))
         (only,) = c.sync.sessions.values()
-        c.run([only.send(Prune(frozenset((1, 2))))])
+        c.run([only.send(Prune(frozenset((1, 2)))), only.send(Awaits(c.id, 1))])
         cluster.cut(stream)
         b.put(key3="changed")
         a.put(key3="changed too")

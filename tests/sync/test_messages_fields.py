@@ -33,7 +33,7 @@ EXAMPLES = [
     m.Piece(1, 2, b"d"), m.Resume(SHORT, 1), m.Refuse("c", "m"), m.Evicted(0), m.Ping(1),
     m.Pong(1, 2), m.Batches((b"b",)), m.Acknowledge(A), m.Request(((1, 2, 3),)),
     m.Gap(1, 0), m.Credit(1), m.Digest(SHORT, LONG, OTHER), m.Hurry(),
-    m.Hears(frozenset({1}), frozenset({2})), m.Prune(frozenset({1})),
+    m.Hears(frozenset({1}), frozenset({2})), m.Prune(frozenset({1})), m.Awaits(1, 1),
     m.Holders(1, (2,), ((b"\3", (0, 4)),)), m.ShortBatches(1, (2,), ((b"a", (0, 1), b"z"),)),
 ]  # fmt: skip
 

@@ -17,7 +17,7 @@ from crdtmem.crdt.table import Overlay
 from crdtmem.engine import Engine
 from crdtmem.errors import CrdtmemError, StoreError
 from crdtmem.membership.deduplication import Retries
-from crdtmem.membership.members import Epoch
+from crdtmem.membership.durability import DurabilityWaits
 from crdtmem.replica.causal_delivery import Inbox
 from crdtmem.replica.clocks import Clocks
 from crdtmem.replica.effects import Effect, Reply
@@ -383,7 +383,7 @@ def sibling_limit_ignored(patches: Patches) -> None:
 
 def answers_durable_everywhere(patches: Patches) -> None:
     """A wait for ``majority`` or ``all`` ends when the write is durable on its own node."""
-    patches.replace(Epoch, "regions_reached", lambda self, vector: set(self.regions()))
+    patches.replace(DurabilityWaits, "_regions_counted", lambda self, holders: self.regions())
 
 
 def late_copies_stay(patches: Patches) -> None:
