@@ -71,7 +71,7 @@ def corpus() -> tuple[bytes, ...]:
         cluster.settle()
         a.run(a.sync.acknowledger.request_expedited_all(cluster.now_us))
         (only,) = c.sync.sessions.values()
-        c.run([only.send(Prune(frozenset((1, 2)))), only.send(Awaits(c.id, 1))])
+        c.run([only.send(Prune(frozenset((1, 2)))), only.send(Awaits(3, 1))])
         cluster.cut(stream)
         b.put(key3="changed")
         a.put(key3="changed too")
