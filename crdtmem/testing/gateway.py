@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping, MutableMappi
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from itertools import count
-from typing import Any, Final
+from typing import Any
 from urllib.parse import quote
 
 from crdtmem.client.client import Client
@@ -30,8 +30,6 @@ from crdtmem.testing.process import IS_OFF_LOOP, Process, calling_program, conte
 from crdtmem.testing.thread_stand_ins import THREADS
 from crdtmem.testing.threads.jobs import scheduler_of_caller
 
-_NAMES: Final = count(1)
-
 
 class Gateway:
     """Serves clients, and lets the threads of programs take turns, until ``close``.
@@ -51,8 +49,10 @@ class Gateway:
         self._stand_ins.enter_context(THREADS)
         self.time = self._stand_ins.enter_context(closing(SimulatedTime(driver)))
         self._pacer: Pacer | None = None
-        self._name = f"regions-{next(_NAMES)}"
+        # An error's text has the URL, and a program may store it. So equal runs need equal names.
+        self._name = next(name for n in count(1) if (name := f"regions-{n}") not in SIMULATIONS)
         SIMULATIONS[self._name] = _Door(self, None)
+        self._stand_ins.callback(SIMULATIONS.pop, self._name)
         driver.at_once(lambda: [machine.serve_clients() for machine in machines.values()])
 
     def url(self, region: str) -> str:
@@ -78,7 +78,6 @@ class Gateway:
 
     def close(self) -> None:
         """Withdraw the URLs, and give the real time back. Idempotent."""
-        SIMULATIONS.pop(self._name, None)
         self._stand_ins.close()
 
     async def dial(self, process: Process | None, url: str, connection: NodeConnection) -> None:

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import inspect
 import logging
 import sys
 from collections.abc import Sequence
 from contextlib import ExitStack
 from dis import opmap
-from types import CodeType
+from types import CodeType, CoroutineType
 from typing import Any, Final
 
 from crdtmem.testing.process import CURRENT, Process, calling_program
@@ -39,12 +40,26 @@ async def unwind(programs: Sequence[Process], scheduler: Scheduler) -> None:
     """
     for program in programs:
         program.is_unwinding = True
+        for task in program.tasks if program.is_killed else ():
+            program.suspended.update(dict.fromkeys(_wrapped_by(task.get_coro())))
         program.resume()
     if any(program.is_killed for program in programs) or not await _ended(programs, scheduler):
         for program in programs:
             program.is_killed = True
         with SILENCE:
             await _ended(programs, scheduler)
+
+
+def _wrapped_by(coroutine: Any) -> list[Any]:
+    """Return the coroutines that an unstarted one would await, or Python would warn of them."""
+    if not _is_unstarted(coroutine):
+        return []
+    arguments = [*coroutine.cr_frame.f_locals.values()]
+    return [one for one in (*arguments, *gc.get_referents(*arguments)) if _is_unstarted(one)]
+
+
+def _is_unstarted(value: object) -> bool:
+    return type(value) is CoroutineType and inspect.getcoroutinestate(value) == inspect.CORO_CREATED
 
 
 async def _ended(programs: Sequence[Process], scheduler: Scheduler) -> bool:

@@ -105,6 +105,14 @@ def test_url_of_closed_regions_is_refused():
         connect_sync(url)
 
 
+def test_equal_runs_have_equal_urls_and_open_regions_have_different_ones():
+    with Regions("eu") as first, Regions("eu") as second:
+        url = first.url("eu")
+        assert second.url("eu") != url
+    with Regions("eu") as again:
+        assert again.url("eu") == url
+
+
 def test_lost_disk_takes_only_the_writes_that_had_not_left(regions):
     for name in regions:
         notes = regions.sync(name).space(name)

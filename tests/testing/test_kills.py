@@ -216,6 +216,18 @@ def test_thread_that_ignores_its_cancellation_ends_with_the_run():
     assert not thread.is_alive()
 
 
+def test_kill_leaves_no_warning_of_a_coroutine_that_a_new_task_would_have_awaited(recwarn):
+    async def handle(*_):
+        async with anyio.create_task_group() as group:
+            group.start_soon(pass_virtual_time, 1)
+            regions.kill("eu")
+
+    with Regions("eu") as regions:
+        (request,) = Schedule(("eu",), [Turn("eu")]).run(regions, handle)
+    gc.collect(1)
+    assert (request.is_answered, recwarn.list) == (False, [])
+
+
 def test_kill_rolls_a_transaction_of_sqlite_back(tmp_path):
     def note(memory, request):
         with closing(sqlite3.connect(tmp_path / "side.db", timeout=0)) as side, side:
