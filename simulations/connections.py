@@ -14,7 +14,7 @@ from crdtmem.node.peers.sealed_connection import SealedConnection
 from crdtmem.replica.effects import Send
 from crdtmem.simulated.network import Stream
 from crdtmem.sync.framing import HEADER_BYTES
-from crdtmem.sync.messages import Acknowledge, Digest, Holders, Ping, Pong
+from crdtmem.sync.messages import Acknowledge, Digest, Hello, Holders, Piece, Ping, Pong
 from gossip.wire.keyring import Keyring
 from gossip.wire.sealed_streams import EMBEDDER, SALT_BYTES, StreamSeal
 from simulations.environment import Computer
@@ -58,7 +58,7 @@ class VirtualConnection:
                 frame_bytes=frame_bytes,
             )
         )  # fmt: skip
-        stream.send(self._sealed.seal.hello())
+        self._put(self._sealed.seal.hello(), Hello.CODE)
 
     @property
     def is_proven(self) -> bool:
@@ -76,7 +76,7 @@ class VirtualConnection:
         was_ready = seal.ready
         plain, unopened = self._sealed.receive(data)
         if seal.ready and not was_ready:
-            self.stream.send(seal.prove())
+            self._put(seal.prove(), Hello.CODE)
         return plain if self.translator is None else self.translator.incoming(plain), unopened
 
     def send(self, effect: Send) -> None:
@@ -84,18 +84,23 @@ class VirtualConnection:
         if self.translator is not None:
             effect = Send(effect.peer, self.translator.outgoing(effect.frame))
         if sealed := self._sealed.send(effect, self._machine.world.kernel.now_us):
-            self._write(sealed)
+            self._write(sealed, effect.frame[HEADER_BYTES + 1])
         self._write_queued()
 
     def close(self, *, drops_queued: bool) -> None:
         """End the stream after the written bytes."""
         while self._sealed.queued_bytes and not drops_queued:
-            self.stream.send(self._sealed.take(self._machine.world.kernel.now_us))
+            self._put(self._sealed.take(self._machine.world.kernel.now_us), Piece.CODE)
         self._sealed.drop_queued()
         self.stream.close()
 
-    def _write(self, sealed: bytes) -> None:
+    def _put(self, sealed: bytes, code: int) -> None:
+        if (meter := self._machine.world.meter) is not None and self.stream.open:
+            meter(self.stream, code, len(sealed))
         self.stream.send(sealed)
+
+    def _write(self, sealed: bytes, code: int = Piece.CODE) -> None:
+        self._put(sealed, code)
         if not self._sealed.is_full and self.stream.unsent_bytes > self._sealed.unsent_bytes:
             self._sealed.filled(self._machine.world.kernel.now_us)
             self.stream.when_drained(self._sealed.unsent_bytes // 2, self._later(self._drained))

@@ -22,7 +22,7 @@ from crdtmem.replica.replica import Replica
 from crdtmem.runtime.executor import Executor
 from crdtmem.runtime.history_cuts import RETENTION_US
 from crdtmem.simulated.devices import Device
-from crdtmem.simulated.network import Network
+from crdtmem.simulated.network import Network, Stream
 from crdtmem.simulated.trace import Trace
 from crdtmem.store.memory import MemoryStore
 from crdtmem.sync.session import SyncConfig
@@ -138,6 +138,8 @@ class Environment:
         self.alarms: Counter[str] = Counter()
         self.overhead_bytes: Counter[str] = Counter()
         """By receiving machine, the bytes of probes, acknowledgements and frame headers."""
+        self.meter: Callable[[Stream, int, int], None] | None = None
+        """Gets the stream, the message's code and the size of all that a connection writes."""
 
     def note(self, kind: str, lane: str, other: str = "", number: int = 0) -> None:
         """Add an event to the trace."""

@@ -30,6 +30,9 @@ class Geography:
     ``usual_us(a, b)``. A region's bandwidth is shared by all its links to other regions, and that
     of a pair by all links between their machines; each direction has the whole figure. A link
     queues at the narrowest of these, and passes the wider ones without waiting.
+
+    ``sites`` has the region of each edge site. A site's figures are those of the link to its
+    region, through which it reaches everything else: latencies add up along the way.
     """
 
     def __init__(
@@ -38,7 +41,10 @@ class Geography:
         latency_ms: Figures = None,
         mbit_per_s: Figures = None,
         usual_us: Callable[[str, str], int] = lambda _a, _b: USUAL_MS * 1_000,
+        sites: Mapping[str, str] | None = None,
     ) -> None:
+        self._sites = sites or {}
+        regions = [*regions, *self._sites]
         self._latency_ms = _table("latency_ms", latency_ms, regions, least=0)
         self._mbit_per_s = _table("mbit_per_s", mbit_per_s, regions, least=_LEAST_MBIT_PER_S)
         self._usual_us = usual_us
@@ -48,7 +54,11 @@ class Geography:
         """Return the one-way latency between machines of two regions."""
         if here == there:
             return LOCAL_US
-        table = self._latency_ms
+        table, sites = self._latency_ms, self._sites
+        if here in sites or there in sites:
+            own_us = round(1_000 * sum(table.get(one, 0) for one in (here, there) if one in sites))
+            a, b = sites.get(here, here), sites.get(there, there)
+            return own_us + (self.latency_us(a, b) if a != b else 0)
         of_regions = max([table[one] for one in (here, there) if one in table], default=None)
         found = (table.get((here, there)), of_regions, table.get(None))
         known_ms = next((one for one in found if one is not None), None)
@@ -56,9 +66,16 @@ class Geography:
 
     def limit(self, link: Link, heap: EventHeap, here: str, there: str) -> None:
         """Give a new link between machines of two regions its bandwidth."""
-        table = self._mbit_per_s
-        of_pair = table.get((here, there), table.get(None))
-        wires = {(here, there): of_pair, (here, ""): table.get(here), ("", there): table.get(there)}
+        table, sites = self._mbit_per_s, self._sites
+        a, b = sites.get(here, here), sites.get(there, there)
+        wires: dict[tuple[str, str], float | None] = {}
+        if a != b:
+            of_pair = table.get((a, b), table.get(None))
+            wires = {(a, b): of_pair, (a, ""): table.get(a), ("", b): table.get(b)}
+        if here in sites:
+            wires[here, ""] = table.get(here)
+        if there in sites:
+            wires["", there] = table.get(there)
         limited = [(mbit, wire) for wire, mbit in wires.items() if mbit is not None]
         if limited and here != there:
             mbit_per_s, wire = min(limited)

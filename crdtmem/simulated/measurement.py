@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
 from collections.abc import Hashable, Iterable, Mapping
-from itertools import accumulate
 from typing import Final
 
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
 from crdtmem.simulated.catch_up import CatchUp
+from crdtmem.simulated.delays import Delays
 from crdtmem.simulated.network import Network
 from crdtmem.simulated.summary import LinkFigures, Recovery, RegionFigures, Series, Summary
 
@@ -67,8 +67,7 @@ class Measurement:
         self._missing: dict[str, dict[int, _Writes]] = {node: {} for node in regions}
         # By replica: its node, and its writes that no other node holds.
         self._alone: dict[int, tuple[str, _Writes]] = {}
-        self._delays_us = {name: Counter[int]() for name in self._names}
-        self._longest_us, self._writes = Counter[str](), Counter[str]()
+        self._delays, self._writes = {name: Delays() for name in self._names}, Counter[str]()
         self._at_risk, self._most_at_risk = Counter[str](), Counter[str]()
         self._conflicts, self._lost = _Conflicts(), 0
         self._recoveries: deque[tuple[str, CatchUp]] = deque(maxlen=MOST_RECOVERIES)
@@ -114,10 +113,9 @@ class Measurement:
             last = vector.get(replica, 0)
             if writes[0][0] > last:
                 continue
-            self._longest_us[region] = max(self._longest_us[region], now_us - writes[0][1])
             self._peak("stale", region, (now_us - writes[0][1]) / 1e6)
             while writes and writes[0][0] <= last:
-                self._delays_us[region][_rounded(now_us - writes.popleft()[1])] += 1
+                self._delays[region].add(now_us - writes.popleft()[1])
             if not writes:
                 del missing[replica]
             origin, alone = self._alone[replica]
@@ -127,9 +125,11 @@ class Measurement:
         for _, catch_up in self._recoveries:
             catch_up.note(node, vector, now_us)
 
-    def recovered(self, outage: str, vectors: Mapping[str, Mapping[int, int]]) -> None:
+    def recovered(self, outage: str, vectors: Mapping[str, Mapping[int, int]]) -> CatchUp:
         """Note the end of an outage; ``vectors`` are those of the nodes that can now meet."""
-        self._recoveries.append((outage, CatchUp(vectors, self._heap.now_us)))
+        catch_up = CatchUp(vectors, self._heap.now_us)
+        self._recoveries.append((outage, catch_up))
+        return catch_up
 
     def lost_disk(self, node: str) -> None:
         """Give up the writes that only a node's disk held."""
@@ -215,13 +215,12 @@ class Measurement:
     def _region_figures(self, region: str) -> RegionFigures:
         lacking = [self._missing[node].values() for node in self._nodes_in(region, self._missing)]
         ages_us = [self._heap.now_us - writes[0][1] for queues in lacking for writes in queues]
-        delays = self._delays_us[region]
-        longest_us = max([self._longest_us[region], *ages_us])
-        median, p99 = (_quantile_s(delays, share, longest_us) for share in (0.5, 0.99))
+        delays = self._delays[region]
+        longest_us = max([delays.longest_us, *ages_us])
         return RegionFigures(
             writes=self._writes[region],
-            staleness_median_s=median,
-            staleness_p99_s=p99,
+            staleness_median_s=delays.quantile_s(0.5),
+            staleness_p99_s=delays.quantile_s(0.99),
             staleness_max_s=longest_us / 1e6 if delays or ages_us else None,
             missing_writes=max(sum(map(len, queues)) for queues in lacking),
             most_at_risk=self._most_at_risk[region],
@@ -236,14 +235,3 @@ class Measurement:
             elif took_us:
                 times[name] = max(took_us) / 1e6
         return Recovery(outage, (catch_up.began_us - self._began_us) / 1e6, times)
-
-
-def _rounded(delay_us: int) -> int:
-    """Return a delay with three significant digits, so that few different ones are counted."""
-    return round(delay_us, 3 - len(str(delay_us)))
-
-
-def _quantile_s(delays_us: Counter[int], share: float, longest_us: int) -> float | None:
-    ordered, wanted = sorted(delays_us), share * delays_us.total()
-    totals = zip(ordered, accumulate(map(delays_us.__getitem__, ordered)), strict=True)
-    return next((min(one, longest_us) / 1e6 for one, total in totals if total >= wanted), None)

@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass
-from typing import Any
+from math import inf
+from typing import Any, Final
 
 from crdtmem.crdt.text.counted import size_text
+from crdtmem.simulated.grouping import MOST_LISTED, Figure, Group, region_groups
+
+Table = list[list[str]]
+"""Rows of texts below a row of headings."""
+
+_MOST_RECOVERY_ROWS: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,28 +92,78 @@ class Summary:
             f"{self.lost_by_last_write_wins:,}.{lost}"
         )
 
-    def tables(self) -> list[list[list[str]]]:
-        """Return the tables, each as rows of texts below a row of headings."""
-        names = [*self.regions]
-        regions = [["region", "writes", "stale: median", "p99", "max", "on one disk", "missing"]]
-        for name, one in self.regions.items():
-            stale = one.staleness_median_s, one.staleness_p99_s, one.staleness_max_s
-            counts = [f"{count:,}" for count in (one.most_at_risk, one.missing_writes)]
-            regions.append([name, f"{one.writes:,}", *map(seconds_text, stale), *counts])
-        sent = {(link.source, link.target): size_text(link.bytes) for link in self.links}
-        links = [["bytes from \\ to", *names]]
-        links += [[a, *[sent.get((a, b), "-") for b in names]] for a in names]
-        recoveries = [["catch-up after", *names]]
-        for ended in self.recoveries:
-            took = ended.catch_up_s
-            times = [
-                "not yet" if took.get(at, 0) is None else seconds_text(took.get(at)) for at in names
-            ]
-            recoveries.append([f"{ended.outage}, until {seconds_text(ended.at_s)}", *times])
-        return [table for table in (regions, recoveries, links) if table[1:]]
+    def tables(self) -> list[Table]:
+        """Return the tables. Of many regions, they name those that stand out and group the rest."""
+        return summary_tables(self, summary_groups(self))
 
     def __str__(self) -> str:
-        return "\n\n".join([self.headline(), *map(_aligned, self.tables())])
+        return "\n\n".join([self.headline(), *map(aligned, self.tables())])
+
+
+def telling_figures(summary: Summary) -> list[Figure]:
+    """Return the figures by which a region can stand out."""
+    regions, series = summary.regions.items(), summary.series
+    received = {name: sum(line) for name, line in series.received_bytes_per_s.items()}
+    return [
+        Figure({name: one.staleness_median_s for name, one in regions}, 0.05),
+        Figure({name: one.staleness_max_s for name, one in regions}, 2),
+        Figure(received, 1),
+        *(Figure(one.catch_up_s, 15) for one in summary.recoveries),
+    ]
+
+
+def summary_groups(summary: Summary) -> list[Group]:
+    """Return the rows of a summary's tables."""
+    return region_groups([*summary.regions], telling_figures(summary))
+
+
+def summary_tables(summary: Summary, groups: Sequence[Group]) -> list[Table]:
+    """Return the tables. A group has the sum of its writes and bytes, and else its worst figure."""
+    regions = [["region", "writes", "stale: median", "p99", "max", "on one disk", "missing"]]
+    for label, names in groups:
+        own = [summary.regions[name] for name in names]
+        regions.append([
+            label,
+            f"{sum(one.writes for one in own):,}",
+            seconds_text(_highest(one.staleness_median_s for one in own)),
+            seconds_text(_highest(one.staleness_p99_s for one in own)),
+            seconds_text(_highest(one.staleness_max_s for one in own)),
+            f"{max(one.most_at_risk for one in own):,}",
+            f"{max(one.missing_writes for one in own):,}",
+        ])  # fmt: skip
+    tables = regions, _recovery_table(summary.recoveries, groups), _link_table(summary, groups)
+    return [table for table in tables if table[1:]]
+
+
+def _recovery_table(recoveries: Sequence[Recovery], groups: Sequence[Group]) -> Table:
+    """Return the slowest catch-ups in their order, turned so that it is higher than wide."""
+    is_wide = len(groups) > MOST_LISTED or any(group.names[1:] for group in groups)
+    most = 3 if is_wide else _MOST_RECOVERY_ROWS
+    shown = sorted(sorted(recoveries, key=_slowest_s)[-most:], key=lambda one: one.at_s)
+    heading = "catch-up after"
+    if len(shown) < len(recoveries):
+        heading = f"the {most} slowest of {len(recoveries)} catch-ups"
+    table = [[heading, *[group.label for group in groups]]]
+    for ended in shown:
+        times = [_catch_up_text(ended, group.names) for group in groups]
+        table.append([f"{ended.outage}, until {seconds_text(ended.at_s)}", *times])
+    return [[*row] for row in zip(*table, strict=True)] if is_wide and shown else table
+
+
+def _link_table(summary: Summary, groups: Sequence[Group]) -> Table:
+    """Return the bytes of each pair of regions, or only each row's totals if there are many."""
+    names = [*summary.regions]
+    if len(names) == len(groups) <= MOST_LISTED:
+        sent = {(link.source, link.target): size_text(link.bytes) for link in summary.links}
+        rows = [[a, *[sent.get((a, b), "-") for b in names]] for a in names]
+        return [["bytes from \\ to", *names], *rows]
+    table = [["bytes in the run", "sent", "received"]]
+    links = [link for link in summary.links if link.source != link.target]
+    for label, own in groups:
+        sent_bytes = sum(link.bytes for link in links if link.source in own)
+        received_bytes = sum(link.bytes for link in links if link.target in own)
+        table.append([label, size_text(sent_bytes), size_text(received_bytes)])
+    return table
 
 
 def seconds_text(seconds: float | None) -> str:
@@ -121,7 +178,21 @@ def seconds_text(seconds: float | None) -> str:
     return f"{seconds:.3g} s"
 
 
-def _aligned(rows: Sequence[Sequence[str]]) -> str:
+def _highest(values: Iterable[float | None]) -> float | None:
+    return max((one for one in values if one is not None), default=None)
+
+
+def _catch_up_text(recovery: Recovery, names: Sequence[str]) -> str:
+    times = [recovery.catch_up_s[name] for name in names if name in recovery.catch_up_s]
+    return "not yet" if None in times else seconds_text(_highest(times))
+
+
+def _slowest_s(recovery: Recovery) -> float:
+    return max((inf if one is None else one for one in recovery.catch_up_s.values()), default=0)
+
+
+def aligned(rows: Sequence[Sequence[str]]) -> str:
+    """Return a table as text, with the first column to the left and the others to the right."""
     first, *widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return "\n".join(
         "  ".join([row[0].ljust(first), *map(str.rjust, row[1:], widths, strict=False)])

@@ -10,13 +10,18 @@ from itertools import cycle
 from typing import Final
 
 from crdtmem.crdt.text.counted import size_text
-from crdtmem.simulated.summary import Summary, seconds_text
+from crdtmem.simulated.grouping import Group
+from crdtmem.simulated.summary import Summary, seconds_text, summary_groups
 
 Outage = tuple[float, float, str]
 """The seconds at which an outage begins and ends, and its description."""
 
 _WIDTH, _HEIGHT, _LEFT, _RIGHT, _TOP, _BOTTOM = 560, 210, 70, 24, 30, 28
-_COLOURS: Final = ("#0072b2", "#e69f00", "#009e73", "#cc79a7", "#d55e00", "#56b4e9", "#555555")
+_COLOURS: Final = (
+    "#0072b2", "#e69f00", "#009e73", "#cc79a7", "#d55e00", "#56b4e9", "#555555", "#882255",
+    "#999933", "#332288", "#8c564b", "#44aa99",
+)  # fmt: skip
+_MOST_OUTAGE_KEYS: Final = 7
 _TICKS_S: Final = (0.1, 0.5, 1, 5, 10, 30, 60, 300, 600, 1_800, 3_600, 10_800, 43_200, 86_400)
 _TIME_MARKS: Final = (0.001, 0.01, 0.1, 1, 10, 60, 600, 3_600, 36_000, 172_800, 2_592_000)
 _RATE_MARKS: Final = tuple(one * 1_024**power for power in range(4) for one in (1, 10, 100))
@@ -26,30 +31,54 @@ _STYLE: Final = (
     "table{border-collapse:collapse;margin:14px 0}td,th{padding:2px 12px;text-align:right}"
     "td:first-child,th:first-child{text-align:left;padding-left:0}th{border-bottom:1px solid #999}"
     ".grid{stroke:#ddd}.outage{fill:#d55e00;opacity:.1}polyline{fill:none;stroke-width:1.5}"
-    "span{margin-right:16px}"
+    ".key{margin-right:16px;display:inline-block}"
 )
 
 
 def summary_page(title: str, summary: Summary, outages: Sequence[Outage] = ()) -> str:
     """Return the page. ``outages`` are shaded in each plot."""
-    series, colours = summary.series, dict(zip(summary.regions, cycle(_COLOURS), strict=False))
+    plots = plots_html(summary, summary_groups(summary), outages)
+    tables = "".join(map(table_html, summary.tables()))
+    return page_html(title, f"<p>{escape(summary.headline())}</p>{plots}{tables}")
+
+
+def page_html(title: str, body_html: str, style: str = "") -> str:
+    """Return a whole page. ``style`` adds to the rules for plots and tables."""
+    return (
+        f'<!doctype html><html lang="en"><head><meta charset="utf-8"><title>{escape(title)}</title>'
+        f"<style>{_STYLE}{style}</style></head><body><h1>{escape(title)}</h1>{body_html}"
+        "</body></html>\n"
+    )
+
+
+def plots_html(summary: Summary, groups: Sequence[Group], outages: Sequence[Outage]) -> str:
+    """Return the plots over time, with a line for each group: the highest of its members."""
+
+    def grouped(lines: Mapping[str, Sequence[float]]) -> dict[str, list[float]]:
+        return {
+            label: [*map(max, zip(*[lines[name] for name in names], strict=True))]
+            for label, names in groups
+        }
+
+    series = summary.series
+    colours = dict(zip([group.label for group in groups], cycle(_COLOURS), strict=False))
+    stale, traffic = grouped(series.staleness_s), grouped(series.received_bytes_per_s)
     plots = [
         _Plot(summary, outages, heading, lines, label, marks).svg(colours)
         for heading, lines, label, marks in (
-            ("Age of the oldest missing write", series.staleness_s, seconds_text, _TIME_MARKS),
-            ("Writes on one disk only", series.at_risk, _count_text, ()),
-            ("Traffic from other regions", series.received_bytes_per_s, _rate_text, _RATE_MARKS),
+            ("Age of the oldest missing write", stale, seconds_text, _TIME_MARKS),
+            ("Writes on one disk only", grouped(series.at_risk), _count_text, ()),
+            ("Traffic received from elsewhere", traffic, _rate_text, _RATE_MARKS),
             ("Keys with concurrent values", {"": series.open_conflicts}, _count_text, ()),
         )
     ]
-    keys = [f'<span style="color:{one}">━ {escape(name)}</span>' for name, one in colours.items()]
-    keys += [f"<span>shaded: {escape(text)}</span>" for _, _, text in outages[: len(_COLOURS)]]
-    return (
-        f'<!doctype html><html lang="en"><head><meta charset="utf-8"><title>{escape(title)}</title>'
-        f"<style>{_STYLE}</style></head><body><h1>{escape(title)}</h1>"
-        f"<p>{escape(summary.headline())}</p><p>{''.join(keys)}</p>{''.join(plots)}"
-        f"{''.join(map(_table, summary.tables()))}</body></html>\n"
-    )
+    keys = [
+        f'<span class="key" style="color:{colour}">━ {escape(label)}</span>'
+        for label, colour in colours.items()
+    ]
+    shaded = [*dict.fromkeys(text for _, _, text in outages)][:_MOST_OUTAGE_KEYS]
+    keys += [f'<span class="key">shaded: {escape(text)}</span>' for text in shaded]
+    return f"<p>{''.join(keys)}</p>{''.join(plots)}"
 
 
 def _count_text(value: float) -> str:
@@ -60,7 +89,9 @@ def _rate_text(value: float) -> str:
     return f"{size_text(round(value)).replace('.0 ', ' ')}/s"
 
 
-def _table(rows: Sequence[Sequence[str]]) -> str:
+def table_html(rows: Sequence[Sequence[str]]) -> str:
+    """Return rows of texts, the first of which has the headings, as a table."""
+
     def row(cells: Sequence[str], tag: str) -> str:
         return f"<tr>{''.join(f'<{tag}>{escape(cell)}</{tag}>' for cell in cells)}</tr>"
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 
 import click
@@ -9,9 +10,10 @@ from rich.console import Console
 from rich.progress import Progress
 
 from crdtmem.cli.exit_codes import print_json
-from crdtmem.simulated.summary_page import summary_page
-from simulations.deployment.description import read_deployment
-from simulations.deployment.run import AFTERMATH_S, DeploymentRun
+from simulations.deployment.comparison import Comparison
+from simulations.deployment.description import Deployment, read_deployment
+from simulations.deployment.page import comparison_page
+from simulations.deployment.run import AFTERMATH_S, DeploymentRun, Outcome
 from simulations.errors import BadPlan, LivenessViolation
 
 
@@ -23,43 +25,47 @@ from simulations.errors import BadPlan, LivenessViolation
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def plan(file: Path, seed: int | None, picture: Path | None, as_json: bool) -> None:
-    """Simulate the deployment in a TOML FILE: staleness, conflicts, risk, traffic, catch-up."""
+    """Simulate the deployment in a TOML FILE: latency, time-outs, staleness, traffic."""
     deployment = read_deployment(file)
     if seed is not None:
         deployment = deployment.model_copy(update={"seed": seed})
     if picture is not None:
         # Before the run, so that a wrong path does not cost its result.
         _write(picture, "")
-    with Progress(console=(errors := Console(stderr=True)), transient=True,
-                  disable=not errors.is_terminal) as progress:  # fmt: skip
-        task = progress.add_task("forming the cluster", total=1)
-        played, told = DeploymentRun(deployment), set[int]()
-
-        def tell(share: float) -> None:
-            progress.update(task, completed=share, description="simulating")
-            if not errors.is_terminal and (tenths := int(share * 10)) not in {0, *told}:
-                told.add(tenths)
-                click.echo(f"simulated {10 * tenths} %", err=True)
-
-        summary = played.play(tell)
-    refused = dict(+played.refused)
+    comparison = Comparison(deployment, _play(deployment))
     if picture is not None:
-        outages = [(one.at, one.at + one.lasts, str(one)) for one in deployment.outages]
-        _write(picture, summary_page(file.stem, summary, outages))
+        _write(picture, comparison_page(file.stem, comparison))
     if as_json:
-        print_json({**summary.as_value(), "refused_writes": refused, "equal": played.are_equal})
+        print_json(comparison.as_value())
     else:
-        click.echo(f"{summary}\n")
-        for region, count in refused.items():
-            click.echo(f"{count:,} writes in {region} failed, since their node was down.")
-        if played.are_equal:
-            click.echo(f"At the end, all {len(played.world.machines)} nodes have the same state.")
-    if not played.are_equal:
+        click.echo(str(comparison))
+    if not comparison.are_equal:
         raise LivenessViolation(
             "liveness",
             f"the nodes still differ {AFTERMATH_S // 60} min after the last write: "
             "a link is too thin for this workload",
         )
+
+
+def _play(deployment: Deployment) -> dict[str, Outcome]:
+    """Run each durability, with a bar on a terminal and else with a line for each tenth."""
+    errors, outcomes, told = Console(stderr=True), {}, set[str]()
+    with Progress(console=errors, transient=True, disable=not errors.is_terminal) as progress:
+        task = progress.add_task("", total=1)
+
+        def tell(durability: str, share: float) -> None:
+            progress.update(task, completed=share, description=f"simulating {durability}")
+            line = f"simulated {10 * int(share * 10)} % with {durability}"
+            if not errors.is_terminal and share >= 0.1 and line not in told:
+                told.add(line)
+                click.echo(line, err=True)
+
+        for durability in deployment.durability:
+            progress.reset(task, description="forming the cluster")
+            run = DeploymentRun(deployment, durability)
+            run.play(partial(tell, durability))
+            outcomes[str(durability)] = run.outcome()
+    return outcomes
 
 
 def _write(path: Path, text: str) -> None:

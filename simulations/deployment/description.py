@@ -1,11 +1,12 @@
-"""The TOML file of a deployment: regions, links, workload and outages. Times are in seconds."""
+"""The TOML file of a deployment: regions, sites, links, workload and outages, in seconds."""
 
 from __future__ import annotations
 
 import tomllib
+from collections.abc import Collection, Sequence
 from difflib import get_close_matches
 from pathlib import Path
-from typing import Annotated, Any, Final, Self
+from typing import Annotated, Any, Final, Literal, NamedTuple, Self
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError, model_validator
 
@@ -13,6 +14,7 @@ from crdtmem.api.moments import parse_duration
 from crdtmem.api.text_files import text_of
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.errors import CrdtmemError
+from crdtmem.replica.transaction import WriteOptions
 from simulations.errors import BadPlan
 
 MOST_BYTES: Final = 1 << 20
@@ -20,7 +22,13 @@ MOST_SECONDS: Final = 30 * 86_400
 MOST_STORED_BYTES: Final = 8 << 30
 """Every simulated node keeps all writes in this process, each with about a kilobyte beside it."""
 
+MOST_OUTAGES: Final = 10_000
+"""The most outages in a run, with all their repetitions."""
+
+HOUR_S: Final = 3_600
+
 _BYTES_BESIDE_A_WRITE: Final = 1_000
+_MOST_SUGGESTED: Final = 20
 
 
 def _seconds(given: Any) -> Any:
@@ -40,19 +48,56 @@ Seconds = Annotated[float, BeforeValidator(_seconds), Field(ge=0, le=MOST_SECOND
 LatencyMs = Annotated[float, Field(ge=0, le=5_000)]
 MbitPerS = Annotated[float, Field(ge=0.001, le=1e6)]
 Rate = Annotated[float, Field(ge=0, le=10_000)]
+HourlyRate = Annotated[float, Field(ge=0, le=1_000_000)]
+TextBytes = Annotated[int, Field(ge=20, le=16_000)]
+Names = Annotated[list[str], BeforeValidator(_names), Field(max_length=DEFAULT_LIMITS.members)]
+Durability = Literal["local", "region", "majority", "all"]
 
 
 class _Table(BaseModel):
     model_config = ConfigDict(extra="forbid", strict=True, frozen=True, allow_inf_nan=False)
 
 
-class Region(_Table):
+class _Rates(_Table):
+    """What a region or a site writes. A missing rate is that of the workload."""
+
+    writes_per_s: Rate | None = None
+    turns_per_hour: HourlyRate | None = None
+    findings_per_hour: HourlyRate | None = None
+
+
+class Region(_Rates):
     """``latency_ms`` and ``mbit_per_s`` are those of its connection to all other regions."""
 
     nodes: Annotated[int, Field(ge=1, le=DEFAULT_LIMITS.members)] = 1
-    writes_per_s: Rate | None = None
     latency_ms: LatencyMs | None = None
     mbit_per_s: MbitPerS | None = None
+
+
+class Sites(_Rates):
+    """``count`` equal edge sites, dealt out to regions in turn. Each has one node and one link."""
+
+    region: Annotated[Names, Field(min_length=1)]
+    count: Annotated[int, Field(ge=1, le=DEFAULT_LIMITS.members)] = 1
+    latency_ms: LatencyMs = 15
+    mbit_per_s: MbitPerS | None = None
+    short_lived: bool = True
+
+
+class Rates(NamedTuple):
+    """The mean rates of one region or site."""
+
+    writes_per_s: float
+    turns_per_s: float
+    findings_per_s: float
+
+
+class Site(NamedTuple):
+    """One edge site. ``kind`` is the name of the table that describes it."""
+
+    kind: str
+    region: str
+    table: Sites
 
 
 class Link(_Table):
@@ -63,11 +108,12 @@ class Link(_Table):
     mbit_per_s: MbitPerS | None = None
 
 
-class Workload(_Table):
-    """Writes of registers: each to a new key, or to one of the keys that all regions share."""
+class Workload(_Rates):
+    """Agents' turns and findings, and writes of registers, to new keys or to shared ones."""
 
-    writes_per_s: Rate = 1
-    """In each region that names no rate of its own."""
+    message_bytes: TextBytes = 120
+    answer_bytes: TextBytes = 500
+    finding_bytes: TextBytes = 150
     value_bytes: Annotated[int, Field(ge=1, le=DEFAULT_LIMITS.value_bytes)] = 200
     shared_percent: Annotated[float, Field(ge=0, le=100)] = 10
     shared_keys: Annotated[int, Field(ge=1)] = 100
@@ -76,11 +122,25 @@ class Workload(_Table):
 class Outage(_Table):
     """``cut`` parts regions from all others, or from those of ``off``; ``down`` stops nodes."""
 
-    cut: Annotated[list[str], BeforeValidator(_names)] = []
-    off: Annotated[list[str], BeforeValidator(_names)] = []
-    down: Annotated[list[str], BeforeValidator(_names)] = []
+    cut: Names = []
+    off: Names = []
+    down: Names = []
     at: Seconds
     lasts: Annotated[Seconds, Field(gt=0)]
+    every: Annotated[Seconds, Field(ge=1)] | None = None
+    shortened_to: Annotated[Seconds, Field(ge=1)] | None = None
+
+    @property
+    def played_s(self) -> float:
+        """How long the outage lasts in the run."""
+        return self.shortened_to or self.lasts
+
+    def beginnings(self, duration: float) -> list[float]:
+        """Return when it begins in a run: as often as it also ends there."""
+        if self.every is None:
+            return [self.at]
+        repeats = min(int((duration - self.at - self.played_s) // self.every), MOST_OUTAGES)
+        return [self.at + number * self.every for number in range(repeats + 1)]
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -90,12 +150,21 @@ class Outage(_Table):
             raise ValueError("off is empty; leave it out to cut off from all other regions")
         if set(self.cut) & set(self.off):
             raise ValueError("a region cannot be cut off from itself")
+        if self.every is not None and self.every <= self.lasts:
+            raise ValueError("every counts from one beginning to the next; raise it above lasts")
+        if self.played_s > self.lasts:
+            raise ValueError("shortened_to is longer than lasts; lower it, or leave it out")
         return self
 
     def __str__(self) -> str:
         if self.down:
-            return f"{', '.join(self.down)} down"
-        return f"{', '.join(self.cut)} cut off" + f" from {', '.join(self.off)}" * bool(self.off)
+            return f"{listed(self.down)} down"
+        return f"{listed(self.cut)} cut off" + f" from {listed(self.off)}" * bool(self.off)
+
+
+def listed(names: Sequence[str], most: int = 4) -> str:
+    """Return the first few names, and how many follow."""
+    return ", ".join(names[:most]) + f" and {len(names) - most} more" * (len(names) > most)
 
 
 class Deployment(_Table):
@@ -104,48 +173,135 @@ class Deployment(_Table):
     duration: Annotated[Seconds, Field(gt=0)]
     seed: int = 1
     latency_ms: LatencyMs | None = None
+    durability: Annotated[list[Durability], BeforeValidator(_names), Field(min_length=1)] = [
+        "local"
+    ]
+    timeout_ms: Annotated[int, Field(ge=1, le=HOUR_S * 1_000)] = WriteOptions().timeout_ms
     regions: Annotated[dict[str, Region], Field(min_length=1)]
+    sites: dict[str, Sites] = {}
     links: list[Link] = []
     workload: Workload = Workload()
     outages: list[Outage] = []
 
+    def each_site(self) -> dict[str, Site]:
+        """Return the sites by name, such as ``shop-07``; a single one has its table's name."""
+        return {
+            name: Site(kind, table.region[number % len(table.region)], table)
+            for kind, table in self.sites.items()
+            for number, name in enumerate(_site_names(kind, table))
+        }
+
+    def places(self) -> dict[str, Region | Sites]:
+        """Return the table of each region and of each site."""
+        return {**self.regions, **{name: site.table for name, site in self.each_site().items()}}
+
     def writes_per_s(self, region: str) -> float:
-        """Return the rate of a region's writes."""
-        own = self.regions[region].writes_per_s
-        return self.workload.writes_per_s if own is None else own
+        """Return the rate of a region's plain writes."""
+        return self.rates(self.regions[region]).writes_per_s
+
+    def rates(self, table: Region | Sites) -> Rates:
+        """Return the rates of a region or site. Plain writes are the default without agents."""
+
+        def given(key: str, default: float = 0) -> float:
+            found = (getattr(one, key) for one in (table, self.workload))
+            return next((rate for rate in found if rate is not None), default)
+
+        return Rates(
+            given("writes_per_s", 0 if self.has_agents else 1),
+            given("turns_per_hour") / HOUR_S,
+            given("findings_per_hour") / HOUR_S,
+        )
+
+    @property
+    def has_agents(self) -> bool:
+        """Whether the file has a rate of turns or findings anywhere."""
+        tables = self.workload, *self.regions.values(), *self.sites.values()
+        return any(one.turns_per_hour or one.findings_per_hour for one in tables)
 
     @model_validator(mode="after")
     def _check(self) -> Self:
-        for name in self.regions:
-            if not 0 < len(name.encode()) <= 48 or any(one in name for one in ":/ "):
-                raise ValueError(f"regions.{name}: use up to 48 bytes without ':', '/' or a space")
+        if len(set(self.durability)) < len(self.durability):
+            raise ValueError("durability: name each level once")
+        self._check_names()
         pairs = set[frozenset[str]]()
         for number, link in enumerate(self.links, 1):
-            self._check_regions(f"links[{number}].between", link.between)
+            _require_known(f"links[{number}].between", link.between, self.regions, "region")
             if len(pair := frozenset(link.between)) < 2 or pair in pairs:
                 raise ValueError(f"links[{number}].between: name two regions, and each pair once")
             pairs.add(pair)
-        for number, outage in enumerate(self.outages, 1):
-            for key in "cut", "off", "down":
-                self._check_regions(f"outages[{number}].{key}", getattr(outage, key))
-            if set(outage.cut) == self.regions.keys():
-                raise ValueError(f"outages[{number}].cut: leave out the regions on the other side")
-            if outage.at + outage.lasts > self.duration:
-                raise ValueError(f"outages[{number}].lasts: it ends after the duration; raise that")
+        self._check_outages()
         self._check_size()
         return self
 
-    def _check_regions(self, key: str, names: list[str]) -> None:
-        for name in names:
-            if name not in self.regions:
-                raise ValueError(f"{key}: there is no region {name!r}{_guess(name, self.regions)}")
+    def nodes(self) -> int:
+        """Return the number of all nodes."""
+        in_regions = sum(region.nodes for region in self.regions.values())
+        return in_regions + sum(table.count for table in self.sites.values())
+
+    def _check_names(self) -> None:
+        if self.nodes() > DEFAULT_LIMITS.members:
+            key = "regions and sites" if self.sites else "regions"
+            raise ValueError(f"{key}: a cluster has at most {DEFAULT_LIMITS.members:,} nodes")
+        for key, names in ("regions", [*self.regions]), ("sites", [*self.sites]):
+            for name in names:
+                if not 0 < len(name.encode()) <= 48 or any(one in name for one in ":/ "):
+                    raise ValueError(
+                        f"{key}.{name}: use up to 48 bytes without ':', '/' or a space"
+                    )
+        taken = set(self.regions)
+        for kind, table in self.sites.items():
+            _require_known(f"sites.{kind}.region", table.region, self.regions, "region")
+            own = {kind, *_site_names(kind, table)}
+            if twice := own & taken:
+                raise ValueError(f"sites.{kind}: the name {min(twice)!r} is taken; choose another")
+            taken |= own
+
+    def _check_outages(self) -> None:
+        known = {**self.regions, **self.sites, **self.places()}
+        what = "region or site" if self.sites else "region"
+        played: list[tuple[float, float, int]] = []
+        for number, outage in enumerate(self.outages, 1):
+            for key in "cut", "off", "down":
+                _require_known(f"outages[{number}].{key}", getattr(outage, key), known, what)
+            if set(outage.cut) == self.regions.keys():
+                raise ValueError(f"outages[{number}].cut: leave out the regions on the other side")
+            if outage.at + outage.played_s > self.duration:
+                raise ValueError(
+                    f"outages[{number}].lasts: it ends after the duration; raise that, or play a "
+                    "part of the outage with shortened_to"
+                )
+            played += [
+                (at, at + outage.played_s, number) for at in outage.beginnings(self.duration)
+            ]
+            if len(played) > MOST_OUTAGES:
+                raise ValueError(
+                    f"outages[{number}]: a run has at most {MOST_OUTAGES:,} outages with their "
+                    "repetitions; raise every, or lower the duration"
+                )
+        self._check_shortened(sorted(played))
+
+    def _check_shortened(self, played: list[tuple[float, float, int]]) -> None:
+        """Refuse an overlap with a shortened outage: the month would prolong both outages."""
+        latest_s, latest = 0.0, 0
+        for begin_s, end_s, number in played:
+            for one, other in ((number, latest), (latest, number)) if begin_s < latest_s else ():
+                if self.outages[one - 1].shortened_to is not None:
+                    raise ValueError(
+                        f"outages[{one}].shortened_to: this outage overlaps outages[{other}] in "
+                        "the run; move one with at, or name all that fails in one outage"
+                    )
+            latest_s, latest = max((latest_s, latest), (end_s, number))
 
     def _check_size(self) -> None:
-        nodes = sum(region.nodes for region in self.regions.values())
-        if nodes > DEFAULT_LIMITS.members:
-            raise ValueError(f"regions: a cluster has at most {DEFAULT_LIMITS.members:,} nodes")
-        writes = self.duration * sum(map(self.writes_per_s, self.regions))
-        stored = nodes * writes * (self.workload.value_bytes + _BYTES_BESIDE_A_WRITE)
+        nodes, workload = self.nodes(), self.workload
+        plain, turns, findings = (
+            self.duration * sum(rates)
+            for rates in zip(*map(self.rates, self.places().values()), strict=True)
+        )
+        writes = plain + 2 * turns + findings
+        texts = turns * (workload.message_bytes + workload.answer_bytes)
+        values = plain * workload.value_bytes + texts + findings * workload.finding_bytes
+        stored = nodes * (values + writes * _BYTES_BESIDE_A_WRITE)
         if stored > MOST_STORED_BYTES:
             raise ValueError(
                 f"duration: {writes:,.0f} writes on {nodes} nodes need about {stored / 2**30:,.0f} "
@@ -154,8 +310,20 @@ class Deployment(_Table):
             )
 
 
+def _site_names(kind: str, table: Sites) -> list[str]:
+    if table.count == 1:
+        return [kind]
+    return [f"{kind}-{number:0{len(str(table.count))}}" for number in range(1, table.count + 1)]
+
+
+def _require_known(key: str, names: list[str], known: Collection[str], what: str) -> None:
+    for name in names:
+        if name not in known:
+            raise ValueError(f"{key}: there is no {what} {name!r}{_guess(name, known)}")
+
+
 _TABLES: Final[dict[str, type[_Table]]] = {
-    "regions": Region, "links": Link, "workload": Workload, "outages": Outage,
+    "regions": Region, "sites": Sites, "links": Link, "workload": Workload, "outages": Outage,
 }  # fmt: skip
 
 
@@ -195,9 +363,13 @@ def _problem(error: Any) -> str:
         return f"{key}: write a table, such as [{key}], not {error['input']!r:.40}"
     if error["type"] == "list_type" and len(path) == 1:
         return f"{key}: begin each of them with [[{key}]], in two brackets"
+    if error["type"] == "too_short":
+        return f"{key}: name at least {error['ctx']['min_length']}"
     return f"{key}: {error['msg'].removeprefix('Input ').lower()}, not {error['input']!r:.40}"
 
 
 def _guess(name: str, known: Any) -> str:
     close = get_close_matches(name, known, 1)
-    return f"; did you mean {close[0]!r}?" if close else f"; use {', '.join(known)}"
+    return (
+        f"; did you mean {close[0]!r}?" if close else f"; use {listed([*known], _MOST_SUGGESTED)}"
+    )

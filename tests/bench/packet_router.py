@@ -24,7 +24,7 @@ from multiprocessing.connection import Connection
 from typing import Final, NamedTuple
 
 from simulations.deployment.description import Deployment
-from simulations.deployment.run import geography_of
+from simulations.deployment.fleet import geography_of
 
 QUEUE_S: Final = 0.2
 """How long packets may wait at a full link before it drops them."""
