@@ -32,6 +32,11 @@ def overhead_of(frame: bytes) -> int:
     return _WRAPPING_BYTES + (len(frame) - HEADER_BYTES if is_recurring else 0)
 
 
+def _code_of(frame: bytes) -> int:
+    """Return a frame's code, which follows the header of a short or of a long MessagePack array."""
+    return frame[HEADER_BYTES + (3 if frame[HEADER_BYTES] == 0xDC else 1)]
+
+
 class VirtualConnection:
     """One end of a connection. ``translator`` makes it speak the next protocol version."""
 
@@ -84,7 +89,7 @@ class VirtualConnection:
         if self.translator is not None:
             effect = Send(effect.peer, self.translator.outgoing(effect.frame))
         if sealed := self._sealed.send(effect, self._machine.world.kernel.now_us):
-            self._write(sealed, effect.frame[HEADER_BYTES + 1])
+            self._write(sealed, _code_of(effect.frame))
         self._write_queued()
 
     def close(self, *, drops_queued: bool) -> None:

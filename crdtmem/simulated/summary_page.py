@@ -22,7 +22,8 @@ _COLOURS: Final = (
     "#999933", "#332288", "#8c564b", "#44aa99",
 )  # fmt: skip
 _MOST_OUTAGE_KEYS: Final = 7
-_TICKS_S: Final = (0.1, 0.5, 1, 5, 10, 30, 60, 300, 600, 1_800, 3_600, 10_800, 43_200, 86_400)
+_MOST_POINTS: Final = 100
+_TICKS_S: Final = (0.1, 0.5, 1, 5, 10, 30, 60, 120, 300, 600, 1_800, 3_600, 10_800, 43_200, 86_400)
 _TIME_MARKS: Final = (0.001, 0.01, 0.1, 1, 10, 60, 600, 3_600, 36_000, 172_800, 2_592_000)
 _RATE_MARKS: Final = tuple(one * 1_024**power for power in range(4) for one in (1, 10, 100))
 _STYLE: Final = (
@@ -152,8 +153,11 @@ class _Plot:
             where = f'x="{self._x(at_s)}" y="{_HEIGHT - 10}" text-anchor="middle"'
             parts.append(f"<text {where}>{seconds_text(at_s)}</text>")
         for name, line in self._lines.items():
+            # Each point is the highest of some steps; a point for each step would be mere noise.
+            steps = math.ceil(len(line) / _MOST_POINTS)
             points = [
-                f"{self._x((n + 0.5) * self._step_s)},{self._y(v)}" for n, v in enumerate(line)
+                f"{self._x((n + steps / 2) * self._step_s)},{self._y(max(line[n : n + steps]))}"
+                for n in range(0, max(1, len(line) - 1), steps)
             ]
             colour = colours.get(name, "#222")
             parts.append(f'<polyline stroke="{colour}" points="{" ".join(points)}"/>')

@@ -86,7 +86,7 @@ class Comparison:
         return figures
 
     def _site_groups(self, figures: Sequence[Figure]) -> list[Group]:
-        """Return the sites that stand out, after the others by table and region, or more coarsely."""
+        """Return groups by table and region, or coarser ones; then the sites that stand out."""
         kinds = defaultdict[str, list[str]](list)
         for name, site in self._sites.items():
             kinds[site.kind].append(name)
@@ -117,8 +117,9 @@ class Comparison:
         notes = []
         if gateways := self.first.gateway_sites:
             notes.append(
-                f"Sites that began as their region's gateway: {listed(gateways)}. A gateway carries "
-                "all traffic with other regions; another seed may choose other nodes."
+                f"Sites that began as their region's gateway: {listed(gateways)}. A gateway "
+                "carries all traffic with other regions. With short_lived = true, a site is one "
+                "only if no other node is left."
             )
         shortened = [
             f"{seconds_text(one.shortened_to)} instead of {seconds_text(one.lasts)} for {str(one)!r}"

@@ -18,7 +18,8 @@ _COLOURS: Final = dict(
 _STYLE: Final = (
     "h1{margin:0}h2{font-size:16px;margin:20px 0 0}p{margin:6px 0}table{margin:8px 0}"
     ".wide{width:100%}.wide td,.wide th{white-space:nowrap;padding:1px 8px}"
-    ".wide td:first-child{padding-left:0;width:210px}.wide .level{text-align:left;border:0}"
+    ".wide td:first-child{padding-left:0;width:210px}"
+    ".wide .level{text-align:center;background:#eef1f4;border:0;border-left:12px solid #fff}"
     ".wide .bars{text-align:left}.bars i,.key i{display:inline-block;height:11px}"
     ".key i{width:11px;margin-right:4px}.bad{color:#b2182b;font-weight:bold}.note{color:#555}"
 )

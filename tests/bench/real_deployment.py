@@ -292,6 +292,9 @@ def real(deployment: Deployment, congestion: str, logs: Path | None = None) -> d
 def _check(deployment: Deployment) -> None:
     if _members(deployment) > MOST_NODES or deployment.duration > MOST_SECONDS:
         raise BadPlan(f"a real run has at most {MOST_NODES} nodes and {MOST_SECONDS:,} seconds")
+    repeats = any(one.every or one.shortened_to for one in deployment.outages)
+    if repeats or deployment.sites or deployment.has_agents or deployment.durability != ["local"]:
+        raise BadPlan("a real run has no sites, turns, findings, durability, every or shortened_to")
     if any(outage.down for outage in deployment.outages):
         raise BadPlan("a real run has only outages with cut, none with down")
     if any(a.at + a.lasts >= b.at for a, b in pairwise(_in_order(deployment))):
