@@ -170,6 +170,8 @@ def seconds_text(seconds: float | None) -> str:
     """Return a time with about three digits, in a suitable unit."""
     if seconds is None:
         return "-"
+    if 0 < seconds < 0.00095:
+        return f"{seconds * 1_000:.1f} ms"
     if seconds < 1:
         return f"{seconds * 1_000:.0f} ms"
     for unit, length in ("d", 86_400), ("h", 3_600), ("min", 60):

@@ -12,7 +12,8 @@ from crdtmem.simulated.grouping import MOST_NAMED, Figure, Group, region_groups,
 from crdtmem.simulated.summary import Table, aligned, seconds_text, summary_tables, telling_figures
 from simulations.deployment.description import Deployment, listed
 from simulations.deployment.month import LEAST_CALM_S
-from simulations.deployment.run import TIMEOUTS, Outcome
+from simulations.deployment.run import Outcome
+from simulations.deployment.timeouts import TIMEOUTS
 from simulations.deployment.traffic import DIRECTIONS, KINDS, Count
 
 _MOST_SITE_GROUPS: Final = 4

@@ -9,7 +9,7 @@ the nodes have noticed it. The values of its catch-up grow in proportion; its ha
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
 
@@ -25,6 +25,9 @@ _ENOUGH_SHARE: Final = 0.8
 """Outages and recoveries that take this share of a month stand for all of it."""
 
 Part = Literal["first half", "second half", "recovery"]
+
+Estimate = Callable[[Outage, Counter[Count]], Mapping[Count, float]]
+"""Gets the counts of an outage's second half, and returns rates that are better than theirs."""
 
 
 class Phase(NamedTuple):
@@ -83,17 +86,21 @@ class MonthLedger:
         """Return what was booked in all."""
         return sum((span.counts for span in self._spans.values()), Counter[Count]())
 
-    def month(self) -> Counter[Count] | None:
+    def month(self, estimate: Estimate = lambda _outage, _counts: {}) -> Counter[Count] | None:
         """Return the counts of a month; ``None`` if the run has too little calm time to tell."""
         calm, keys = self._spans[None], [*self.run()]
-        totals, seconds = dict.fromkeys(keys, 0.0), 0.0
+        totals, seconds = defaultdict[Count, float](float), 0.0
         for phase, span in self._spans.items():
             if phase is None:
                 continue
             outage, weight = self._outages[phase.outage], self._weights[phase.outage]
             skipped_s = outage.lasts - outage.played_s
-            if phase.part == "second half" and span.seconds:
-                weight += self._in_month[phase.outage] * skipped_s / span.seconds
+            if phase.part == "second half":
+                added_s = self._in_month[phase.outage] * skipped_s
+                seconds += added_s
+                rates = {**{key: span.rate(key) for key in keys}, **estimate(outage, span.counts)}
+                for key, rate in rates.items():
+                    totals[key] += rate * added_s
             seconds += weight * span.seconds
             for key in keys:
                 totals[key] += weight * span.counts[key]
@@ -101,11 +108,11 @@ class MonthLedger:
                     backlog = span.counts[key] - calm.rate(key) * span.seconds
                     totals[key] += weight * backlog * skipped_s / outage.played_s
         if calm.seconds >= LEAST_CALM_S and seconds <= MONTH_S:
-            totals = {
-                key: one + calm.rate(key) * (MONTH_S - seconds) for key, one in totals.items()
-            }
+            scale = 1.0
+            for key in keys:
+                totals[key] += calm.rate(key) * (MONTH_S - seconds)
         elif seconds >= _ENOUGH_SHARE * MONTH_S:
-            totals = {key: one * MONTH_S / seconds for key, one in totals.items()}
+            scale = MONTH_S / seconds
         else:
             return None
-        return Counter({key: max(0, round(total)) for key, total in totals.items()})
+        return Counter({key: max(0, round(scale * total)) for key, total in totals.items()})

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from crdtmem.simulated.delays import Delays
@@ -15,6 +16,7 @@ from simulations.deployment.description import Deployment
 from simulations.deployment.fleet import Fleet
 from simulations.deployment.month import MonthLedger
 from simulations.deployment.outages import Outages
+from simulations.deployment.timeouts import CALLS, TIMEOUTS, timeouts_per_s
 from simulations.deployment.traffic import Count, TrafficMeter
 from simulations.deployment.writers import Writers
 from simulations.errors import SafetyViolation
@@ -23,9 +25,6 @@ from simulations.world import SECOND, Watcher
 
 AFTERMATH_S: Final = 3_600
 """How long the nodes may take to become equal after the last write."""
-
-TIMEOUTS: Final = ("timeouts", "")
-"""With a place before it, the ``Count`` of its writes that timed out."""
 
 _SLICES: Final = 1_000
 
@@ -95,7 +94,7 @@ class DeploymentRun(Watcher):
             self._writers.latencies,
             dict(+self._writers.refused),
             self._ledger.run(),
-            self._ledger.month(),
+            self._ledger.month(partial(timeouts_per_s, self._deployment)),
             self._gateway_sites,
             self.world.converged(),
         )
@@ -113,5 +112,7 @@ class DeploymentRun(Watcher):
 
     def _counts(self) -> Counter[Count]:
         counts = self._meter.read()
-        counts.update({(place, *TIMEOUTS): n for place, n in self._writers.timeouts.items()})
+        for place, latencies in self._writers.latencies.items():
+            counts[place, *TIMEOUTS] = timeouts = self._writers.timeouts[place]
+            counts[place, *CALLS] = len(latencies) + timeouts
         return counts

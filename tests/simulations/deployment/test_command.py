@@ -163,7 +163,7 @@ def test_durabilities_differ_in_latency_and_timeouts_at_sites(plan):
     shops = majority["<shop>-1"], majority["<shop>-2"]
     assert sum(one["timeouts"] for one in shops) == pytest.approx(2 * 0.3 * 40, rel=0.5)
     in_month = sum(one["month_timeouts"] for one in shops)
-    assert in_month == pytest.approx(2 * 0.3 * 7_200 * 30, rel=0.5)
+    assert in_month == pytest.approx(2 * 0.3 * 7_200 * 30, rel=0.02)
 
 
 def test_kinds_of_bytes_add_up_to_the_links(plan):
