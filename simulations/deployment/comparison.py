@@ -123,7 +123,7 @@ class Comparison:
                 "only if no other node is left."
             )
         shortened = [
-            f"{seconds_text(one.shortened_to)} instead of {seconds_text(one.lasts)} for {str(one)!r}"
+            f"{one} for {seconds_text(one.played_s)} instead of {seconds_text(one.lasts)}"
             for one in self.deployment.outages
             if one.shortened_to is not None
         ]
@@ -144,7 +144,7 @@ class Comparison:
         refused = self.first.refused
         counts = {label: sum(refused.get(one, 0) for one in names) for label, names in self.groups}
         return [
-            f"{count:,} writes in {label} failed, since their node was down."
+            f"Writes that failed in {label}, since their node was down: {count:,}."
             for label, count in counts.items()
             if count
         ]

@@ -22,15 +22,12 @@ SENT, RECEIVED = DIRECTIONS = ("sent", "received")
 Count = tuple[str, str, str]
 """A region or site, what is counted there, such as ``SENT``, and of which kind."""
 
-_KIND_OF_CODE: Final = {
-    message.CODE: kind
-    for kind, listed in (
-        (VALUES, (*messages.BULK, messages.Piece, messages.Resume)),
-        (ACKNOWLEDGEMENTS, (messages.Acknowledge, messages.Holders, messages.Hurry)),
-        (HANDSHAKES, (messages.Hello, messages.Refuse, messages.Evicted)),
-    )
-    for message in listed
+_MESSAGES: Final[dict[str, tuple[type[messages.Message], ...]]] = {
+    VALUES: (*messages.BULK, messages.Piece, messages.Resume),
+    ACKNOWLEDGEMENTS: (messages.Acknowledge, messages.Holders, messages.Hurry),
+    HANDSHAKES: (messages.Hello, messages.Refuse, messages.Evicted),
 }
+_KIND_OF_CODE: Final = {one.CODE: kind for kind, listed in _MESSAGES.items() for one in listed}
 
 
 class _Underway:
