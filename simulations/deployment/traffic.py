@@ -24,7 +24,7 @@ Count = tuple[str, str, str]
 
 _MESSAGES: Final[dict[str, tuple[type[messages.Message], ...]]] = {
     VALUES: (*messages.BULK, messages.Piece, messages.Resume),
-    ACKNOWLEDGEMENTS: (messages.Acknowledge, messages.Holders, messages.Hurry),
+    ACKNOWLEDGEMENTS: (messages.Acknowledge, messages.Holders, messages.Hurry, messages.Awaits),
     HANDSHAKES: (messages.Hello, messages.Refuse, messages.Evicted),
 }
 _KIND_OF_CODE: Final = {one.CODE: kind for kind, listed in _MESSAGES.items() for one in listed}
