@@ -70,6 +70,10 @@ class VirtualConnection:
         """The bytes that were sent from here and have not arrived."""
         return self._sealed.queued_bytes + self.stream.unread_bytes
 
+    def has_handshake_advanced(self) -> bool:
+        """See ``SealedConnection``."""
+        return self._sealed.has_handshake_advanced()
+
     def receive(self, data: bytes) -> tuple[bytes, int]:
         """Return the arguments for ``Engine.receive``; raises ``GossipError``."""
         seal = self._sealed.seal

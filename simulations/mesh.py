@@ -396,17 +396,10 @@ class VirtualMesh:
     # ------------------------------------------------------------------ streams
 
     def _update_links(self) -> None:
-        wanted: dict[int, str] = {}
-        others: dict[int, str] = {}
-        left: list[int] = []
-        duties = self.mesh.peers_to_stream()
-        for view in self.mesh.members():
-            member, address = view.record.member, view.record.profile.stream_address
-            if view.state <= State.SUSPECT:
-                (wanted if member in duties else others)[member] = address
-            elif view.state is State.LEFT:
-                left.append(member)
-        self._links.members(wanted, others, left, self.now_us())
+        mesh = self.mesh
+        self._links.see_mesh(
+            mesh.members(), mesh.peers_to_stream(), self.machine.region, self.now_us()
+        )
         self._look()
 
     def connections_changed(self) -> None:
@@ -439,7 +432,10 @@ class VirtualMesh:
             annotation = vector_hash(vector)[:_ANNOTATION_BYTES]
             self.mesh.annotate(annotation)
             self._links.own(annotation, now_us)
-        due = self._links.due_actions(now_us, engine.epoch.leaving)
+        due = self._links.due_actions(
+            now_us, engine.epoch.leaving, lambda: engine.sync.link_load(self.executor.steady_us())
+        )
+        engine.sync.declined = due.declined
         self.targets = {name_of(address): replica for replica, address in due.dial.items()}
         for name in self.targets:
             if name in machine.world.network.endpoints:

@@ -481,7 +481,12 @@ class Machine(Computer):
         self.executor.after(_PROOF_US, partial(self._expect_proof, connection))
 
     def _expect_proof(self, connection: VirtualConnection) -> None:
-        if not connection.is_announced and connection.stream.open:
+        if connection.is_announced or not connection.stream.open:
+            return
+        if connection.has_handshake_advanced():
+            assert self.executor is not None
+            self.executor.after(_PROOF_US, partial(self._expect_proof, connection))
+        else:
             self._close(connection)
 
     def received(self, stream: Stream, data: bytes) -> None:

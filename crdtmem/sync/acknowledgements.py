@@ -17,7 +17,7 @@ A replica with many connections spares those that reach nothing new, such as mos
   soon. They are then spaced out with the number of peers, unless it requests them without delay.
 
 A connection on which nothing arrives is probed every ``ping_us`` and closed after ``silence_us``;
-one whose peer never introduces itself, after ``hello_us``.
+one whose peer's introduction makes no progress, after ``hello_us``.
 """
 
 from __future__ import annotations
@@ -346,7 +346,7 @@ class ConnectionProbes:
 
     def connected(self, session: PeerSession, now_us: int) -> None:
         """Start the timers of a new connection."""
-        session.received_us = session.pinged_us = session.compared_us = now_us
+        session.received_us = session.pinged_us = session.compared_us = session.greeting_us = now_us
         config = self._config
         first_us = min(config.hello_us, config.ping_us, config.digest_us, config.silence_us)
         self.next_us = min(self.next_us, now_us + first_us)
@@ -387,7 +387,7 @@ class ConnectionProbes:
         """Probe, compare or close one connection, as far as due by ``early_us``."""
         config = self._config
         if not session.open:
-            if now_us < session.connected_us + config.hello_us:
+            if now_us < session.greeting_us + config.hello_us:
                 return []
             return self._close(session, _silent("did not introduce itself"), now_us)
         if now_us >= session.received_us + config.silence_us:
@@ -407,7 +407,7 @@ class ConnectionProbes:
         config, next_us = self._config, NEVER_US
         for session in self._sessions.values():
             if session.hello is None:
-                next_us = min(next_us, session.connected_us + config.hello_us)
+                next_us = min(next_us, session.greeting_us + config.hello_us)
             else:
                 next_us = min(
                     next_us,

@@ -156,11 +156,11 @@ class BroadcastTree:
             return False
         own = self._host.replica_id
         able = source.peer_connections & connections
-        mine = _rank(own, session.replica, origin)
-        return all(mine <= _rank(one, session.replica, origin) for one in able if one != own)
+        mine = relay_rank(own, session.replica, origin)
+        return all(mine <= relay_rank(one, session.replica, origin) for one in able if one != own)
 
 
-def _rank(relay: int, receiver: int, origin: int) -> int:
+def relay_rank(relay: int, receiver: int, origin: int) -> int:
     """Return a relay's rank, equal on all nodes and different for each receiver and origin.
 
     It is SplitMix64's finaliser, which spreads similar ids.

@@ -19,6 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
+from crdtmem.crdt.features import THIS_RELEASE
 from crdtmem.errors import ForkDetected, ProtocolMismatch, RemoteError, WrongCluster
 from crdtmem.replica.effects import Alarm, Effect
 from crdtmem.sync.messages import Evicted, Hello
@@ -74,6 +75,9 @@ DUPLICATE: Final = "duplicate_stream"
 
 EXCLUDED: Final = "excluded"
 """``details["reason"]`` of the error that closes a connection to an excluded node."""
+
+LINK_FULL: Final = "link_full"
+"""``details["reason"]`` of the error that refuses a connection for which the link has no room."""
 
 
 def check_hello(
@@ -289,6 +293,24 @@ def duplicate_connection(replica: int) -> RemoteError:
         hint="none needed: two nodes connected to each other at once",
         reason=DUPLICATE,
         replica=replica,
+    )
+
+
+def may_decline(session: PeerSession, hello: Hello) -> bool:
+    """Return whether a peer has dialled, and would wait after a refusal for lack of room.
+
+    The previous release and nodes with configured peers dial again within seconds. Their greetings
+    would cost more than the connection.
+    """
+    return not session.initiator and not hello.peers and THIS_RELEASE in hello.features
+
+
+def link_full() -> RemoteError:
+    """Return the error that refuses a connection for which the link has no room."""
+    return RemoteError(
+        "the link has no room for another stream",
+        hint="none needed: other peers relay until it has",
+        reason=LINK_FULL,
     )
 
 

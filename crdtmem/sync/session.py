@@ -61,9 +61,9 @@ class SyncConfig:
         before one is requested that its origin sends. ``request_us``: time without progress after
         which another peer is asked.
     Connections:
-        ``hello_us``: time for the introduction. ``ping_us``: interval between probes.
-        ``silence_us``: silence after which a connection is closed. ``digest_us``: interval between
-        comparisons of digests.
+        ``hello_us``: time without progress of the introduction. ``ping_us``: interval between
+        probes. ``silence_us``: silence after which a connection is closed. ``digest_us``: interval
+        between comparisons of digests.
     Transfers:
         ``transfers``: outgoing ones at a time. ``transfer_us``: time without progress after which
         one is given up. ``reconcile_from``: entries on both sides from which only the difference
@@ -304,6 +304,8 @@ class PeerSession:
     # The part of ``vector`` that is known from the peer's batches, not yet from acknowledgements.
     shown: VersionVector = field(default_factory=VersionVector)
     acknowledged: VersionVector = field(default_factory=VersionVector)
+    # Our vector, as our ``Hello`` named it.
+    greeted_vector: VersionVector = field(default_factory=VersionVector)
     # The published sequences that rose since the last acknowledgement.
     advanced: dict[int, int] = field(default_factory=dict)
     forwarded_vectors: dict[int, VersionVector] = field(default_factory=dict)
@@ -347,6 +349,8 @@ class PeerSession:
     # The member whose acknowledgement was forwarded last; the next turn begins after it.
     forwarded_member: int = 0
     received_us: int = 0
+    # Until when the bytes of an unfinished ``Hello`` count as moving.
+    greeting_us: int = 0
     pinged_us: int = 0
     # The last probe of ``catch_up``, the last that was answered, and since when an answer is due.
     probed_us: int = -(1 << 60)
@@ -358,6 +362,8 @@ class PeerSession:
     clock_offset_us: int | None = None
     # The round trip of the probe that measured the offset.
     offset_trip_us: int = 0
+    # The round trip without queues. It rises slowly, since the route may become longer.
+    least_trip_us: int | None = None
     failures: int = 0
     # Whether the peer is silent and reported as down, so that all others are asked before it.
     is_doubted: bool = False
@@ -422,6 +428,8 @@ class PeerSession:
         )
         self.clock_offset_us = clock_us - sent_us - measured_us // 2
         self.offset_trip_us = measured_us
+        least_us = self.least_trip_us
+        self.least_trip_us = measured_us if least_us is None else min(measured_us, least_us + _MS)
 
     # ------------------------------------------------------------------ receiving
 

@@ -33,6 +33,7 @@ from crdtmem.sync.catch_up import CatchUps
 from crdtmem.sync.framing import FrameReader
 from crdtmem.sync.handshake import (
     EXCLUDED,
+    LINK_FULL,
     ClusterCheck,
     StateSource,
     check_hello,
@@ -40,9 +41,12 @@ from crdtmem.sync.handshake import (
     eviction_notice,
     histories_differ,
     keeps_older,
+    link_full,
+    may_decline,
 )
 from crdtmem.sync.intake import Intake, Room
 from crdtmem.sync.lanes import BrokenFrames, bytes_of
+from crdtmem.sync.link_load import LinkLoad, link_load
 from crdtmem.sync.messages import (
     BULK,
     Acknowledge,
@@ -110,6 +114,9 @@ _RANGES_AT_ONCE: Final = 5_000
 _SLOWEST_US_PER_BYTE: Final = 256
 """A large frame that does not come in pieces has to arrive at 32 kbit/s at least."""
 
+_SLOWEST_HELLO_US_PER_BYTE: Final = 20_000
+"""A ``Hello`` has to arrive at 400 bit/s at least, which is more than a peer's probes take."""
+
 
 class Sync:
     """All connections of one replica. Every method is synchronous; times are microseconds."""
@@ -121,6 +128,10 @@ class Sync:
         self.by_replica: dict[int, PeerSession] = {}
         # Whether a peer has refused this replica as excluded. An exclusion has no end.
         self.is_excluded = False
+        # The replicas whose connections are refused for lack of room: see ``node.peers.pacing``.
+        self.declined: frozenset[int] = frozenset()
+        # How often in a row each replica has refused this one for that reason.
+        self._refusals: dict[int, int] = {}
         # Whether no connection was ever open: then nothing is due, and nothing waits here.
         self._never_connected = True
         self._published: dict[int, int] = {}
@@ -216,7 +227,7 @@ class Sync:
             beginnings=self._broken_frames.named(),
             requested=self.requests.goals(),
         )
-        session.acknowledged = mine.vector.copy()
+        session.acknowledged, session.greeted_vector = mine.vector.copy(), mine.vector.copy()
         self.sessions[peer] = session
         return [session.send(mine)]
 
@@ -241,6 +252,9 @@ class Sync:
         is_continued = session.unfinished_since_us is not None
         session.received_us = min(now_us, heard_us) if is_continued else now_us
         session.received_bytes += len(data)
+        if session.hello is None:
+            earned_us = _SLOWEST_HELLO_US_PER_BYTE * (len(data) + unopened)
+            session.greeting_us = min(now_us, session.greeting_us + earned_us)
         effects: list[Effect] = []
         try:
             for message in session.reader.feed(data):
@@ -294,6 +308,10 @@ class Sync:
         """Return the state of every open session."""
         return [session.info() for session in self.sessions.values() if session.open]
 
+    def link_load(self, now_us: int) -> LinkLoad:
+        """Return how loaded the connections are."""
+        return link_load(self.sessions.values(), self.host.state.vector, self._refusals, now_us)
+
     def equal_states(self) -> dict[int, bool]:
         """Return, for each peer at our vector, whether its digest equals ours."""
         vector, digest, *_ = self._fingerprint or state_hashes(self.host.state)
@@ -329,6 +347,8 @@ class Sync:
             effects = [Disconnect(session.peer, refused), *self._drop(session, now_us)]
             if message.code == EXCLUDED:
                 self.is_excluded = True
+            if message.code == LINK_FULL and session.open:
+                self._refusals[session.replica] = self._refusals.get(session.replica, 0) + 1
             if message.code == FORKED:
                 own = self.host.state.vector.get(self.host.replica_id, 0)
                 reason = "another history of our id"
@@ -352,6 +372,8 @@ class Sync:
         # Also on a duplicate connection: if this node opened it, the peer is a configured one.
         effects += host.greeted(hello, now_us, dialled=session.initiator)
         older = self.by_replica.get(hello.replica)
+        if older is None and hello.replica in self.declined and may_decline(session, hello):
+            return effects + self._close(session, link_full(), now_us)
         if older is not None:
             loser = session
             if not keeps_older(older, session, hello, host.replica_id):
@@ -436,6 +458,7 @@ class Sync:
         return effects + self.probes.ping(session, message, now_us)
 
     def _pong(self, session: PeerSession, message: Pong, now_us: int) -> list[Effect]:
+        self._refusals.pop(session.replica, None)
         self.catch_ups.answered(session, message.sent_us, now_us)
         return self.probes.pong(session, message, now_us)
 

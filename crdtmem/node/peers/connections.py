@@ -14,7 +14,7 @@ node needs one port.
 Invariants: each connection that was announced as opened is announced as lost once; unsent data is
 bounded, by the peer's credit, and by ``buffer_bytes``, beyond which a connection is dropped; at
 most ``_MOST_CONNECTIONS`` connections are open, proven or not; before the proof, only a hello and a
-proof of bounded size are read; a connection without proof and first frame within ``SILENT_S`` is
+proof of bounded size are read; a connection whose handshake makes no progress for ``SILENT_S`` is
 dropped, so that port scanners hold no resources; no connection outlives the removal of the key that
 seals it.
 """
@@ -36,7 +36,7 @@ from crdtmem.node.peers.sealed_connection import RECORD_BYTES, SealedConnection
 from crdtmem.node.settings import Settings, parse_address
 from crdtmem.replica.effects import Disconnect, Send
 from crdtmem.runtime.asyncio_runtime import Runtime
-from crdtmem.sync.handshake import DUPLICATE
+from crdtmem.sync.handshake import DUPLICATE, LINK_FULL
 from crdtmem.sync.session import SessionInfo
 from gossip.errors import GossipError
 from gossip.transport.tcp import connect, stop_accepting
@@ -52,7 +52,7 @@ from gossip.wire.sealed_streams import (
 )
 
 SILENT_S: Final = 10.0
-"""How long a connection may take until its proof and its first frame have arrived."""
+"""How long a handshake may make no progress, until the proof and the first frame have arrived."""
 
 _log = logging.getLogger("crdtmem.peers")
 _HINT: Final = "nodes of a cluster need the same cluster name and key ring, and compatible versions"
@@ -255,7 +255,8 @@ class PeerConnection(asyncio.Protocol):
         if self.error is None:
             self.error = str(error)
             self.duplicate = error.details.get("reason") == DUPLICATE
-            level = logging.DEBUG if self.duplicate else logging.INFO
+            is_routine = error.details.get("reason") in (DUPLICATE, LINK_FULL)
+            level = logging.DEBUG if is_routine else logging.INFO
             _log.log(level, "connection to %s ended: %s", self.address, error)
         if drops_queued and self._sealed is not None:
             self._sealed.drop_queued()
@@ -310,6 +311,10 @@ class PeerConnection(asyncio.Protocol):
         return self._handed_over
 
     def _silence_expired(self) -> None:
+        if self._sealed is not None and self._sealed.has_handshake_advanced():
+            loop = asyncio.get_running_loop()
+            self._silence_timer = loop.call_later(SILENT_S, self._silence_expired)
+            return
         self._silence_timer = None
         self.drop(Unreachable("the peer said nothing", hint="is it a node of this cluster?"))
 

@@ -434,20 +434,6 @@ class MeshMember:
             self._has_changes = True
             asyncio.get_running_loop().call_soon(self._update_connections)
 
-    def _update_links(self, mesh: Mesh, views: Sequence[MemberView], at_us: int) -> None:
-        """Pass the present members to the planner, by what it should do with their connections."""
-        wanted: dict[int, str] = {}
-        others: dict[int, str] = {}
-        left: list[int] = []
-        duties = mesh.peers_to_stream()
-        for view in views:
-            member, address = view.record.member, view.record.profile.stream_address
-            if view.state <= State.SUSPECT:
-                (wanted if member in duties else others)[member] = address
-            elif view.state is State.LEFT:
-                left.append(member)
-        self._links.members(wanted, others, left, at_us)
-
     def _save_members(self, peers: bytes) -> None:
         """Write the mesh's known members to the store, in its thread."""
         store = self._runtime.store
@@ -616,18 +602,19 @@ class MeshMember:
         if due or self._has_changes:
             self._has_changes = False
             views = self.mesh.members()
-            self._update_links(self.mesh, views, at_us)
+            self._links.see_mesh(views, self.mesh.peers_to_stream(), self._settings.region, at_us)
             if due and self.is_running:
                 self._maintenance_due_us = at_us + _MAINTENANCE_US
                 self._maintain(self.mesh, views, at_us)
-        actions = self._links.due_actions(at_us, self._runtime.engine.epoch.leaving)
+        runtime, sync = self._runtime, self._runtime.engine.sync
+        actions = self._links.due_actions(
+            at_us, runtime.engine.epoch.leaving, lambda: sync.link_load(runtime.steady_us())
+        )
+        sync.declined = actions.declined
         self._peers.dial(actions.dial)
         self._peers.hang_up(actions.hang_up)
         if actions.compare:
-            runtime = self._runtime
-            runtime.attempt(
-                lambda: runtime.engine.sync.compare_with(actions.compare, runtime.steady_us())
-            )
+            runtime.attempt(lambda: sync.compare_with(actions.compare, runtime.steady_us()))
         if self._timer is not None:
             self._timer.cancel()
         self._timer = asyncio.get_running_loop().call_later(_UPDATE_S, self._update_connections)

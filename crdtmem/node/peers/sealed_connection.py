@@ -37,6 +37,7 @@ class SealedConnection:
         self._compresses = compresses
         self._lane = BulkLane()
         self._filled_us = self._drained_us = -_IDLE_US
+        self._steps = 0
         self.is_full = False
         """Whether the socket has no room for bulk frames."""
         self.unsent_bytes = _LEAST_UNSENT_BYTES
@@ -55,6 +56,15 @@ class SealedConnection:
         opened = self.seal.receive(data)
         plain = opened[0] if len(opened) == 1 else b"".join(opened)
         return plain, min(len(data), self.seal.unfinished_bytes)
+
+    def has_handshake_advanced(self) -> bool:
+        """Return whether the handshake has made progress since the last call.
+
+        Before the proof only whole steps count, so that a stranger gains nothing by sending slowly.
+        """
+        seal, before = self.seal, self._steps
+        self._steps = 2 + seal.unfinished_bytes if seal.proven else int(seal.ready)
+        return self._steps > before
 
     def send(self, effect: Send, now_us: int) -> bytes:
         """Return the bytes to write at once; if there are none, the frame waits for ``take``."""

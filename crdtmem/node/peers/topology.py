@@ -5,7 +5,7 @@ returns.
 
 * The mesh names the members to connect to. Of two such nodes the one with the lower id dials. The
   other dials too if there is no connection after ``patience_us``: some networks allow connections
-  in one direction only.
+  in one direction only. Among many regions, ``pacing`` decides when each of them may be dialled.
 * A connection that the mesh no longer asks for is closed after ``grace_us``. So a short suspicion
   closes none, and the last writes of a departing member arrive: it closes its connections after
   them.
@@ -30,8 +30,17 @@ Source: gossip that carries digests, from Cassandra.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final, NamedTuple
+
+from crdtmem.node.peers.pacing import UNPACED_PEERS, ConnectionPacer, Pace
+from crdtmem.sync.link_load import LinkLoad
+from gossip.messages import State
+from gossip.pool.member_table import MemberView
+from gossip.regions.topology import ALL_TO_ALL
+
+_PACING_US: Final = 200_000
+"""How often the load of the link is looked at while pacing holds a member back."""
 
 MESH_MEMORY: Final = "mesh"
 """The key in the store's metadata under which the mesh saves its peers."""
@@ -64,6 +73,8 @@ class DueActions(NamedTuple):
     """Replicas with which to begin anti-entropy over the open connection."""
     hang_up: tuple[int, ...]
     """Replicas whose open connections to close."""
+    declined: frozenset[int] = frozenset()
+    """Replicas whose new connections to refuse."""
 
 
 class _Announced:
@@ -106,8 +117,34 @@ class ConnectionPlanner:
         self._compared: dict[int, tuple[bytes, bytes]] = {}
         self._detours: dict[int, str] = {}
         self._double = ""
+        self._pacer = ConnectionPacer(me)
+        self._pace = Pace()
+        self._remote: frozenset[int] = frozenset()
+        self._are_all_joined = True
 
     # ------------------------------------------------------------------ input
+
+    def see_mesh(
+        self, views: Iterable[MemberView], duties: set[int], region: str, now_us: int
+    ) -> None:
+        """Replace the members by the mesh's views.
+
+        ``duties`` are the members to connect to, and ``region`` is the own one.
+        """
+        wanted: dict[int, str] = {}
+        others: dict[int, str] = {}
+        left: list[int] = []
+        regions: dict[int, str] = {}
+        for view in views:
+            member, profile = view.record.member, view.record.profile
+            if view.state <= State.SUSPECT:
+                (wanted if member in duties else others)[member] = profile.stream_address
+                regions[member] = profile.region
+            elif view.state is State.LEFT:
+                left.append(member)
+        self.members(wanted, others, left, now_us)
+        self._remote = frozenset(one for one in self._wanted if regions[one] != region)
+        self._are_all_joined = len({region, *regions.values()}) <= ALL_TO_ALL
 
     def members(
         self,
@@ -186,12 +223,18 @@ class ConnectionPlanner:
 
     # ------------------------------------------------------------------ decisions
 
-    def due_actions(self, now_us: int, leaving: frozenset[int] = frozenset()) -> DueActions:
+    def due_actions(
+        self,
+        now_us: int,
+        leaving: frozenset[int] = frozenset(),
+        load: Callable[[], LinkLoad] | None = None,
+    ) -> DueActions:
         """Return the replicas to dial, to compare hashes with, and to disconnect from now.
 
         Each pair of hashes is compared only once. ``leaving`` are the members that this node has
-        promised to evict.
+        promised to evict. ``load`` returns the load of the link; without it, nothing is paced.
         """
+        self._pace = self._decide_pace(now_us, leaving, load)
         compare = self._compare(now_us)
         dial = {
             replica: address
@@ -212,7 +255,21 @@ class ConnectionPlanner:
             is_kept = replica in self._detours or (leaving and replica not in self._left)
             if not is_kept and now_us >= since_us + self._grace_us:
                 hang_up.append(replica)
-        return DueActions(dial, compare, tuple(sorted(hang_up)))
+        return DueActions(dial, compare, tuple(sorted(hang_up)), self._pace.declined)
+
+    def _decide_pace(
+        self, now_us: int, leaving: frozenset[int], load: Callable[[], LinkLoad] | None
+    ) -> Pace:
+        remote = self._remote - leaving
+        if load is None or len(remote) <= UNPACED_PEERS or remote <= self._open:
+            self._pacer.rest()
+            return Pace()
+        seen = load()
+        # What a leaving member forwards may lie beyond its cut, so it is no relay.
+        staying = {one: peer for one, peer in seen.peers.items() if one not in leaving}
+        return self._pacer.decide(
+            remote, seen._replace(peers=staying), now_us, are_shared=self._are_all_joined
+        )
 
     def next_deadline_us(self, now_us: int) -> int | None:
         """Return when ``due_actions`` may change without new input; ``None`` for never."""
@@ -223,10 +280,14 @@ class ConnectionPlanner:
         ]
         due += [since_us + self._grace_us for since_us in self._idle_since_us.values()]
         due += [self._settled_at_us(replica) for replica in self._differing()]
+        if self._pace.held:
+            due.append(now_us + _PACING_US)
         return min((at_us for at_us in due if at_us > now_us), default=None)
 
     def _may_dial(self, replica: int, now_us: int) -> bool:
-        if replica in self._open or self._me < replica:
+        if replica in self._pace.held:
+            return False
+        if replica in self._open or self._me < replica or replica in self._pace.urged:
             # A connected replica stays in ``dial``, or its dialler would be stopped and could not
             # reconnect.
             return True
