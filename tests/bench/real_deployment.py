@@ -21,7 +21,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, suppress
-from functools import reduce
+from functools import partial, reduce
 from itertools import count, pairwise
 from multiprocessing.connection import Connection
 from pathlib import Path
@@ -32,6 +32,7 @@ import click
 
 from crdtmem import Context, NotCovered
 from crdtmem.client.client import Client, connect
+from crdtmem.errors import NotCaughtUp
 from crdtmem.node.peers.keyring import create_ring
 from crdtmem.simulated.event_heap import EventHeap
 from simulations.deployment.description import Deployment, Outage, read_deployment
@@ -40,14 +41,14 @@ from simulations.errors import BadPlan
 from simulations.workloads.bulky import noise
 from tests.bench.packet_router import Pair, Router, Traffic, open_device
 from tests.support.servers import accepts
-from tests.support.waiting import eventually, every
+from tests.support.waiting import eventually, eventually_answered, every
 
 MOST_NODES: Final = 30
 MOST_SECONDS: Final = 3_600
 
 _ROOT: Final = Path(__file__).resolve().parents[2]
 _PORT: Final = 7420
-_FORMING_S, _SETTLING_S, _IDLE_S, _AFTERMATH_S = 120, 30, 30, 300
+_FORMING_S, _SETTLING_S, _IDLE_S, _AFTERMATH_S = 300, 30, 30, 300
 # If the first process of these namespaces ends, the kernel ends all others, and drops the devices.
 _APART: Final = (
     "setpriv", "--pdeathsig=KILL", "unshare", "--net", "--mount", "--pid", "--mount-proc",
@@ -141,7 +142,11 @@ class RealRun:
             stack.push_async_callback(client.close)
             self._clients[node] = client
         for node, client in self._clients.items():
-            await client.space("met").put(node.name, 1)
+            await eventually_answered(
+                partial(_takes_write, client, node.name),
+                f"admission of {node.name}",
+                timeout_s=_FORMING_S,
+            )
         await self._catch_up(await self._held())
 
     def _tell_router(self) -> Traffic:
@@ -225,6 +230,15 @@ class RealRun:
 
         regions = self._deployment.regions
         return dict(zip(regions, await asyncio.gather(*map(took_s, regions)), strict=True))
+
+
+async def _takes_write(client: Client, key: str) -> bool:
+    """Try a write. A node refuses it until it is admitted, which takes long behind a thin link."""
+    try:
+        await client.space("met").put(key, 1)
+    except NotCaughtUp:
+        return False
+    return True
 
 
 async def _after(seconds: float) -> None:
