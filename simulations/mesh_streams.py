@@ -4,7 +4,8 @@ Over such streams, a pool compares tables, probes members and sends keys, so the
 which members are considered dead. An exchange crosses the two links between two machines three
 times: the connection, which a running host without the process refuses; the request; the answer.
 Both ends use the production ``StreamSeal``, so a wrong key or damaged bytes fail as in production.
-Blocked bytes are sent again, as by TCP, until the exchange times out.
+Blocked bytes are sent again, as by TCP, until the exchange times out. On links with congestion, the
+exchange has a connection of ``tcp``, whose packets compete with all others.
 
 The initiator gets exactly one result, within its timeout. A request reaches only the process that
 accepted the connection. All random numbers are those of the links.
@@ -13,10 +14,12 @@ accepted the connection. All random numbers are those of the links.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final, Protocol, cast
 from zlib import crc32
 
 from crdtmem.simulated.network import Link, Network
+from crdtmem.simulated.tcp import Handshake, Socket
 from gossip.errors import Rejected
 from gossip.wire.sealed_streams import StreamSeal
 
@@ -62,13 +65,22 @@ class Exchange:
         self._remote_seal: StreamSeal | None = None
         self._ended: Told | None = told
         self._process: object = None
+        self._sockets: dict[Link, Socket] = {}
+        self._missing_bytes = 0
+        self._when_arrived: Callable[[], None] = lambda: None
 
     def begin(self, frame: bytes, timeout_us: int) -> None:
         """Connect and send the request."""
         self._network.kernel.after(timeout_us, self._end, None)
         network = self._network
-        if self.there in network.endpoints and network.link(self.here, self.there).inward:
-            self._send_there(bytes(_HANDSHAKE_BYTES), lambda _: self._reached(frame))
+        if self.there not in network.endpoints:
+            return
+        out, back = network.link(self.here, self.there), network.link(self.there, self.here)
+        if out.inward and out.has_congestion:
+            then = partial(self._shaken, (out, back), frame)
+            Handshake(network.kernel, out, back, timeout_us, then, lambda: not self._host().dark)
+        elif out.inward:
+            self._greet(frame)
 
     def answer(self, frame: bytes) -> None:
         """Send the answer."""
@@ -113,6 +125,24 @@ class Exchange:
 
     # ------------------------------------------------------------------ at the near end
 
+    def _shaken(
+        self, links: tuple[Link, Link], frame: bytes, sockets: tuple[Socket, Socket] | None
+    ) -> None:
+        if sockets is None:
+            return
+        self._sockets = dict(zip(links, sockets, strict=True))
+        for link, socket in self._sockets.items():
+            socket.peer.on_data = partial(self._count, link)
+        sockets[0].on_end = partial(self._end, None)
+        if self._host().accepts:
+            self._greet(frame)
+        else:
+            self._sockets.clear()
+            self._end(None, refused=True)
+
+    def _greet(self, frame: bytes) -> None:
+        self._send_there(bytes(_HANDSHAKE_BYTES), lambda _: self._reached(frame))
+
     def _connected(self, hello: bytes, frame: bytes) -> None:
         try:
             self._local_seal.receive(hello)
@@ -133,6 +163,8 @@ class Exchange:
     def _end(self, answer: bytes | None, *, refused: bool = False) -> None:
         ended, self._ended = self._ended, None
         if ended is not None:
+            if self._sockets:
+                self._sockets[self._network.link(self.here, self.there)].close()
             ended(answer, refused)
 
     # ------------------------------------------------------------------ on the way
@@ -147,13 +179,26 @@ class Exchange:
         """Send bytes over a link, and repeat while the exchange is open."""
         kernel = self._network.kernel
         self._network.sent_bytes += len(data)
-        if link.cut or not link.streams or link.is_lost():
+        if not self._sockets and (link.cut or not link.streams or link.is_lost()):
             kernel.after(_RETRANSMIT_US + link.latency_us, self._retry, link, data, then)
             return
         if link.corrupt and data and link.random.random() < link.corrupt:
             at = link.random.randrange(len(data))
             data = data[:at] + bytes((data[at] ^ 1,)) + data[at + 1 :]
-        kernel.after(link.delay_us(kernel.now_us, len(data)), self._deliver, link, data, then)
+        if not self._sockets:
+            kernel.after(link.delay_us(kernel.now_us, len(data)), self._deliver, link, data, then)
+        elif data:
+            # The two ends take turns, so only one message is under way.
+            self._missing_bytes, self._when_arrived = len(data), partial(then, data)
+            self._sockets[link].send(data)
+        else:
+            self._sockets[link].close()
+
+    def _count(self, link: Link, piece: bytes) -> None:
+        link.carried_bytes += len(piece)
+        self._missing_bytes -= len(piece)
+        if not self._missing_bytes and self._ended is not None:
+            self._when_arrived()
 
     def _retry(self, link: Link, data: bytes, then: Callable[[bytes], None]) -> None:
         if self._ended is not None:

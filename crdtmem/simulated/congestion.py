@@ -1,136 +1,71 @@
-"""TCP's congestion control for one direction of a stream over a link with a bandwidth.
+"""How much a TCP sender has under way, and how long it waits for an acknowledgement.
 
-The link's router queues 200 ms of traffic, and drops what comes beyond that. So several streams
-share a thin link unevenly and do not quite fill it, the more so the longer its round trip is and
-the busier its other direction, in which the acknowledgements wait.
-
-Sources: CUBIC is Linux's default (RFC 9438); the initial window is that of RFC 6928, and the
-back-off of retransmissions that of RFC 6298.
+Sources: CUBIC is Linux's default (RFC 9438). The initial window is that of RFC 6928, and the
+timeout that of RFC 6298, with Linux's limits. The probe's timeout is that of RFC 8985.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable
-from typing import Final, Protocol
+from dataclasses import dataclass
+from typing import Final
 
-from crdtmem.simulated.event_heap import EventHeap
-
-ROUTER_QUEUE_US: Final = 200_000
-SEGMENT_BYTES: Final = 1_448
-_HEADER_BYTES: Final = 52
-_INITIAL_BYTES: Final = 10 * SEGMENT_BYTES
-_LEAST_TIMEOUT_US: Final = 200_000
+_INITIAL_SEGMENTS: Final = 10
 _DECREASE: Final = 0.7
-_GROWTH_BYTES: Final = 0.4 * SEGMENT_BYTES
-_RENO_BYTES: Final = 3 * (1 - _DECREASE) / (1 + _DECREASE) * SEGMENT_BYTES
+_CUBIC_GROWTH: Final = 0.4
+_RENO_GROWTH: Final = 3 * (1 - _DECREASE) / (1 + _DECREASE)
+_LEAST_MARGIN_US: Final = 200_000
+_LONGEST_TIMEOUT_US: Final = 120_000_000
 
 
-class Path(Protocol):
-    """One direction between two machines."""
+@dataclass(slots=True)
+class Window:
+    """The congestion window. It counts segments, however short they are, as Linux does."""
 
-    latency_us: int
+    segments: float = _INITIAL_SEGMENTS
+    threshold: float = float("inf")
+    """Slow start ends at this size."""
+    peak: float = 0
+    """The size at the last loss."""
+    lost_us: int = 0
 
-    def delay_us(self, now_us: int, size: int) -> int:
-        """Queue ``size`` bytes, and return the time until they arrive."""
+    def grow(self, acknowledged: int, next_round_us: int) -> None:
+        """Grow for so many segments, towards the size that is due a round trip from now."""
+        if self.segments < self.threshold:
+            self.segments = min(self.segments + acknowledged, self.threshold)
+            return
+        since_s = (next_round_us - self.lost_us) / 1e6
+        peak_s = (max(0, self.peak - self.threshold) / _CUBIC_GROWTH) ** (1 / 3)
+        target = min(_CUBIC_GROWTH * (since_s - peak_s) ** 3 + self.peak, 1.5 * self.segments)
+        self.segments += max(target - self.segments, _RENO_GROWTH) * acknowledged / self.segments
 
-    def queued_us(self, now_us: int) -> int:
-        """Return how long new bytes would wait."""
+    def shrink(self, now_us: int) -> None:
+        """React to a loss."""
+        self.peak, self.lost_us = self.segments, now_us
+        self.segments = self.threshold = max(2, int(_DECREASE * self.segments))
+
+    def restart(self) -> None:
+        """Give up the size that was learnt before an idle time."""
+        self.segments = min(self.segments, _INITIAL_SEGMENTS)
 
 
-def wire_bytes(size: int) -> int:
-    """Return the size of a piece with the headers of its segments."""
-    return size + _HEADER_BYTES * (1 + max(0, size - 1) // SEGMENT_BYTES)
+class RoundTrip:
+    """The smoothed round trip of a connection, which begins with that of its handshake."""
 
+    __slots__ = ("_deviation_us", "mean_us")
 
-class Congestion:
-    """Paces numbered pieces. ``transmit`` puts one on the link; ``on_room`` follows progress."""
+    def __init__(self, first_us: int) -> None:
+        self.mean_us, self._deviation_us = first_us, first_us // 2
 
-    def __init__(
-        self,
-        heap: EventHeap,
-        out: Path,
-        back: Path,
-        transmit: Callable[[int, bytes | None], None],
-        on_room: Callable[[], None],
-    ) -> None:
-        self._heap, self._out, self._back = heap, out, back
-        self._transmit, self._on_room = transmit, on_room
-        self._queue: deque[tuple[int, bytes | None]] = deque()
-        self.unsent_bytes = self._flying_bytes = 0
-        self._window_bytes: float = _INITIAL_BYTES
-        self._threshold_bytes = self._peak_bytes = float("inf")
-        self._acknowledged_us = self._lost_us = -(1 << 60)
+    def measured(self, took_us: int) -> None:
+        """Add a sample."""
+        self._deviation_us += (abs(took_us - self.mean_us) - self._deviation_us) // 4
+        self.mean_us += (took_us - self.mean_us) // 8
 
-    def _round_trip_us(self) -> int:
-        now_us = self._heap.now_us
-        return sum(path.latency_us + path.queued_us(now_us) for path in (self._out, self._back))
+    def timeout_us(self, timeouts: int = 0) -> int:
+        """Return the retransmission timeout after so many timeouts in a row."""
+        first_us = self.mean_us + max(4 * self._deviation_us, _LEAST_MARGIN_US)
+        return min(first_us << timeouts, _LONGEST_TIMEOUT_US)
 
-    def send(self, number: int, data: bytes | None) -> None:
-        """Queue a piece, or with ``None`` the end of the stream."""
-        if not self._flying_bytes:
-            if (
-                self._heap.now_us
-                > self._acknowledged_us + self._round_trip_us() + _LEAST_TIMEOUT_US
-            ):
-                self._window_bytes = min(self._window_bytes, _INITIAL_BYTES)
-            self._acknowledged_us = self._heap.now_us
-        self._queue.append((number, data))
-        self.unsent_bytes += len(data or b"")
-        self._pump()
-
-    def give_up(self) -> None:
-        """Drop what waits, since the other end has closed."""
-        self._queue.clear()
-        self.unsent_bytes = 0
-
-    def arrived(self, size: int) -> None:
-        """Acknowledge a piece; one acknowledgement serves two segments."""
-        delay_us = self._back.delay_us(self._heap.now_us, (wire_bytes(size) - size) // 2)
-        self._heap.after(delay_us, self._acknowledged, size)
-
-    def next_retransmission_us(self) -> int:
-        """Return how long it takes until a sender without acknowledgements tries again."""
-        silent_us = self._heap.now_us - self._acknowledged_us
-        timeout_us = due_us = self._round_trip_us() + _LEAST_TIMEOUT_US
-        while due_us < silent_us:
-            timeout_us = min(2 * timeout_us, 120_000_000)
-            due_us += timeout_us
-        return due_us - silent_us
-
-    def _pump(self) -> None:
-        while self._queue and self._flying_bytes < self._window_bytes:
-            number, data = self._queue.popleft()
-            self.unsent_bytes -= len(data or b"")
-            self._flying_bytes += len(data or b"")
-            if self._out.queued_us(self._heap.now_us) > ROUTER_QUEUE_US:
-                self._heap.after(self._round_trip_us(), self._lost, number, data)
-            else:
-                self._transmit(number, data)
-
-    def _acknowledged(self, size: int) -> None:
-        self._acknowledged_us = self._heap.now_us
-        self._flying_bytes -= size
-        if self._queue:  # A sender that does not fill its window learns nothing about the link.
-            self._window_bytes += self._growth_bytes(size)
-        self._pump()
-        self._on_room()
-
-    def _growth_bytes(self, size: int) -> float:
-        window = self._window_bytes
-        if window < self._threshold_bytes:
-            return size
-        since_s = (self._heap.now_us + self._round_trip_us() - self._lost_us) / 1e6
-        peak_s = (self._peak_bytes * (1 - _DECREASE) / _GROWTH_BYTES) ** (1 / 3)
-        target = min(_GROWTH_BYTES * (since_s - peak_s) ** 3 + self._peak_bytes, 1.5 * window)
-        return float(max(target - window, _RENO_BYTES) * size / window)
-
-    def _lost(self, number: int, data: bytes | None) -> None:
-        self._flying_bytes -= len(data or b"")
-        self.unsent_bytes += len(data or b"")
-        self._queue.appendleft((number, data))
-        if self._heap.now_us > self._lost_us + self._round_trip_us():
-            self._lost_us, self._peak_bytes = self._heap.now_us, self._window_bytes
-            self._window_bytes = max(2 * SEGMENT_BYTES, _DECREASE * self._window_bytes)
-            self._threshold_bytes = self._window_bytes
-        self._pump()
+    def probe_us(self, segments: int) -> int:
+        """Return the wait before a probe; a lone segment's acknowledgement may be delayed."""
+        return 2 * self.mean_us + (_LEAST_MARGIN_US if segments == 1 else 2_000)

@@ -6,6 +6,9 @@ late: a lost piece costs a retransmission's delay, a cut holds bytes back until 
 crash resets the stream. A *datagram* may be lost, doubled, reordered, or dropped for its size.
 Streams may also corrupt, duplicate and replay bytes, as middleboxes and bad memory have done.
 
+On a link with ``has_congestion``, all traffic is packets with headers. They share one queue, which
+drops whatever finds it full, and streams repair their losses as ``tcp`` does.
+
 Without such a fault, a stream delivers each byte once and in order. A crashed machine receives
 nothing more. Each link has its own random stream.
 
@@ -23,9 +26,17 @@ from operator import itemgetter
 from typing import Final, Protocol
 from zlib import crc32
 
-from crdtmem.simulated.congestion import ROUTER_QUEUE_US, SEGMENT_BYTES, Congestion, wire_bytes
 from crdtmem.simulated.event_heap import EventHeap
+from crdtmem.simulated.tcp import Handshake, Socket
 from crdtmem.simulated.trace import Trace
+
+_ROUTER_QUEUE_US: Final = 200_000
+_ROUTER_QUEUE_BYTES: Final = 2 * 1_500
+"""However thin its link is, a router has room for two full packets."""
+
+_UDP_HEADER_BYTES: Final = 28
+_DIAL_US: Final = 5_000_000
+"""How long a node waits for the answer to its SYN."""
 
 _RETRANSMIT_US: Final = 200_000
 _RETRANSMISSIONS: Final = 15
@@ -61,6 +72,10 @@ class Endpoint(Protocol):
         """Called with each datagram that arrives."""
 
 
+def _accepts(endpoint: Endpoint) -> bool:
+    return endpoint.accepts
+
+
 class Link:
     """One direction between two machines, with its faults.
 
@@ -71,7 +86,7 @@ class Link:
     blocked. A link without ``inward`` leads to a machine behind a router: it opens no stream, and
     carries only datagrams that answer. Links with the same ``shared`` link share its bandwidth.
     ``carried_bytes`` counts what has arrived, without the headers of IP, TCP and UDP. With
-    ``has_congestion``, streams take their bandwidth as TCP does (``congestion``), not ideally.
+    ``has_congestion``, streams take their bandwidth as TCP does (``tcp``), not ideally.
     """
 
     __slots__ = (
@@ -105,7 +120,12 @@ class Link:
         """The bytes that TCP has under way at most: for a round trip, and in a router's queue."""
         if not self.bytes_per_s:
             return _WINDOW_BYTES
-        return self.bytes_per_s * (2 * self.latency_us + ROUTER_QUEUE_US) // 1_000_000
+        return self.bytes_per_s * (2 * self.latency_us + _ROUTER_QUEUE_US) // 1_000_000
+
+    @property
+    def carries_streams(self) -> bool:
+        """Whether the bytes of streams get through now."""
+        return self.streams and not self.cut
 
     def is_lost(self) -> bool:
         """Draw whether one piece or datagram is lost."""
@@ -135,6 +155,17 @@ class Link:
             waits_us += self.clogged_until_us - now_us
         return self.latency_us + waits_us
 
+    def is_full(self, now_us: int) -> bool:
+        """Return whether the router's queue drops a new packet, of whatever kind."""
+        if not (self.has_congestion and self.bytes_per_s):
+            return False
+        room_us = max(_ROUTER_QUEUE_US, _ROUTER_QUEUE_BYTES * 1_000_000 // self.bytes_per_s)
+        return self.queued_us(now_us) > room_us
+
+    def packet_us(self, now_us: int, size: int) -> int | None:
+        """Do as ``delay_us`` for a packet; return ``None`` if it is lost or the queue is full."""
+        return None if self.is_full(now_us) or self.is_lost() else self.delay_us(now_us, size)
+
 
 class _Pipe:
     """One direction of one stream.
@@ -145,7 +176,7 @@ class _Pipe:
 
     __slots__ = (
         "arrived_us", "early", "held", "link", "next_in", "next_out", "recent", "unread_bytes",
-        "drained", "delivered_us", "was_harmed", "congestion",
+        "drained", "delivered_us", "was_harmed", "socket",
     )  # fmt: skip
 
     def __init__(self, link: Link) -> None:
@@ -159,7 +190,7 @@ class _Pipe:
         self.drained: tuple[int, Callable[[], None]] | None = None
         self.delivered_us = 0
         self.was_harmed = False
-        self.congestion: Congestion | None = None
+        self.socket: Socket | None = None
 
 
 class Stream:
@@ -192,8 +223,8 @@ class Stream:
     @property
     def unsent_bytes(self) -> int:
         """The part of ``unread_bytes`` that a socket would still hold."""
-        if (congestion := self._pipe.congestion) is not None:
-            return congestion.unsent_bytes
+        if (socket := self._pipe.socket) is not None:
+            return socket.unsent_bytes
         return self._pipe.unread_bytes - self._pipe.link.window_bytes
 
     @property
@@ -216,10 +247,10 @@ class Stream:
             self._network._send(self, data)
 
     def close(self) -> None:
-        """End the stream after all sent bytes have arrived."""
+        """End the stream after all sent bytes; over ``tcp``, bytes from the peer cut them off."""
         if self.open:
             self.open = False
-            self._network._enqueue(self, None)
+            self._network._send_end(self)
             self._network._ended(self)
 
     def abort(self) -> None:
@@ -298,15 +329,8 @@ class Network:
                 del self._holding[stream.number]
                 held = sorted(pipe.held.items(), key=itemgetter(0))
                 pipe.held.clear()
-                if pipe.congestion is None:
-                    for number, data in held:
-                        self._schedule(stream, pipe, number, data)
-                elif stream.other.open:
-                    wait_us = pipe.congestion.next_retransmission_us()
-                    for number, data in held:
-                        self.kernel.after(wait_us, self._transmit, stream, number, data)
-                else:
-                    pipe.congestion.give_up()
+                for number, data in held:
+                    self._schedule(stream, pipe, number, data)
 
     def reset(self, name: str, *, silent: bool = False) -> None:
         """End all streams of a crashed machine, which is not notified itself.
@@ -318,7 +342,9 @@ class Network:
                 stream.open = False
                 self._ended(stream)
                 if not silent:
-                    self._enqueue(stream, None)
+                    self._send_end(stream)
+                elif (socket := stream._pipe.socket) is not None:
+                    socket.vanish(partial(_accepts, stream.owner))
 
     def break_streams(self, here: str, there: str) -> None:
         """Break the open streams between two machines, and notify both ends at once."""
@@ -326,6 +352,8 @@ class Network:
             if stream.open and (stream.owner_name, stream.peer_name) == (here, there):
                 other = stream.other
                 for end in (stream, other):
+                    if end._pipe.socket is not None:
+                        end._pipe.socket.vanish()
                     if end.open:
                         end.open = False
                         self._ended(end)
@@ -335,27 +363,51 @@ class Network:
     # ------------------------------------------------------------------ streams
 
     def connect(self, here: str, there: str, refused: Callable[[], None]) -> None:
-        """Open a stream. After a round trip, calls ``opened`` on both ends, or ``refused``."""
+        """Open a stream. After a round trip, calls ``opened`` on both ends, or ``refused``.
+
+        With congestion, a handshake that gets no answer is repeated until a node would give up.
+        """
         out, back = self.link(here, there), self.link(there, here)
+        if out.has_congestion:
+            then = partial(self._shaken, here, there, refused)
+            Handshake(self.kernel, out, back, _DIAL_US, then, lambda: out.inward)
+            return
         trip_us = out.delay_us(self.kernel.now_us, 60) + back.delay_us(self.kernel.now_us, 60)
         self.kernel.after(trip_us, self._connected, here, there, refused)
 
     def _connected(self, here: str, there: str, refused: Callable[[], None]) -> None:
         out, back = self.link(here, there), self.link(there, here)
-        ours, theirs = self.endpoints[here], self.endpoints[there]
-        passes = not (out.cut or back.cut) and out.streams and back.streams and out.inward
-        if not passes or not ours.accepts or not theirs.accepts or out.is_lost() or back.is_lost():
+        passes = out.carries_streams and back.carries_streams and out.inward
+        if not passes or not self._both_accept(here, there) or out.is_lost() or back.is_lost():
             refused()
-            return
-        near = Stream(self, next(self._numbers), here, ours, _Pipe(out))
-        far = Stream(self, next(self._numbers), there, theirs, _Pipe(back))
+        else:
+            self._open(here, there, None)
+
+    def _shaken(
+        self,
+        here: str,
+        there: str,
+        refused: Callable[[], None],
+        sockets: tuple[Socket, Socket] | None,
+    ) -> None:
+        if sockets is None or not self._both_accept(here, there):
+            refused()
+        else:
+            self._open(here, there, sockets)
+
+    def _both_accept(self, here: str, there: str) -> bool:
+        return self.endpoints[here].accepts and self.endpoints[there].accepts
+
+    def _open(self, here: str, there: str, sockets: tuple[Socket, Socket] | None) -> None:
+        ours, theirs = self.endpoints[here], self.endpoints[there]
+        near = Stream(self, next(self._numbers), here, ours, _Pipe(self.link(here, there)))
+        far = Stream(self, next(self._numbers), there, theirs, _Pipe(self.link(there, here)))
         near.other, far.other = far, near
-        for end, there_link, back_link in (near, out, back), (far, back, out):
-            if there_link.has_congestion:
-                transmit, on_room = partial(self._transmit, end), partial(self._note_room, end)
-                end._pipe.congestion = Congestion(
-                    self.kernel, there_link, back_link, transmit, on_room
-                )
+        for end, socket in zip((near, far), sockets, strict=True) if sockets else ():
+            end._pipe.socket = socket
+            socket.on_data = partial(self._deliver, end.other, end.other._pipe)
+            socket.on_end = partial(self._deliver, end.other, end.other._pipe, None)
+            socket.on_room = partial(self._note_room, end)
         self.streams[near.number], self.streams[far.number] = near, far
         self.trace.note(self.kernel.now_us, "connect", here, there, near.number)
         theirs.opened(far, initiator=False)
@@ -366,28 +418,28 @@ class Network:
         self.sent_bytes += len(data)
         self.messages += 1
         stream._pipe.unread_bytes += len(data)
+        if stream._pipe.socket is not None:
+            stream._pipe.socket.send(data)
+            return
         # A thin link delivers something at least ten times a second, or each segment.
         rate = stream._pipe.link.bytes_per_s
         size = min(max(rate // 10, _SEGMENT_BYTES), _PIECE_BYTES) if rate else _PIECE_BYTES
-        if stream._pipe.congestion is not None:
-            size = min(max(1, rate // 200 // SEGMENT_BYTES) * SEGMENT_BYTES, _PIECE_BYTES)
         if len(data) <= size:
             self._enqueue(stream, data)
             return
         for begin in range(0, len(data), size):
             self._enqueue(stream, data[begin : begin + size])
 
+    def _send_end(self, stream: Stream) -> None:
+        if stream._pipe.socket is None:
+            self._enqueue(stream, None)
+        else:
+            stream._pipe.socket.close()
+
     def _enqueue(self, stream: Stream, data: bytes | None) -> None:
-        pipe = stream._pipe
+        pipe, link = stream._pipe, stream._pipe.link
         number = pipe.next_out
         pipe.next_out = number + 1
-        if pipe.congestion is None:
-            self._transmit(stream, number, data)
-        else:
-            pipe.congestion.send(number, data)
-
-    def _transmit(self, stream: Stream, number: int, data: bytes | None) -> None:
-        pipe, link = stream._pipe, stream._pipe.link
         if link.cut or not link.streams:
             self._hold(stream, number, data)
         else:
@@ -400,7 +452,7 @@ class Network:
     def _schedule(self, stream: Stream, pipe: _Pipe, number: int, data: bytes | None) -> None:
         now_us, link = self.kernel.now_us, pipe.link
         size = len(data) if data else 40
-        due_us = now_us + link.delay_us(now_us, wire_bytes(size) if pipe.congestion else size)
+        due_us = now_us + link.delay_us(now_us, size)
         if link.loss or link.burst:
             for _ in range(_RETRANSMISSIONS):
                 if not link.is_lost():
@@ -416,8 +468,6 @@ class Network:
         if link.cut or not link.streams:
             self._hold(stream, number, data)
             return
-        if pipe.congestion is not None:
-            pipe.congestion.arrived(len(data or b""))
         if number != pipe.next_in:
             pipe.early[number] = data
             return
@@ -492,6 +542,9 @@ class Network:
             return
         if link.cut or not link.datagrams or len(data) > link.mtu_bytes or link.is_lost():
             return
+        if link.is_full(now_us):
+            return
+        size = len(data) + (_UDP_HEADER_BYTES if link.has_congestion else 0)
         chance = link.random
         if link.corrupt and data and chance.random() < link.corrupt:
             at = chance.randrange(len(data))
@@ -502,7 +555,7 @@ class Network:
                 10 * link.latency_us + 1_000_000, self._arrive_datagram, here, there, data
             )
         for _ in range(copies):
-            delay_us = link.delay_us(now_us, len(data))
+            delay_us = link.delay_us(now_us, size)
             if link.reorder and chance.random() < link.reorder:
                 delay_us += int(chance.random() * 4 * link.latency_us)
             self.kernel.after(delay_us, self._arrive_datagram, here, there, data)

@@ -50,7 +50,8 @@ def test_sender_resumes_at_its_next_retransmission_after_a_cut() -> None:
     pair.run(4_000)
     pair.there.cut = False
     pair.network.flush()
-    pair.run(2_000)
+    # A probe follows after 220 ms, and retransmissions after 0.44, 0.88, 1.76, 3.52 and 7.04 s.
+    pair.run(3_000)
     assert pair.b.text == b""
-    pair.run(1_000)
+    pair.run(100)
     assert pair.b.text == b"late"
