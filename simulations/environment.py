@@ -224,6 +224,10 @@ class Computer(ABC):
         """Open a stream to a machine, unless there is one."""
 
     @abstractmethod
+    def unproven(self) -> int:
+        """Return how many streams that this machine has dialled wait for the peer's proof."""
+
+    @abstractmethod
     def hang_up(self, replicas: Iterable[int]) -> None:
         """Close the streams with these replicas."""
 

@@ -433,7 +433,9 @@ class VirtualMesh:
             self.mesh.annotate(annotation)
             self._links.own(annotation, now_us)
         due = self._links.due_actions(
-            now_us, engine.epoch.leaving, lambda: engine.sync.link_load(self.executor.steady_us())
+            now_us,
+            engine.epoch.leaving,
+            lambda: engine.sync.link_load(self.executor.steady_us(), machine.unproven()),
         )
         engine.sync.declined = due.declined
         self.targets = {name_of(address): replica for replica, address in due.dial.items()}

@@ -441,6 +441,10 @@ class Machine(Computer):
             self.name, peer, lambda: self.fire(executor, partial(self._refused, peer))
         )
 
+    def unproven(self) -> int:
+        """Return how many streams that this machine has dialled wait for the peer's proof."""
+        return sum(one.initiator and not one.is_announced for one in self._connections.values())
+
     def _seeks(self, peer: str) -> bool:
         return peer in self.peers or (self.mesh is not None and self.mesh.seeks(peer))
 
@@ -472,6 +476,10 @@ class Machine(Computer):
         if initiator:
             self._dialling.discard(stream.peer_name)
             self._dialled.add(stream.peer_name)
+            if self.mesh is not None and stream.peer_name not in (*self.peers, *self.mesh.targets):
+                # A node cancels the attempt to connect to a former target.
+                stream.close()
+                return
         translator = None
         if self.protocol_versions != (1, 1):
             translator = ProtocolTranslator(self.protocol_versions[0])

@@ -56,6 +56,7 @@ class _Gap:
     session: PeerSession | None = None
     requested: int = 0
     deadline_us: int = 0
+    asked_us: int = 0
     # Everything through here is requested without delay: it does not arrive by itself.
     goal: int = 0
     # Whether the inbox refused a requested batch, and nothing was published since.
@@ -111,6 +112,15 @@ class Requests:
     def missing(self, vector: Mapping[int, int]) -> int:
         """Return how many deltas are known to be missing beyond ``vector``."""
         return sum(max(0, gap.known - vector.get(one, 0)) for one, gap in self._gaps.items())
+
+    def extend_goals(self) -> None:
+        """Fetch from each asked peer all that it holds of the origin, since it forwards that too.
+
+        Otherwise an origin that connects now would send what waits in that peer's lane.
+        """
+        for replica, gap in self._gaps.items():
+            if gap.session is not None:
+                gap.goal = max(gap.goal, min(gap.known, gap.session.vector.get(replica, 0)))
 
     def goals(self) -> VersionVector:
         """Return the deltas that are being fetched by requests, for origins that connect now."""
@@ -211,6 +221,8 @@ class Requests:
         if received > gap.received:
             gap.moved_us = now_us
             gap.deadline_us = now_us + self._config.request_us
+            if gap.session is not None:
+                self._extend_later_requests(gap)
         gap.received = received
         if gap.session is None:
             return
@@ -222,6 +234,12 @@ class Requests:
             gap.session = None
         else:
             self._wake_at(deadline_us)
+
+    def _extend_later_requests(self, served: _Gap) -> None:
+        """Give more time to the requests whose answers wait behind one that is arriving."""
+        for gap in self._gaps.values():
+            if gap.session is served.session and gap.asked_us >= served.asked_us:
+                gap.deadline_us = served.deadline_us
 
     def _next_range(self, gap: _Gap, joined: int, end: int) -> tuple[int, int] | None:
         """Return the first and last sequence to request next, up to ``end``.
@@ -296,7 +314,7 @@ class Requests:
             ),
         )
         gap.session, gap.requested = best, min(last, best.vector[replica])
-        gap.deadline_us = now_us + self._config.request_us
+        gap.asked_us, gap.deadline_us = now_us, now_us + self._config.request_us
         plan.ranges.setdefault(best, []).append((replica, first, gap.requested))
         self._wake_at(gap.deadline_us)
         return []

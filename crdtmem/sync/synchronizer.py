@@ -222,6 +222,7 @@ class Sync:
             session.credit_in, session.owed, self.receiver.withholds_credit = 0, credit, True
         # The peer may have given up a connection that still seems open here.
         self._broken_frames.keep([one.lane.unfinished() for one in self.sessions.values()], now_us)
+        self.requests.extend_goals()
         mine = replace(
             self.host.hello(session.credit_in),
             beginnings=self._broken_frames.named(),
@@ -308,9 +309,10 @@ class Sync:
         """Return the state of every open session."""
         return [session.info() for session in self.sessions.values() if session.open]
 
-    def link_load(self, now_us: int) -> LinkLoad:
-        """Return how loaded the connections are."""
-        return link_load(self.sessions.values(), self.host.state.vector, self._refusals, now_us)
+    def link_load(self, now_us: int, unproven: int = 0) -> LinkLoad:
+        """Return how loaded the connections are; ``unproven`` ones have no session yet."""
+        load = link_load(self.sessions.values(), self.host.state.vector, self._refusals, now_us)
+        return load._replace(handshakes=load.handshakes + unproven)
 
     def equal_states(self) -> dict[int, bool]:
         """Return, for each peer at our vector, whether its digest equals ours."""

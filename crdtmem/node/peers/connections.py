@@ -533,6 +533,10 @@ class PeerConnections:
         )
         return SealedConnection(seal, compresses=self._settings.streams.compress)
 
+    def unproven(self) -> int:
+        """Return how many connections that this node has dialled wait for the peer's proof."""
+        return sum(one.dialled is not None and not one.open for one in self._admitted)
+
     def admits(self, connection: PeerConnection) -> bool:
         """Count a connection; return ``False`` at the limit, or if the node stops."""
         if self._closing or len(self._admitted) >= _MOST_CONNECTIONS:

@@ -608,7 +608,9 @@ class MeshMember:
                 self._maintain(self.mesh, views, at_us)
         runtime, sync = self._runtime, self._runtime.engine.sync
         actions = self._links.due_actions(
-            at_us, runtime.engine.epoch.leaving, lambda: sync.link_load(runtime.steady_us())
+            at_us,
+            runtime.engine.epoch.leaving,
+            lambda: sync.link_load(runtime.steady_us(), self._peers.unproven()),
         )
         sync.declined = actions.declined
         self._peers.dial(actions.dial)
