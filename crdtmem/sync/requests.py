@@ -33,6 +33,9 @@ _FIRST_WINDOW_DELTAS: Final = 256
 _RETRANSMIT_US: Final = 200_000
 """The shortest time after which TCP sends a lost segment again."""
 
+_USUAL_TRIP_US: Final = 500_000
+"""The longest round trip for which ``request_us`` alone outlasts TCP's retransmissions."""
+
 
 @dataclass(slots=True)
 class RequestPlan:
@@ -226,7 +229,9 @@ class Requests:
         gap.received = received
         if gap.session is None:
             return
-        deadline_us = gap.session.patient(gap.deadline_us, self._config.request_us)
+        request_us = self._config.request_us
+        deadline_us = gap.deadline_us + min(_stall_us(gap.session), 2 * request_us)
+        deadline_us = gap.session.patient(deadline_us, request_us)
         if received >= gap.requested:
             gap.session = None
         elif now_us >= deadline_us:
@@ -364,6 +369,14 @@ def _snapshot_source_rank(
     """
     beyond = any(last > bound(replica) for replica, last in session.vector.items())
     return beyond, session.is_doubted, session.failures, _round_trip_us(session)
+
+
+def _stall_us(session: PeerSession) -> int:
+    """Return how long TCP may pause on a full link: three retransmissions, each twice as late."""
+    trip_us = max(session.round_trip_us or 0, session.offset_trip_us)
+    if session.round_trip_us is None:
+        trip_us = session.greeting_us - session.connected_us
+    return 7 * max(0, trip_us - _USUAL_TRIP_US)
 
 
 def _round_trip_us(session: PeerSession) -> int:

@@ -36,8 +36,7 @@ _LONGEST_ROUND_US: Final = 6_000_000
 _MOST_GROWTH: Final = 4
 
 _ANSWER_US: Final = 3_000_000
-_SEARCHED_PEERS: Final = 3
-"""If members do not answer in that time, so many others are tried next."""
+"""If the members of a round do not answer in this time, others are tried."""
 
 _QUEUED_US: Final = 100_000
 """A probe that takes so much longer than the fastest one has waited in a queue."""
@@ -176,5 +175,7 @@ class ConnectionPacer:
         if self._dialled and took_us < _ANSWER_US:
             return 0
         opened = sum(one in peers for one in self._round)
-        size = opened * _ROUND_US // max(took_us, _ROUND_US // _MOST_GROWTH)
-        return max(size, _SEARCHED_PEERS if self._dialled else FIRST_PEERS)
+        if self._dialled:
+            # The wait for members that do not answer says nothing about the link.
+            return max(2 * opened, FIRST_PEERS)
+        return max(opened * _ROUND_US // max(took_us, _ROUND_US // _MOST_GROWTH), FIRST_PEERS)
