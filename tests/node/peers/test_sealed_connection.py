@@ -12,6 +12,7 @@ import pytest
 
 from crdtmem.node.peers import connections as streams
 from crdtmem.node.peers.connections import PeerConnection
+from crdtmem.node.peers.sealed_connection import SealedConnection
 from crdtmem.replica.effects import Send
 from gossip.wire.keyring import Keyring
 from gossip.wire.sealed_streams import MESH, SALT_BYTES, StreamSeal
@@ -231,6 +232,21 @@ def test_silent_connection_is_closed(said: str, monkeypatch: pytest.MonkeyPatch)
             assert owner.counted == set()
 
     run(play)
+
+
+def test_handshake_advances_by_whole_steps_until_proof_and_then_by_bytes() -> None:
+    near, far = SealedConnection(Owner().seal(initiator=False)), Owner().seal(initiator=True)
+    far.receive(near.seal.hello())
+    for step in (far.hello(), far.prove()):
+        near.receive(step[:-1])
+        assert not near.has_handshake_advanced()
+        near.receive(step[-1:])
+        assert near.has_handshake_advanced()
+    record = far.seal(bytes(1_000))
+    for at in (0, 300, 600):
+        near.receive(record[at : at + 300])
+        assert near.has_handshake_advanced()
+        assert not near.has_handshake_advanced()
 
 
 def test_connection_beyond_limit_is_refused_and_others_stay() -> None:
