@@ -1,7 +1,8 @@
 """How much a TCP sender has under way, and how long it waits for an acknowledgement.
 
 Sources: CUBIC is Linux's default (RFC 9438). The initial window is that of RFC 6928, and the
-timeout that of RFC 6298, with Linux's limits. The probe's timeout is that of RFC 8985.
+timeout that of RFC 6298, with Linux's limits. The probe's timeout is that of RFC 8985, and
+the rate during a repair that of RFC 6937.
 """
 
 from __future__ import annotations
@@ -27,6 +28,8 @@ class Window:
     peak: float = 0
     """The size at the last loss."""
     lost_us: int = 0
+    credit: float = 0
+    """The segments that the acknowledgements since the last loss allow, less those sent."""
 
     def grow(self, acknowledged: int, next_round_us: int) -> None:
         """Grow for so many segments, towards the size that is due a round trip from now."""
@@ -40,8 +43,21 @@ class Window:
 
     def shrink(self, now_us: int) -> None:
         """React to a loss."""
-        self.peak, self.lost_us = self.segments, now_us
-        self.segments = self.threshold = max(2, int(_DECREASE * self.segments))
+        self.peak, self.lost_us, self.credit = self.segments, now_us, 0
+        self.threshold = max(2, int(_DECREASE * self.segments))
+
+    def reduce(self, acknowledged: int, flying: int, *, is_safe: bool) -> None:
+        """Approach the threshold during a repair, never faster than segments arrive.
+
+        ``is_safe``: the acknowledgement has filled a gap, and has shown no further loss.
+        """
+        if flying > self.threshold:
+            self.credit += acknowledged * _DECREASE
+            more = max(0, self.credit)
+        else:
+            self.credit += acknowledged
+            more = min(self.threshold - flying, max(self.credit, acknowledged) + is_safe)
+        self.segments = max(1, flying + more)
 
     def restart(self) -> None:
         """Give up the size that was learnt before an idle time."""
@@ -51,19 +67,24 @@ class Window:
 class RoundTrip:
     """The smoothed round trip of a connection, which begins with that of its handshake."""
 
-    __slots__ = ("_deviation_us", "mean_us")
+    __slots__ = ("_deviation_us", "_margin_us", "mean_us")
 
     def __init__(self, first_us: int) -> None:
         self.mean_us, self._deviation_us = first_us, first_us // 2
+        self._margin_us = 4 * self._deviation_us
 
     def measured(self, took_us: int) -> None:
-        """Add a sample."""
-        self._deviation_us += (abs(took_us - self.mean_us) - self._deviation_us) // 4
-        self.mean_us += (took_us - self.mean_us) // 8
+        """Add a sample. As in Linux, the timeout's margin rises at once and falls slowly."""
+        error_us = took_us - self.mean_us
+        change_us = abs(error_us) - self._deviation_us
+        self._deviation_us += change_us // (32 if error_us < 0 < change_us else 4)
+        self.mean_us += error_us // 8
+        least_us = 4 * self._deviation_us
+        self._margin_us = max(least_us, (3 * self._margin_us + least_us) // 4)
 
     def timeout_us(self, timeouts: int = 0) -> int:
         """Return the retransmission timeout after so many timeouts in a row."""
-        first_us = self.mean_us + max(4 * self._deviation_us, _LEAST_MARGIN_US)
+        first_us = self.mean_us + max(self._margin_us, _LEAST_MARGIN_US)
         return min(first_us << timeouts, _LONGEST_TIMEOUT_US)
 
     def probe_us(self, segments: int) -> int:

@@ -32,6 +32,7 @@ _RESET_BYTES: Final = 40
 _MOST_SEGMENTS: Final = 45
 _SYN_US: Final = 1_000_000
 _LINEAR_SYNS: Final = 5
+_ANSWERS: Final = 5
 _DELAYED_US: Final = 40_000
 _TIMEOUTS: Final = 15
 _TIMEOUTS_WHEN_CLOSED: Final = 8
@@ -80,28 +81,48 @@ class Handshake:
     ) -> None:
         self._heap, self._out, self._back = heap, out, back
         self._then, self._is_answered = then, is_answered
+        self._far: Socket | None = None
         self._deadline = heap.after(timeout_us, self._end, None)
-        self._send_syn(1)
+        self._began_us, self._syns, self._is_half_open = heap.now_us, 0, False
+        self._send_syn()
 
-    def _send_syn(self, attempt: int) -> None:
+    def _send_syn(self) -> None:
         if not self._deadline.cancelled:
-            self._cross(self._out, self._answer, self._heap.now_us)
-            pause_us = _SYN_US << max(0, attempt - _LINEAR_SYNS)
-            self._heap.after(pause_us, self._send_syn, attempt + 1)
+            self._syns += 1
+            self._cross(self._out, self._reached, self._heap.now_us)
+            self._heap.after(_SYN_US << max(0, self._syns - _LINEAR_SYNS), self._send_syn)
 
     def _cross(self, path: Path, then: Callable[[int], None], began_us: int) -> None:
         if path.carries_streams:
             if (delay_us := path.packet_us(self._heap.now_us, _SYN_BYTES)) is not None:
                 self._heap.after(delay_us, then, began_us)
 
-    def _answer(self, began_us: int) -> None:
+    def _reached(self, began_us: int) -> None:
         if self._out.carries_streams and self._is_answered():
             self._cross(self._back, self._answered, began_us)
+            if not self._is_half_open:
+                self._is_half_open = True
+                self._heap.after(_SYN_US, self._answer_again, began_us, 1)
+
+    def _answer_again(self, began_us: int, attempt: int) -> None:
+        """Repeat the answer until the far end hears of the near one, as by its reset."""
+        if self._far is None and self._deadline.cancelled:
+            return
+        if attempt <= _ANSWERS and not (self._far is not None and self._far.has_heard):
+            self._cross(self._back, self._answered, began_us)
+            self._heap.after(_SYN_US << attempt, self._answer_again, began_us, attempt + 1)
 
     def _answered(self, began_us: int) -> None:
-        if self._back.carries_streams and not self._deadline.cancelled:
+        if not self._back.carries_streams:
+            return
+        if self._far is not None:
+            self._far.peer.acknowledge()
+        elif not self._deadline.cancelled:
             trip_us = self._heap.now_us - began_us
-            near, far = (Socket(self._heap, path, trip_us) for path in (self._out, self._back))
+            # After several lost SYNs, Linux begins with one segment.
+            is_wary = self._syns > 2 and began_us > self._began_us
+            near = Socket(self._heap, self._out, trip_us, Window(1) if is_wary else Window())
+            far = self._far = Socket(self._heap, self._back, trip_us, Window())
             near.peer, far.peer = far, near
             near.acknowledge()
             self._end((near, far))
@@ -116,18 +137,20 @@ class Socket:
 
     peer: Socket
 
-    def __init__(self, heap: EventHeap, path: Path, round_trip_us: int) -> None:
+    def __init__(self, heap: EventHeap, path: Path, round_trip_us: int, window: Window) -> None:
         self.on_data: Callable[[bytes], None] = lambda _: None
         self.on_room: Callable[[], None] = lambda: None
         """Called when bytes may have left ``unsent_bytes``."""
         self.on_end: Callable[[], None] = lambda: None
         """Called when the peer has closed, has reset the connection, or has not answered."""
+        self.has_heard = False
+        """Whether a packet of the peer has arrived since the handshake."""
         self._heap, self._path = heap, path
         self._is_closed = self._is_gone = self._owes_end = False
         self._can_reset: Callable[[], bool] = lambda: True
         self._arrives_us = 0
         # The sending half.
-        self._window, self._round_trip = Window(), RoundTrip(round_trip_us)
+        self._window, self._round_trip = window, RoundTrip(round_trip_us)
         self._window_before_timeout: Window | None = None
         self._unsent = bytearray()
         self._unacknowledged: dict[int, bytes] = {}
@@ -138,7 +161,7 @@ class Socket:
         """A loss is repaired once all pieces below this number are acknowledged."""
         self._timer: Event | None = None
         self._timeout_at_us = self._timeouts = 0
-        self._has_probed = self._was_limited = False
+        self._has_probed = self._was_limited = self._is_reducing = False
         # The receiving half.
         self._next_piece = 0
         self._early: dict[int, bytes] = {}
@@ -179,7 +202,8 @@ class Socket:
 
     def acknowledge(self) -> None:
         """Send an acknowledgement without data; one serves two segments."""
-        self._emit(HEADER_BYTES * max(1, self._owed_segments // 2), None)
+        if not self._is_gone:
+            self._emit(HEADER_BYTES * max(1, self._owed_segments // 2), None)
 
     # ------------------------------------------------------------------ on the way
 
@@ -203,6 +227,7 @@ class Socket:
     def _receive(self, packet: _Packet | None, acknowledged: int) -> None:
         if not self.peer._path.carries_streams:
             return
+        self.has_heard = True
         if packet is not None and self._is_closed and not self._is_gone:
             if any(data and number >= self._next_piece for number, data in packet.pieces.items()):
                 self.vanish()
@@ -216,6 +241,8 @@ class Socket:
             self._last_serial = packet.serial
             self._owed_segments += packet.segments
             self._early |= {n: data for n, data in packet.pieces.items() if n >= self._next_piece}
+            if not self._next_piece:
+                self.acknowledge()  # A new connection delays no acknowledgement.
         self._take_acknowledgement(acknowledged)
         while not self._is_gone and self._next_piece in self._early:
             data = self._early.pop(self._next_piece)
@@ -280,7 +307,8 @@ class Socket:
         self._flight.append(packet)
         self._flying += segments
         self._emit(size + segments * HEADER_BYTES, packet)
-        self._set_timer(restarts=self._timer is None)
+        self._window.credit -= segments
+        self._set_timer(restarts=self._timer is None or self._first_unacknowledged in pieces)
 
     @property
     def _first_unacknowledged(self) -> int:
@@ -298,16 +326,20 @@ class Socket:
         if arrivals[0].is_given_up:
             self._undo_timeout()
         self._window_before_timeout = None
+        # The oldest packet counts, so lost acknowledgements lengthen the timeout.
+        took_us = self._heap.now_us - arrivals[0].sent_us
         while arrivals and arrivals[0].serial <= serial:
             packet = arrivals.popleft()
             segments += packet.segments
             for number in packet.pieces:
                 self._unacknowledged.pop(number, None)
                 self._lost.pop(number, None)
-        self._round_trip.measured(self._heap.now_us - packet.sent_us)
+        self._round_trip.measured(took_us)
         self._timeouts, self._has_probed = 0, False
-        self._adapt_window(segments, has_lost=self._leave_flight(serial))
-        self._set_timer(restarts=self._first_unacknowledged > first)
+        has_advanced = self._first_unacknowledged > first
+        has_lost = self._leave_flight(serial)
+        self._adapt_window(segments, has_lost=has_lost, has_advanced=has_advanced)
+        self._set_timer(restarts=has_advanced)
         self._pump()
         self.on_room()
 
@@ -326,14 +358,20 @@ class Socket:
         self._lost |= lacking
         return bool(lacking)
 
-    def _adapt_window(self, segments: int, *, has_lost: bool) -> None:
+    def _adapt_window(self, segments: int, *, has_lost: bool, has_advanced: bool) -> None:
         window, now_us = self._window, self._heap.now_us
+        if self._is_reducing and not self._is_recovering:
+            window.segments, self._is_reducing = window.threshold, False
         if has_lost and not self._is_recovering:
             window.shrink(now_us)
-            self._recovered_at = self._pieces
+            self._recovered_at, self._is_reducing = self._pieces, True
             # The first retransmission does not wait for the smaller window.
             self._transmit(self._take_lost())
-        elif self._was_limited and (window.segments < window.threshold or not self._is_recovering):
+            window.segments = self._flying
+            window.credit += segments * window.threshold / window.peak
+        elif self._is_reducing:
+            window.reduce(segments, self._flying, is_safe=has_advanced and not has_lost)
+        elif self._was_limited:
             window.grow(segments, now_us + self._round_trip.mean_us)
         # A sender that does not fill its window learns nothing about the link.
         self._was_limited = False
@@ -370,7 +408,7 @@ class Socket:
         if not self._is_recovering:
             self._window_before_timeout = replace(self._window)
             self._window.shrink(self._heap.now_us)
-        self._window.segments, self._recovered_at = 1, self._pieces
+        self._window.segments, self._recovered_at, self._is_reducing = 1, self._pieces, False
         for packet in self._flight:
             if not packet.is_given_up:
                 packet.is_given_up = True
