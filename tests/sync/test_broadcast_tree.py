@@ -344,7 +344,7 @@ def disable_grafts(patch: pytest.MonkeyPatch) -> None:
 
 
 def give_all_relays_equal_rank(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(broadcast_tree, "_rank", lambda relay, receiver, origin: 0)
+    patch.setattr(broadcast_tree, "relay_rank", lambda relay, receiver, origin: 0)
 
 
 PLANTED: list[Any] = [

@@ -595,6 +595,8 @@ class MeshMember:
     def _update_connections(self) -> None:
         """Update ``ConnectionPlanner`` and carry out its decisions; repeat after ``_UPDATE_S``."""
         if self._closing or self.mesh is None or self._has_defect():
+            # Nothing would lift the refusals any more.
+            self._runtime.engine.sync.declined = frozenset()
             return
         at_us = steady_us()
         self._annotate(at_us)

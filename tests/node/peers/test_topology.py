@@ -91,7 +91,7 @@ def test_additional_stream_is_opened_for_lasting_difference_and_closed_after_it(
     mine.set_connected([2], 2 * SECOND)
     assert mine.due_actions(60 * SECOND).hang_up == ()
     mine.own(b"y", 60 * SECOND)
-    assert mine.due_actions(61 * SECOND) == ({}, (), ())
+    assert mine.due_actions(61 * SECOND) == ({}, (), (), frozenset())
     assert mine.due_actions(71 * SECOND).hang_up == (2,)
 
 
