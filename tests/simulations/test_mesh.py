@@ -197,5 +197,47 @@ def test_corrupted_exchange_fails_without_answer(monkeypatch: pytest.MonkeyPatch
     assert {one for one in answers if one} <= {b"%d" % number * 2 for number in range(60)}
 
 
+def answering_over_thin_link(monkeypatch: pytest.MonkeyPatch) -> World:
+    world = answering(monkeypatch)
+    for link in (world.network.link("m0", "m1"), world.network.link("m1", "m0")):
+        link.has_congestion, link.bytes_per_s = True, 3_000
+    return world
+
+
+def test_exchange_over_thin_link_repairs_the_drops_of_the_queue(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = answering_over_thin_link(monkeypatch)
+    asked, began_s, frame = Asked(world), world.elapsed_s, bytes(range(256)) * 40
+    asked.ask("m1", frame, 60_000_000)
+    world.run(70)
+    ((answer, refused, at_s),) = asked.came
+    assert (answer, refused) == (frame * 2, False)
+    assert at_s - began_s > 3 * len(frame) / 3_000
+
+
+@pytest.mark.parametrize(("is_dark", "refused"), [(False, True), (True, False)])
+def test_exchange_over_thin_link_is_refused_only_by_a_running_host(
+    monkeypatch: pytest.MonkeyPatch, is_dark: bool, refused: bool
+) -> None:
+    world = answering_over_thin_link(monkeypatch)
+    asked = Asked(world)
+    world.machines["m1"].crash(silent=is_dark)
+    asked.ask("m1")
+    world.run(20)
+    assert [told[:2] for told in asked.came] == [(None, refused)]
+
+
+def test_exchange_over_thin_link_ends_at_once_when_its_request_is_refused(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = answering_over_thin_link(monkeypatch)
+    monkeypatch.setattr(Machine, "asked", lambda self, exchange, frame: exchange.refuse())
+    asked = Asked(world)
+    asked.ask("m1", timeout_us=60_000_000)
+    world.run(5)
+    assert [told[:2] for told in asked.came] == [(None, False)]
+
+
 def test_mesh_addresses_map_to_machine_names() -> None:
     assert name_of(address_of("eu-west-2")) == "eu-west-2"
