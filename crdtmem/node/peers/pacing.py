@@ -94,19 +94,21 @@ class ConnectionPacer:
         relayed = {one for one in missing if any(one in it.reaches for it in load.peers.values())}
         moving = self._moving_backlogs(peers, now_us)
         loaded = moving | {one for one, peer in peers.items() if peer.queued_us > _QUEUED_US}
-        is_full = len(peers) >= FIRST_PEERS and 2 * len(loaded) >= len(peers)
-        declined = frozenset(relayed if is_full else ())
+        is_full = bool(peers) and 2 * len(loaded) >= len(peers)
+        declined = frozenset(relayed if is_full and len(peers) >= FIRST_PEERS else ())
+        spared = relayed if is_full and len(peers) + load.handshakes >= FIRST_PEERS else set()
         self._note_waits(missing, relayed, load.refusals, now_us)
         due = [
             one
             for one in missing
-            if one not in declined
+            if one not in spared
             and now_us >= self._turn_us(one, peers, len(missing), are_shared=are_shared)
         ]
         self._dialled.intersection_update(due)
         size = self._next_round_size(peers, moving, now_us, is_greeting=load.handshakes > 0)
         if size:
-            self._begin_round(due, size, now_us, has_peers=bool(peers))
+            lacks_only_spare = is_full and relayed.issuperset(due)
+            self._begin_round(due, 1 if lacks_only_spare else size, now_us, has_peers=bool(peers))
         urged = frozenset(self._dialled if self._is_urgent else ())
         return Pace(frozenset(missing) - self._dialled, urged, declined)
 

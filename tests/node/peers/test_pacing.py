@@ -81,7 +81,10 @@ def test_pacer_goes_on_when_backlog_never_arrives() -> None:
 def test_pacer_replaces_lost_relay_while_link_is_full() -> None:
     pacer, busy = ConnectionPacer(ME), IDLE._replace(queued_us=SECOND)
     assert not dialled(pacer, load_of([2, 3], busy), 0)
-    assert dialled(pacer, load_of([2], busy), 0.2)
+    assert len(dialled(pacer, load_of([2], busy), 0.2)) == 1
+    pace = pacer.decide(OTHERS, load_of([2], busy, handshakes=1), 9 * SECOND)
+    assert len(pace.held) == len(OTHERS) - 1, "no third connection while the second opens"
+    assert not pace.declined
 
 
 def test_pacer_does_not_take_one_slow_peer_for_full_link() -> None:
