@@ -435,6 +435,9 @@ class Machine(Computer):
         under_way = peer in self._dialling or (met and self._has_stream(peer))
         if self.executor is None or under_way or not self._seeks(peer):
             return
+        if peer in self._redials and self.world.network.link(self.name, peer).has_congestion:
+            # On a thin link, the order in which peers return decides who sends the backlog.
+            return
         self._dialling.add(peer)
         executor = self.executor
         self.world.network.connect(
@@ -465,7 +468,11 @@ class Machine(Computer):
         executor = self.executor
         assert executor is not None
         pause_us = int(pause_us * self.random.uniform(0.5, 1.0))
-        self._redials[peer] = executor.after(pause_us, partial(self.dial, peer))
+        self._redials[peer] = executor.after(pause_us, partial(self._redial, peer))
+
+    def _redial(self, peer: str) -> None:
+        self._redials.pop(peer, None)
+        self.dial(peer)
 
     def opened(self, stream: Stream, *, initiator: bool) -> None:
         """Begin the handshake on a new stream."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import pytest
 
 import crdtmem.node.peers.topology
@@ -237,6 +239,26 @@ def test_exchange_over_thin_link_ends_at_once_when_its_request_is_refused(
     asked.ask("m1", timeout_us=60_000_000)
     world.run(5)
     assert [told[:2] for told in asked.came] == [(None, False)]
+
+
+def test_machine_keeps_its_pause_before_it_dials_over_a_thin_link_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = answering_over_thin_link(monkeypatch)
+    machine, dialled = world.machines["m0"], []
+    monkeypatch.setattr(machine, "_seeks", lambda _: True)
+    monkeypatch.setattr(machine, "_has_stream", lambda _: False)
+
+    def refuse(here: str, _there: str, refused: Callable[[], None]) -> None:
+        dialled.append(here)
+        world.after(0, refused)
+
+    monkeypatch.setattr(world.network, "connect", refuse)
+    for _ in range(100):
+        machine.dial("m1")
+        world.run(0.1)
+    # Pauses that double from a quarter of a second fill ten seconds after six or seven attempts.
+    assert 6 <= dialled.count("m0") <= 7
 
 
 def test_mesh_addresses_map_to_machine_names() -> None:
