@@ -435,11 +435,18 @@ class Machine(Computer):
         under_way = peer in self._dialling or (met and self._has_stream(peer))
         if self.executor is None or under_way or not self._seeks(peer):
             return
+        if peer in self._redials and self.world.network.link(self.name, peer).has_congestion:
+            # On a thin link, the order in which peers return decides who sends the backlog.
+            return
         self._dialling.add(peer)
         executor = self.executor
         self.world.network.connect(
             self.name, peer, lambda: self.fire(executor, partial(self._refused, peer))
         )
+
+    def unproven(self) -> int:
+        """Return how many streams that this machine has dialled wait for the peer's proof."""
+        return sum(one.initiator and not one.is_announced for one in self._connections.values())
 
     def _seeks(self, peer: str) -> bool:
         return peer in self.peers or (self.mesh is not None and self.mesh.seeks(peer))
@@ -465,13 +472,21 @@ class Machine(Computer):
         executor = self.executor
         assert executor is not None
         pause_us = int(pause_us * self.random.uniform(0.5, 1.0))
-        self._redials[peer] = executor.after(pause_us, partial(self.dial, peer))
+        self._redials[peer] = executor.after(pause_us, partial(self._redial, peer))
+
+    def _redial(self, peer: str) -> None:
+        self._redials.pop(peer, None)
+        self.dial(peer)
 
     def opened(self, stream: Stream, *, initiator: bool) -> None:
         """Begin the handshake on a new stream."""
         if initiator:
             self._dialling.discard(stream.peer_name)
             self._dialled.add(stream.peer_name)
+            if self.mesh is not None and stream.peer_name not in (*self.peers, *self.mesh.targets):
+                # A node cancels the attempt to connect to a former target.
+                stream.close()
+                return
         translator = None
         if self.protocol_versions != (1, 1):
             translator = ProtocolTranslator(self.protocol_versions[0])
@@ -481,7 +496,12 @@ class Machine(Computer):
         self.executor.after(_PROOF_US, partial(self._expect_proof, connection))
 
     def _expect_proof(self, connection: VirtualConnection) -> None:
-        if not connection.is_announced and connection.stream.open:
+        if connection.is_announced or not connection.stream.open:
+            return
+        if connection.has_handshake_advanced():
+            assert self.executor is not None
+            self.executor.after(_PROOF_US, partial(self._expect_proof, connection))
+        else:
             self._close(connection)
 
     def received(self, stream: Stream, data: bytes) -> None:
