@@ -245,6 +245,7 @@ def test_machine_keeps_its_pause_before_it_dials_over_a_thin_link_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = answering_over_thin_link(monkeypatch)
+    world.network.cut(["m0"], ["m1"])
     machine, dialled = world.machines["m0"], []
     monkeypatch.setattr(machine, "_seeks", lambda _: True)
     monkeypatch.setattr(machine, "_has_stream", lambda _: False)
