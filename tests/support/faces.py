@@ -36,6 +36,10 @@ class _Here:
     def __init__(self, runner: asyncio.Runner) -> None:
         self._runner = runner
 
+    def check_open(self) -> None:
+        """Raise ``RuntimeError`` if the runner is closed."""
+        self._runner.get_loop()
+
     def run(self, call: Callable[[], Any]) -> Any:
         async def carry_out() -> Any:
             result = call()
