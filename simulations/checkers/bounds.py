@@ -109,7 +109,8 @@ class MemoryLimits(Checker):
         used_bytes = machine.memory.used_bytes()
         received = _received(machine)
         if before is not None and before.process is machine.process and not before.installs:
-            if not before.received.dominates(received):
+            # A second fault may have raised the limit, which gives the node memory again.
+            if before.used_bytes > limit_bytes and not before.received.dominates(received):
                 raise self.fail(
                     f"used {before.used_bytes} of {limit_bytes} bytes, then {used_bytes} after "
                     "further changes of its peers",

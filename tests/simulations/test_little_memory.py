@@ -40,3 +40,15 @@ def test_region_with_a_quarter_of_the_memory_stays_below_its_ceiling(seed: int) 
     assert outcome.passed, outcome.message
     assert peaks.bytes.pop(small) <= ceiling
     assert min(peaks.bytes.values()) > 3 * ceiling
+
+
+def test_node_above_its_limit_takes_changes_again_after_the_limit_is_raised() -> None:
+    plan = WORLDS["small_region"](6)
+    small, raised_us = plan.machines[-1].name, plan.safety_us // 2
+    limits = [(0, 1), (raised_us, 1 << 30)]
+    injections = tuple(
+        Injection(at_us, "little_memory", {"machine": small, "bytes": size, "for_us": 1 << 40})
+        for at_us, size in limits
+    )
+    outcome = Run(replace(plan, injections=injections), checkers=["memory", "liveness"]).play()
+    assert outcome.passed, outcome.message
