@@ -436,6 +436,7 @@ class VirtualMesh:
             now_us,
             engine.epoch.leaving,
             lambda: engine.sync.link_load(self.executor.steady_us(), machine.unproven()),
+            engine.epoch.short_lived,
         )
         engine.sync.declined = due.declined
         self.targets = {name_of(address): replica for replica, address in due.dial.items()}

@@ -41,7 +41,7 @@ def test_thin_region_catches_up_through_few_peers_among_twelve(tmp_path: Path) -
     assert took_s is not None
     assert took_s < 30
     assert 1 <= counted[0] <= UNPACED_PEERS
-    assert run.are_equal
+    assert run.outcome().are_equal
 
 
 @pytest.mark.deep
@@ -72,7 +72,23 @@ def test_thin_region_finds_other_relays_when_cut_off_from_its_first(
     assert relays
     assert took_s is not None
     assert took_s < 90
-    assert run.are_equal
+    assert run.outcome().are_equal
+
+
+@pytest.mark.deep
+def test_thin_site_catches_up_through_few_peers_of_its_region(tmp_path: Path) -> None:
+    path = tmp_path / "plan.toml"
+    path.write_text(
+        'duration = 160\n[regions.eu]\n[sites.shop]\ncount = 15\nregion = "eu"\n'
+        '[sites.thin]\nregion = "eu"\nmbit_per_s = 0.064\n'
+        '[workload]\nwrites_per_s = 0.05\n[[outages]]\ncut = "thin"\nat = 5\nlasts = 120\n'
+    )
+    run = DeploymentRun(read_deployment(path))
+    took_s = run.play().recoveries[0].catch_up_s["thin"]
+    assert took_s is not None
+    assert took_s < 30
+    assert run.outcome().are_equal
+    assert not any(machine.engine.epoch.away for machine in run.world.up())
 
 
 @pytest.mark.slow

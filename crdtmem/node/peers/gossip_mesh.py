@@ -613,6 +613,7 @@ class MeshMember:
             at_us,
             runtime.engine.epoch.leaving,
             lambda: sync.link_load(runtime.steady_us(), self._peers.unproven()),
+            runtime.engine.epoch.short_lived,
         )
         sync.declined = actions.declined
         self._peers.dial(actions.dial)

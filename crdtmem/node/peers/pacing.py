@@ -1,7 +1,8 @@
-"""Paces the connections between regions, so that they do not starve each other on a thin link.
+"""Paces the connections that may share a thin link, so that they do not starve each other.
 
 Pure. Each connection costs a greeting, probes and acknowledgements, while two peers can relay all
-data. So a node with more than ``UNPACED_PEERS`` peers in other regions connects to them in
+data. One pacer has a node's peers in other regions, and another its connections within the region
+that have a short-lived end. With more than ``UNPACED_PEERS`` members, a pacer connects to them in
 *rounds*, much as TCP's slow start opens its window:
 
 * The first round has ``FIRST_PEERS`` members. A round ends when its connections have exchanged
@@ -13,8 +14,7 @@ data. So a node with more than ``UNPACED_PEERS`` peers in other regions connects
   has room. The other waits for its turn, because some nodes cannot dial.
 
 Invariants: a member that no peer relays is never refused, and is dialled again and again at
-bounded intervals; of two nodes with the same members, at most one waits for the other; peers in the
-own region are not paced.
+bounded intervals; of two nodes with the same members, at most one waits for the other.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ FIRST_PEERS: Final = 2
 """The connections that a node opens whatever its link carries: a relay, and its replacement."""
 
 UNPACED_PEERS: Final = 4
-"""A node with no more peers in other regions connects to all of them at once."""
+"""A node with no more members to pace connects to all of them at once."""
 
 _ROUND_US: Final = 2_000_000
 _LONGEST_ROUND_US: Final = 6_000_000
@@ -84,7 +84,7 @@ class ConnectionPacer:
     def decide(
         self, members: Collection[int], load: LinkLoad, now_us: int, *, are_shared: bool = True
     ) -> Pace:
-        """Return the pace for ``members``, which are the wanted peers in other regions.
+        """Return the pace for ``members``, to all of which the node wants a connection.
 
         ``are_shared`` is whether these members want connections to each other too.
         """

@@ -5,7 +5,8 @@ returns.
 
 * The mesh names the members to connect to. Of two such nodes the one with the lower id dials. The
   other dials too if there is no connection after ``patience_us``: some networks allow connections
-  in one direction only. Among many regions, ``pacing`` decides when each of them may be dialled.
+  in one direction only. Among many regions or short-lived members, ``pacing`` decides when each
+  of them may be dialled.
 * A connection that the mesh no longer asks for is closed after ``grace_us``. So a short suspicion
   closes none, and the last writes of a departing member arrive: it closes its connections after
   them.
@@ -117,10 +118,11 @@ class ConnectionPlanner:
         self._compared: dict[int, tuple[bytes, bytes]] = {}
         self._detours: dict[int, str] = {}
         self._double = ""
-        self._pacer = ConnectionPacer(me)
+        self._remote_pacer, self._local_pacer = ConnectionPacer(me), ConnectionPacer(me)
         self._pace = Pace()
         self._remote: frozenset[int] = frozenset()
-        self._are_all_joined = True
+        self._local: frozenset[int] = frozenset()
+        self._are_all_joined = self._is_region_joined = True
 
     # ------------------------------------------------------------------ input
 
@@ -144,6 +146,8 @@ class ConnectionPlanner:
                 left.append(member)
         self.members(wanted, others, left, now_us)
         self._remote = frozenset(one for one in self._wanted if regions[one] != region)
+        self._local = frozenset(self._wanted) - self._remote
+        self._is_region_joined = [*regions.values()].count(region) < ALL_TO_ALL
         self._are_all_joined = len({region, *regions.values()}) <= ALL_TO_ALL
 
     def members(
@@ -228,13 +232,15 @@ class ConnectionPlanner:
         now_us: int,
         leaving: frozenset[int] = frozenset(),
         load: Callable[[], LinkLoad] | None = None,
+        short_lived: frozenset[int] = frozenset(),
     ) -> DueActions:
         """Return the replicas to dial, to compare hashes with, and to disconnect from now.
 
         Each pair of hashes is compared only once. ``leaving`` are the members that this node has
         promised to evict. ``load`` returns the load of the link; without it, nothing is paced.
+        Within the region, only connections with an end in ``short_lived`` are paced.
         """
-        self._pace = self._decide_pace(now_us, leaving, load)
+        self._pace = self._decide_pace(now_us, leaving, load, short_lived) if load else Pace()
         compare = self._compare(now_us)
         dial = {
             replica: address
@@ -258,18 +264,30 @@ class ConnectionPlanner:
         return DueActions(dial, compare, tuple(sorted(hang_up)), self._pace.declined)
 
     def _decide_pace(
-        self, now_us: int, leaving: frozenset[int], load: Callable[[], LinkLoad] | None
+        self,
+        now_us: int,
+        leaving: frozenset[int],
+        load: Callable[[], LinkLoad],
+        short_lived: frozenset[int],
     ) -> Pace:
-        remote = self._remote - leaving
-        if load is None or len(remote) <= UNPACED_PEERS or remote <= self._open:
-            self._pacer.rest()
-            return Pace()
-        seen = load()
-        # What a leaving member forwards may lie beyond its cut, so it is no relay.
-        staying = {one: peer for one, peer in seen.peers.items() if one not in leaving}
-        return self._pacer.decide(
-            remote, seen._replace(peers=staying), now_us, are_shared=self._are_all_joined
-        )
+        """Pace other regions and the own one separately, since their members share no peers."""
+        local = self._local if self._me in short_lived else self._local & short_lived
+        pace = Pace()
+        for pacer, members, are_shared in (
+            (self._remote_pacer, self._remote - leaving, self._are_all_joined),
+            (self._local_pacer, local - leaving, self._is_region_joined),
+        ):
+            if len(members) <= UNPACED_PEERS or members <= self._open:
+                pacer.rest()
+                continue
+            seen = load()
+            # What a leaving member forwards may lie beyond its cut, so it is no relay.
+            staying = {one: peer for one, peer in seen.peers.items() if one not in leaving}
+            more = pacer.decide(
+                members, seen._replace(peers=staying), now_us, are_shared=are_shared
+            )
+            pace = Pace(*(one | other for one, other in zip(pace, more, strict=True)))
+        return pace
 
     def next_deadline_us(self, now_us: int) -> int | None:
         """Return when ``due_actions`` may change without new input; ``None`` for never."""

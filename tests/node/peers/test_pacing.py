@@ -6,6 +6,7 @@ import shutil
 from collections.abc import Iterable, Mapping
 from contextlib import AsyncExitStack
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
@@ -13,7 +14,9 @@ from hypothesis import strategies as st
 
 from crdtmem.node.node import Node
 from crdtmem.node.peers.pacing import FIRST_PEERS, UNPACED_PEERS, ConnectionPacer
+from crdtmem.node.peers.topology import ConnectionPlanner
 from crdtmem.sync.link_load import LinkLoad, PeerLoad
+from gossip.messages import State
 from tests.support.inside import run, settings_of, started
 from tests.support.waiting import eventually
 
@@ -50,6 +53,22 @@ def test_pacer_connects_to_all_in_three_rounds_on_fast_link() -> None:
         sizes.append(len(new := dialled(pacer, load_of(peers), step * 0.4)))
         peers |= new
     assert sizes == [2, 8, 19]
+
+
+@pytest.mark.parametrize(
+    ("short_lived", "first"),
+    [([], 29), ([ME], FIRST_PEERS), (range(5, 31), 3 + FIRST_PEERS)],
+)
+def test_planner_paces_only_connections_with_short_lived_end_within_region(
+    short_lived: Iterable[int], first: int
+) -> None:
+    profile = SimpleNamespace(region="eu", stream_address="a:1")
+    records = [SimpleNamespace(member=one, profile=profile) for one in OTHERS]
+    planner = ConnectionPlanner(ME)
+    views = [SimpleNamespace(record=one, state=State.ALIVE) for one in records]
+    planner.see_mesh(views, set(OTHERS), "eu", 0)
+    due = planner.due_actions(0, load=lambda: load_of([]), short_lived=frozenset(short_lived))
+    assert len(due.dial) == first
 
 
 def test_pacer_keeps_rounds_small_while_they_are_slow() -> None:
