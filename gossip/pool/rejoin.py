@@ -31,7 +31,8 @@ _AT_ONCE: Final = 16
 _PER_TURN: Final = 3
 _RECENT: Final = 16
 """Half of the attempts go to this many of the members lost last."""
-_REMEMBER_US: Final = 30_000_000
+_REMEMBER_US: Final = 1_000_000
+"""The pause between two saves. If all members crash, they cannot find those met since the last."""
 
 
 class Rejoin:

@@ -9,6 +9,7 @@ import pytest
 from gossip.config import LAN
 from gossip.errors import KeyringError, TooLarge, UnknownMember
 from gossip.messages import Packet, Ping, Stamp, State
+from gossip.pool.saved_peers import saved_addresses
 from gossip.regions.gateway_lookup import WIDE
 from gossip.wire.frame_codec import encode_frame
 from gossip.wire.frames import Frame, ViewRequest
@@ -301,6 +302,22 @@ def test_forgotten_member_is_not_listed() -> None:
     assert reports_add_up(world)
     with pytest.raises(UnknownMember):
         world.mesh(1).forget(777, world.now_us)
+
+
+@pytest.mark.parametrize("seed", quick_first(range(3)))
+def test_regions_find_each_other_without_their_seed_after_a_crash_soon_after_joining(
+    seed: int,
+) -> None:
+    world, members = NodeWorld(seed), [100 * number + 1 for number in range(7)]
+    world.begin(members, members[:1])
+    world.until(world.complete, 60 * SECOND)
+    world.run(2 * SECOND)
+    for member in members:
+        world.kill(member)
+        assert saved_addresses(world.hosts[member].remembered).keys() >= {*members} - {member}
+    for member in members[1:]:
+        world.restart(member)
+    world.until(world.complete, 60 * SECOND)
 
 
 def test_node_with_damaged_saved_peers_joins_through_seeds() -> None:
