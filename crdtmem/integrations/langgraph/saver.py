@@ -39,8 +39,6 @@ from crdtmem.api.checkpoints import pruning
 from crdtmem.api.checkpoints.copying import copy
 from crdtmem.api.checkpoints.lineage import JOINED, QUOTED, Ends, Lineage, rank_of
 from crdtmem.api.checkpoints.threads import (
-    ERROR,
-    INTERRUPT,
     Namespace,
     PendingWrite,
     StoredCheckpoint,
@@ -345,8 +343,8 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
 
         async def write(threads: Threads) -> None:
             await threads.put_writes(*place, pending)
-            # No checkpoint follows these, which would notice a deletion.
-            if line is not None and any(name in (INTERRUPT, ERROR) for name, _ in writes):
+            # LangGraph does not wait for these, so they may land after the run's last checkpoint.
+            if line is not None:
                 await refuse_if_deleted(threads, line, place[1])
 
         await self._write(write, config, about)

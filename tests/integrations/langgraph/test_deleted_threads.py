@@ -50,6 +50,24 @@ def test_running_graph_stores_nothing_after_the_deletion(regions, chat, durabili
     assert said(say(eu, "new")) == shown(eu) == ["new"]
 
 
+@pytest.mark.parametrize("is_reused", [True, False])
+def test_pending_writes_that_land_after_the_deletion_are_removed(regions, is_reused):
+    class LateSaver(CrdtSaver):
+        def put_writes(self, *arguments):
+            held.append(arguments)
+
+    held = []
+    eu, _ = graphs_in(regions, shop())
+    say(shop().compile(LateSaver(regions.shared("eu"))), "secret")
+    eu.checkpointer.delete_thread("t")
+    kept = said(say(eu, "new")) if is_reused else []
+    assert len(held) == 3
+    for arguments in held:
+        with pytest.raises(ConditionFailed, match="deleted"):
+            eu.checkpointer.put_writes(*arguments)
+    assert (has_text(regions, "secret"), shown(eu)) == (False, kept)
+
+
 def test_checkpoint_that_was_read_before_the_deletion_is_not_put_back(regions):
     eu, _ = graphs_in(regions, shop())
     say(eu, "secret")
