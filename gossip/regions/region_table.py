@@ -26,11 +26,14 @@ if TYPE_CHECKING:
 REPEAT_US: Final = 60_000_000
 """The interval at which gateways repeat all announcements."""
 
+SILENT_REPEATS: Final = 3
+"""After so many intervals without an announcement, a gateway counts as silent."""
+
 _REGIONS: Final = 256
 _ADDRESSES_PER_REGION: Final = 4
 _TRIES: Final = 4
 _AGAIN_US: Final = 2_000_000
-_SILENCE_US: Final = 3 * REPEAT_US
+_SILENCE_US: Final = SILENT_REPEATS * REPEAT_US
 
 MaySpeak = Callable[[str, int], bool]
 """Returns whether a member may speak for a region now."""

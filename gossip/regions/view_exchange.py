@@ -2,8 +2,9 @@
 
 The active gateway announces its region's view in the wide-area pool, and the other regions' views
 in its own pool: shortly after a change, so that several changes share one announcement; all of them
-again for a new gateway, and every minute, because broadcasts may be lost. A gateway that comes up,
-or that succeeds a dead one, is asked for its view without waiting for an announcement.
+again for a new gateway, and every minute, because broadcasts may be lost. Every gateway passes on
+every announcement, so among many regions the wide-area pool gets only each third repetition. A
+gateway that comes up, or that succeeds a dead one, is asked for its view without waiting.
 
 In the wide-area pool, a view is accepted only from a member of that region; elsewhere only from a
 gateway of the own region. The author must still have that duty when the answer arrives: the end of
@@ -23,7 +24,7 @@ from gossip.messages import Channel, Stamp, State
 from gossip.pool.incarnation import outlived
 from gossip.pool.swim import Swim
 from gossip.regions.member_views import MemberViews
-from gossip.regions.region_table import REPEAT_US, Fetch, Regions
+from gossip.regions.region_table import REPEAT_US, SILENT_REPEATS, Fetch, Regions
 from gossip.wire.frame_codec import decode_announcement, encode_announcement, encode_frame
 from gossip.wire.frames import Frame, View, ViewRequest
 
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
     from random import Random
 
 _PENDING_LIMIT: Final = 32
+_FEW_REGIONS: Final = 8
 
 
 class ViewExchange:
@@ -57,6 +59,7 @@ class ViewExchange:
         self._repeat_us: int | None = None
         self._announced: dict[tuple[str, str], int] = {}
         self._own_outdated = True
+        self._repeats = 0
 
     # ------------------------------------------------------------------ deadlines
 
@@ -86,8 +89,7 @@ class ViewExchange:
             self.start(now_us)
             self._member_views.touch(self._regions.doubt_silent(now_us, self._may_speak))
             self._member_views.touch(self._regions.sweep(now_us))
-            self._announced.clear()
-            self._announce_us = now_us
+            self._repeat_announcements(now_us)
         if self._announce_us is None or now_us < self._announce_us:
             return effects, []
         self._announce_us = None
@@ -107,6 +109,16 @@ class ViewExchange:
         at_us = now_us + 2 * self._config.gossip_interval_us
         if self._announce_us is None or at_us < self._announce_us:
             self._announce_us = at_us
+
+    def _repeat_announcements(self, now_us: int) -> None:
+        self._repeats += 1
+        far, self._announce_us = self._member_views.far, now_us
+        is_spared = len(self._regions.others) > _FEW_REGIONS and self._repeats % SILENT_REPEATS
+        self._announced = {
+            key: number
+            for key, number in self._announced.items()
+            if is_spared and far is not None and key[0] == far.pool
+        }
 
     def _announce(self, now_us: int) -> list[tuple[Swim, list[Effect]]]:
         """If this is the active gateway, broadcast the views that changed since the last time."""
