@@ -13,9 +13,10 @@ returns.
 * Each probe carries a hash of its sender's published vector. If a member's hash differs from the
   own one, and neither has changed for ``settle_us``, no transfer is under way that would make them
   equal. Then anti-entropy is requested over the open connection. Without one, a *detour* is opened,
-  and closed once the hashes are equal. A member is heard only now and then, so a hash that is older
-  than the own one is mostly outdated, and causes a detour only after ``grace_us``. If the two
-  really differ, that member hears the newer hash and opens the detour sooner.
+  and closed once the hashes are equal, or it has carried its backlog and a peer relays the member.
+  A member is heard only now and then, so a hash that is older than the own one is mostly outdated,
+  and counts only after ``grace_us``. If the two really differ, that member hears the newer hash and
+  acts sooner.
 * A member that this node evicts may still run, and be the only one that the mesh names. What it
   forwards may lie beyond its cut. So the node then also dials a few members that stay, the lowest
   ids, which the other survivors choose too. No idle connection is closed meanwhile.
@@ -241,6 +242,8 @@ class ConnectionPlanner:
         Within the region, only connections with an end in ``short_lived`` are paced.
         """
         self._pace = self._decide_pace(now_us, leaving, load, short_lived) if load else Pace()
+        if load and not self._open.isdisjoint(self._detours):
+            self._end_relayed_detours(load(), now_us)
         compare = self._compare(now_us)
         dial = {
             replica: address
@@ -323,9 +326,9 @@ class ConnectionPlanner:
 
     def _settled_at_us(self, replica: int) -> int:
         heard_us, own_us = self._announced[replica].since_us, self._own.since_us
-        if heard_us < own_us and replica not in self._open:
+        if heard_us < own_us:
             return own_us + self._grace_us
-        return max(heard_us, own_us) + self._settle_us
+        return heard_us + self._settle_us
 
     def _compare(self, now_us: int) -> tuple[int, ...]:
         """Return the replicas to compare with; open and close detours."""
@@ -350,6 +353,14 @@ class ConnectionPlanner:
             elif self._open_detour(replica):
                 self._compared[replica] = pair
         return tuple(sorted(compare))
+
+    def _end_relayed_detours(self, load: LinkLoad, now_us: int) -> None:
+        """End the detours that have done their work: during writes, hashes are seldom equal."""
+        relays = [peer for one, peer in load.peers.items() if one in self._wanted]
+        for replica in sorted(self._detours.keys() & load.peers.keys()):
+            if not load.peers[replica].backlog and any(replica in one.reaches for one in relays):
+                del self._detours[replica]
+                self._idle_since_us[replica] = now_us
 
     def _open_detour(self, replica: int) -> bool:
         """Open a detour, if the limit allows; return whether there is one now."""

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from crdtmem.node.peers.topology import ConnectionPlanner
+from crdtmem.sync.link_load import LinkLoad, PeerLoad
 
 SECOND = 1_000_000
 
@@ -70,7 +72,8 @@ def test_idle_peer_with_other_hash_is_compared_once() -> None:
     assert mine.due_actions(3 * SECOND // 2).compare == (2,)
     assert mine.due_actions(9 * SECOND).compare == (), "the same two hashes are asked about once"
     mine.own(b"z", 9 * SECOND)
-    assert mine.due_actions(10 * SECOND).compare == (2,)
+    assert mine.due_actions(10 * SECOND).compare == (), "a pause in the writes is no reason"
+    assert mine.due_actions(19 * SECOND).compare == (2,)
 
 
 def test_peer_with_changing_hash_is_not_compared() -> None:
@@ -93,6 +96,23 @@ def test_additional_stream_is_opened_for_lasting_difference_and_closed_after_it(
     mine.own(b"y", 60 * SECOND)
     assert mine.due_actions(61 * SECOND) == ({}, (), (), frozenset())
     assert mine.due_actions(71 * SECOND).hang_up == (2,)
+
+
+@pytest.mark.parametrize(
+    ("relayed", "backlog", "ends"), [({2}, 0, True), ({2}, 1, False), ({4}, 0, False)]
+)
+def test_additional_stream_ends_during_writes_once_a_peer_relays_its_member(relayed, backlog, ends):
+    mine = links(1)
+    mine.members({3: "c:1"}, {2: "b:1"}, (), 0)
+    mine.own(b"x", 0)
+    mine.heard(2, b"y", 0)
+    assert 2 in mine.due_actions(SECOND).dial
+    mine.set_connected([2, 3], 2 * SECOND)
+    load = LinkLoad({2: PeerLoad(backlog=backlog), 3: PeerLoad(frozenset(relayed))}, 0, {})
+    for second in range(2, 13):
+        mine.own(b"%d" % second, second * SECOND)
+        due = mine.due_actions(second * SECOND, load=lambda: load)
+    assert (2 not in due.dial, due.hang_up) == (ends, (2,) * ends)
 
 
 def test_pause_in_writes_opens_no_stream_for_a_hash_that_was_heard_before_them() -> None:
