@@ -13,11 +13,14 @@ A replica with many connections spares those that reach nothing new, such as mos
 - If the peer is connected to all our other peers, these forward to it all that they forward to us.
   The last hop of a shortest path is never such a connection, so no acknowledgement arrives later.
   The peer is sent only vectors that have *stalled*: we may be the last to hold those of a dead
-  member.
+  member. It is sent our own once a second, since it forwards them no more often.
 - If we are connected to all of its other peers too, it forwards our acknowledgements to no member
-  soon. They are then spaced out with the number of peers, unless it requests them without delay.
+  soon. All such peers together are then sent as many as one other peer, unless one requests them
+  without delay. Each is still sent one within four seconds.
+- Acknowledgements show that the connection is alive, and a digest is soon outdated while they flow.
+  So they replace five of six probes and digests, unless the last probe has waited in a queue.
 
-A connection on which nothing arrives is probed every ``ping_us`` and closed after ``silence_us``;
+A connection is probed every ``ping_us``, and closed after ``silence_us`` in which nothing arrives;
 one whose peer's introduction makes no progress, after ``hello_us``.
 """
 
@@ -49,6 +52,12 @@ _AWAITED_PACE: Final = 10
 """How many times as often vectors are forwarded to a peer at which a caller waits."""
 
 _STALLED_US: Final = 10_000_000
+
+_MOST_SPACING: Final = {Overlap.PARTIAL: 1, Overlap.COVERED: 4, Overlap.MUTUAL: 16}
+"""The longest pause between acknowledgements, in ``unhurried_us``; shorter than ``ping_us``."""
+
+_SPARED_TURNS: Final = 5
+"""The probes or digests in a row that acknowledgements may replace."""
 
 
 class Acknowledger:
@@ -90,8 +99,8 @@ class Acknowledger:
         pause_us = config.acknowledge_us
         if now_us >= session.expedited_until_us and pause_us < config.unhurried_us:
             pause_us = config.unhurried_us
-            if len(self._by_replica) > FEW_MEMBERS and self._overlap(session) is Overlap.MUTUAL:
-                pause_us = pause_us * 2 * len(self._by_replica) // FEW_MEMBERS
+            if len(self._by_replica) > FEW_MEMBERS:
+                pause_us *= min(len(self._by_replica), _MOST_SPACING[self._overlap(session)])
         due_us = session.acknowledged_us + pause_us
         if now_us + early_us < due_us:
             session.acknowledge_due_us = due_us
@@ -152,7 +161,8 @@ class Acknowledger:
             due_us = session.acknowledge_due_us
             if due_us is not None:
                 # Sent together, so that many peers do not cause one wake-up each.
-                early_us = max(0, due_us - session.acknowledged_us) // 4
+                pause_us = max(0, due_us - session.acknowledged_us)
+                early_us = min(pause_us // 4, self.config.unhurried_us)
                 effects += self.acknowledge(session, now_us, early_us)
         return effects
 
@@ -402,12 +412,16 @@ class ConnectionProbes:
         if session.hello is not None:
             clocks.adopt(message.carried_us, now_us)
             clocks.hear(session.replica, session.hello.region, message.clock_us, sent_us, now_us)
+        is_calm = not (session.is_queued or clocks.needs_witness)
+        if is_calm and len(self._sessions) > FEW_MEMBERS:
+            session.spares_probes = True
         return []
 
     def probe_now(self, sessions: Iterable[PeerSession] | None = None) -> None:
         """Make the probes of some connections, or of all, due at once."""
         for session in self._sessions.values() if sessions is None else sessions:
             session.pinged_us -= self._config.ping_us
+            session.spares_probes = False
             self.next_us = min(self.next_us, session.pinged_us + self._config.ping_us)
 
     def handle_timeout(self, now_us: int) -> list[Effect]:
@@ -430,12 +444,13 @@ class ConnectionProbes:
         if now_us >= session.received_us + config.silence_us:
             return self._close(session, _silent("has been silent"), now_us)
         effects: list[Effect] = []
-        if early_us >= session.pinged_us + config.ping_us:
-            session.pinged_us = now_us
+        is_compared = early_us >= _turn_us(session, session.compared_us, config.digest_us)
+        if early_us >= _turn_us(session, session.pinged_us, config.ping_us):
+            session.pinged_us, session.spares_probes = now_us, False
             effects.append(session.send(Ping(now_us)))
             # Forwards new acknowledgements of other members also while this replica has none.
             effects += self._acknowledge(session, now_us)
-        if early_us >= session.compared_us + config.digest_us:
+        if is_compared:
             effects += self._compare(session, now_us)
         return effects
 
@@ -448,11 +463,18 @@ class ConnectionProbes:
             else:
                 next_us = min(
                     next_us,
-                    session.pinged_us + config.ping_us,
-                    session.compared_us + config.digest_us,
+                    _turn_us(session, session.pinged_us, config.ping_us),
+                    _turn_us(session, session.compared_us, config.digest_us),
                     session.received_us + config.silence_us,
                 )
         return next_us
+
+
+def _turn_us(session: PeerSession, last_us: int, interval_us: int) -> int:
+    """Return when the next probe or digest is due; acknowledgements may put that off."""
+    if session.spares_probes and session.acknowledged_us > last_us:
+        last_us = min(session.acknowledged_us, last_us + _SPARED_TURNS * interval_us)
+    return last_us + interval_us
 
 
 def _silent(what: str) -> RemoteError:

@@ -6,7 +6,7 @@ session S brought to a peer that has a connection neither to the origin nor to S
 neighbour of S and the peer has a lower rank (a hash). This is OLSR's multipoint relaying (RFC
 3626).
 
-- A peer that receives deltas twice *prunes* the second way for that origin.
+- A peer that receives deltas twice, or catches up through one relay, *prunes* the other ways.
 - A peer that requests a range from this node *grafts*: it is sent the origin's next deltas too.
 
 The tree need not be exact: acknowledged vectors show whatever was not forwarded, and the peer
@@ -23,7 +23,7 @@ from typing import Final
 from crdtmem.crdt.batch import Batch
 from crdtmem.replica.effects import Effect
 from crdtmem.sync.messages import Prune
-from crdtmem.sync.session import PeerSession, SyncHost
+from crdtmem.sync.session import FEW_MEMBERS, PeerSession, SyncHost
 
 _MASK: Final = (1 << 64) - 1
 
@@ -82,6 +82,22 @@ class BroadcastTree:
         needless.pruned.add(origin)
         self._stop_forwarding(needless, origin)
         return [needless.send(Prune(frozenset((origin,))))]
+
+    def prune_ahead(self, asked: Mapping[int, PeerSession]) -> list[Effect]:
+        """Prune the other relays of the origins that a catch-up has grafted onto some sessions.
+
+        The repeated deltas that would prune them wait behind the backlog, and arrive too late.
+        """
+        relayed = {one: relay for one, relay in asked.items() if one not in self._by_replica}
+        if len(relayed) <= FEW_MEMBERS:
+            return []
+        effects: list[Effect] = []
+        for session in self._by_replica.values():
+            origins = {one for one, relay in relayed.items() if relay is not session}
+            if origins := origins - session.pruned:
+                session.pruned |= origins
+                effects.append(session.send(Prune(frozenset(origins))))
+        return effects
 
     def prune(self, session: PeerSession, message: Prune, _: int) -> list[Effect]:
         """Stop forwarding these origins' deltas to a peer."""

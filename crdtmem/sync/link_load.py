@@ -24,8 +24,8 @@ class PeerLoad(NamedTuple):
     """The deltas that one side held at the greeting, and that the other still lacks."""
     is_arriving: bool = False
     """Whether bytes have just arrived behind which the peer has queued more."""
-    queued_us: int = 0
-    """How much longer the last probe took than the fastest."""
+    is_queued: bool = False
+    """Whether the last probe has waited in a queue."""
 
 
 class LinkLoad(NamedTuple):
@@ -59,7 +59,7 @@ def link_load(
                 _lacking(vector, session.hello.vector)
                 + _lacking(session.vector, session.greeted_vector),
                 session.queued_since_us is not None and now_us < session.backlog_us + _ARRIVING_US,
-                session.offset_trip_us - (session.least_trip_us or 0),
+                session.is_queued,
             )
     return LinkLoad(peers, handshakes, refusals)
 

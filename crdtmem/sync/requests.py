@@ -126,9 +126,16 @@ class Requests:
                 gap.goal = max(gap.goal, min(gap.known, gap.session.vector.get(replica, 0)))
 
     def goals(self) -> VersionVector:
-        """Return the deltas that are being fetched by requests, for origins that connect now."""
-        asked = self._gaps.items()
-        return VersionVector({one: gap.goal for one, gap in asked if gap.session and gap.goal})
+        """Return the deltas that are requested or wait in the inbox, for origins that connect."""
+        goals = {
+            one: max(gap.received, gap.goal if gap.session else 0)
+            for one, gap in self._gaps.items()
+        }
+        return VersionVector({one: last for one, last in goals.items() if last})
+
+    def asked(self) -> dict[int, PeerSession]:
+        """Return the session that was asked, for each origin with an outstanding request."""
+        return {one: gap.session for one, gap in self._gaps.items() if gap.session is not None}
 
     def clear(self) -> None:
         """Forget all gaps, with what had arrived beyond them."""
@@ -203,7 +210,8 @@ class Requests:
             end = min(gap.known, bound(replica))
             following = None
             if gap.received < end and not gap.blocked:
-                following = self._next_range(gap, joined, end)
+                held = received_through(replica, gap.requested) if gap.session else gap.received
+                following = self._next_range(gap, joined, held + 1, end)
             if following is None:
                 self._wake_at(gap.checked_us + self._config.request_us)
                 continue
@@ -246,15 +254,14 @@ class Requests:
             if gap.session is served.session and gap.asked_us >= served.asked_us:
                 gap.deadline_us = served.deadline_us
 
-    def _next_range(self, gap: _Gap, joined: int, end: int) -> tuple[int, int] | None:
-        """Return the first and last sequence to request next, up to ``end``.
+    def _next_range(self, gap: _Gap, joined: int, first: int, end: int) -> tuple[int, int] | None:
+        """Return the first and last sequence to request next, from ``first`` up to ``end``.
 
         Returns ``None`` if everything is requested already, or too little of the window is free.
         """
         window = self._window_deltas(gap)
         if gap.received < gap.goal:
             end = min(end, gap.goal)
-        first = (gap.received if gap.session is None else gap.requested) + 1
         last = min(end, joined + window)
         if first > last:
             return None
@@ -346,7 +353,17 @@ class Requests:
         due_us = moved_us + wait_us
         if origin is None:
             due_us = max(due_us, self._greeted_us(replica, sessions, moved_us))
+        if origin is None and sender is not None and self._is_serving(sender, replica, first):
+            due_us = max(due_us, moved_us + config.request_us)
         return due_us if sender is None else sender.patient(due_us, config.request_us)
+
+    def _is_serving(self, relay: PeerSession, replica: int, first: int) -> bool:
+        """Return whether a delta, and the news that a relay has it, may wait behind its answers."""
+        return (
+            relay.vector.get(replica, 0) < first
+            and not relay.is_doubted
+            and any(gap.session is relay for gap in self._gaps.values())
+        )
 
     def _greeted_us(self, replica: int, sessions: list[PeerSession], since_us: int) -> int:
         """Return until when to wait for introductions, at most ``push_us`` after ``since_us``.

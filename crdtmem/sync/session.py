@@ -19,6 +19,7 @@ from enum import Enum, auto
 from typing import Any, Final, Protocol
 
 from crdtmem.crdt.batch import Batch
+from crdtmem.crdt.features import THIS_RELEASE
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.snapshot import SnapshotHeader
 from crdtmem.crdt.table import State
@@ -254,6 +255,9 @@ class SyncHost(Protocol):
 
 _FRAME_BYTES: Final = 256 * 1_024
 
+_QUEUED_US: Final = 100 * _MS
+"""A probe that takes so much longer than the fastest one has waited in a queue."""
+
 
 @dataclass(slots=True, unsafe_hash=True)
 class SessionInfo:
@@ -355,6 +359,8 @@ class PeerSession:
     # Until when the bytes of an unfinished ``Hello`` count as moving.
     greeting_us: int = 0
     pinged_us: int = 0
+    # Whether acknowledgements may replace probes and digests: see ``acknowledgements``.
+    spares_probes: bool = False
     # The last probe of ``catch_up``, the last that was answered, and since when an answer is due.
     probed_us: int = -(1 << 60)
     echoed_us: int = 0
@@ -402,6 +408,21 @@ class PeerSession:
     def replica(self) -> int:
         """The peer's replica id, 0 before its introduction."""
         return 0 if self.hello is None else self.hello.replica
+
+    @property
+    def is_queued(self) -> bool:
+        """Whether the last probe has waited in a queue."""
+        return self.offset_trip_us > (self.least_trip_us or 0) + _QUEUED_US
+
+    def pulls_backlog(self, held: Mapping[int, int], offered: Mapping[int, int]) -> bool:
+        """Return whether one end requests the other's own backlog, instead of being sent it.
+
+        Both ends decide alike, from the vectors in their ``Hello``. A replica that lacks many
+        origins asks its first peer for all of them, before it knows which others are greeting it.
+        """
+        if not held or self.hello is None or THIS_RELEASE not in self.hello.features:
+            return False
+        return sum(last > held.get(one, 0) for one, last in offered.items()) > FEW_MEMBERS
 
     def send(self, message: Message) -> Send:
         """Return the effect that sends a message."""

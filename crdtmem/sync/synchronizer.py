@@ -395,6 +395,8 @@ class Sync:
         session.vector = hello.vector.copy()
         own = host.replica_id
         requested = min(hello.requested.get(own, 0), host.state.vector.get(own, 0))
+        if session.pulls_backlog(hello.vector, session.greeted_vector):
+            requested = max(requested, session.greeted_vector.get(own, 0))
         session.own_sent = max(hello.vector.get(own, 0), requested)
         session.lane.limit_bytes = host.limits.frame_bytes
         session.beginnings = [*hello.beginnings]
@@ -405,8 +407,12 @@ class Sync:
         effects += host.acknowledge(hello.replica, hello.vector, now_us)
         effects += eviction_notice(host, session)
         self.requests.notice(hello.vector, self.receiver.arriving, now_us)
+        if session.pulls_backlog(session.greeted_vector, hello.vector):
+            backlog = {hello.replica: hello.vector.get(hello.replica, 0)}
+            self.requests.lost(backlog, self.receiver.arriving, now_us)
         effects += self.acknowledger.acknowledge(session, now_us)
         effects.append(session.send(Ping(now_us)))
+        effects += self.broadcast_tree.prune_ahead(self.requests.asked())
         if self.inbound.active:
             is_accepted = self.state_source.accepts_from(session)
             effects += self.inbound.greeted(session, now_us, is_accepted=is_accepted)
@@ -643,6 +649,8 @@ class Sync:
         )
         for session, ranges in plan.ranges.items():
             self.broadcast_tree.lift_prunes(session, ranges)
+        if plan.ranges:
+            effects += self.broadcast_tree.prune_ahead(self.requests.asked())
         effects += [
             session.send(Request(tuple(ranges[start : start + _RANGES_AT_ONCE])))
             for session, ranges in plan.ranges.items()

@@ -6,7 +6,7 @@ import pytest
 
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.replica.transaction import Transaction
-from crdtmem.sync import acknowledgements, replica_names, session
+from crdtmem.sync import acknowledgements, broadcast_tree, replica_names, session
 from simulations.executor import Ticket
 from simulations.random_plans import draw_plan
 from simulations.runner import run
@@ -61,7 +61,7 @@ def test_durable_write_waits_about_a_round_trip_and_tombstones_go():
 @pytest.mark.parametrize("seed", range(1, 1 + deep(8)))
 def test_random_faults_break_nothing_with_the_savings_of_a_large_cluster(seed, monkeypatch):
     """Random plans have few machines, so the thresholds of the savings are lowered."""
-    for module in acknowledgements, session:
+    for module in acknowledgements, broadcast_tree, session:
         monkeypatch.setattr(module, "FEW_MEMBERS", 2)
     monkeypatch.setattr(replica_names, "_LEAST_IDS", 1)
     monkeypatch.setattr(replica_names, "MOST_NAMES", 3)

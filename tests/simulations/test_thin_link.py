@@ -94,3 +94,25 @@ def test_thin_site_catches_up_through_few_peers_of_its_region(tmp_path: Path) ->
 @pytest.mark.slow
 def test_batch_that_relay_forwards_is_not_sent_again_by_returning_origin() -> None:
     assert run_seed(3155).verdict == "pass"
+
+
+@pytest.mark.deep
+def test_quiet_site_among_24_regions_moves_few_bytes_beyond_the_values(tmp_path: Path) -> None:
+    regions = "".join(f"[regions.r{n}]\nnodes = 3\nwrites_per_s = 0.5\n" for n in range(4))
+    shops = "".join(f"[regions.shop{n}]\n" for n in range(20))
+    path = tmp_path / "plan.toml"
+    workload = "[workload]\nwrites_per_s = 0.02\nvalue_bytes = 600\n"
+    path.write_text(f"duration = 160\n{regions}{shops}{workload}")
+    run = DeploymentRun(read_deployment(path))
+    world, marks = run.world, []
+
+    def mark() -> None:
+        links = world.network.links.items()
+        moved = sum(link.carried_bytes for ends, link in links for end in ends if "shop" in end)
+        marks.append((moved / 20, sum(world.machines["shop0.1"].engine.state.vector.values())))
+
+    world.after(40, mark)
+    run.play()
+    mark()
+    moved, writes = (last - first for first, last in zip(*marks, strict=True))
+    assert moved / (600 * writes) <= 3.5

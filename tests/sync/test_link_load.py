@@ -36,10 +36,10 @@ def test_load_shows_queue_when_probes_become_slower() -> None:
     cluster.latency_us = (300_000, 300_000)
     cluster.connect(a, b)
     cluster.pass_s(6)
-    assert a.sync.link_load(cluster.now_us).peers[2].queued_us == 0
+    assert not a.sync.link_load(cluster.now_us).peers[2].is_queued
     cluster.latency_us = (500_000, 500_000)
     cluster.pass_s(12)
-    assert 390_000 < a.sync.link_load(cluster.now_us).peers[2].queued_us <= 400_000
+    assert a.sync.link_load(cluster.now_us).peers[2].is_queued
 
 
 def test_silent_peer_counts_as_no_relay() -> None:

@@ -38,9 +38,6 @@ _MOST_GROWTH: Final = 4
 _ANSWER_US: Final = 3_000_000
 """If the members of a round do not answer in this time, others are tried."""
 
-_QUEUED_US: Final = 100_000
-"""A probe that takes so much longer than the fastest one has waited in a queue."""
-
 _STALLED_US: Final = 20_000_000
 """A backlog that has not moved for so long does not fill the link."""
 
@@ -93,7 +90,7 @@ class ConnectionPacer:
         missing.sort(key=lambda one: relay_rank(one, self._me, 0))
         relayed = {one for one in missing if any(one in it.reaches for it in load.peers.values())}
         moving = self._moving_backlogs(peers, now_us)
-        loaded = moving | {one for one, peer in peers.items() if peer.queued_us > _QUEUED_US}
+        loaded = moving | {one for one, peer in peers.items() if peer.is_queued}
         is_full = bool(peers) and 2 * len(loaded) >= len(peers)
         declined = frozenset(relayed if is_full and len(peers) >= FIRST_PEERS else ())
         spared = relayed if is_full and len(peers) + load.handshakes >= FIRST_PEERS else set()

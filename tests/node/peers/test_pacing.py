@@ -80,7 +80,7 @@ def test_pacer_keeps_rounds_small_while_they_are_slow() -> None:
 
 @pytest.mark.parametrize(
     "busy",
-    [IDLE._replace(backlog=50), IDLE._replace(is_arriving=True), IDLE._replace(queued_us=SECOND)],
+    [IDLE._replace(backlog=50), IDLE._replace(is_arriving=True), IDLE._replace(is_queued=True)],
 )
 def test_pacer_neither_dials_nor_accepts_relayed_members_while_link_is_full(busy: PeerLoad) -> None:
     pacer = ConnectionPacer(ME)
@@ -98,7 +98,7 @@ def test_pacer_goes_on_when_backlog_never_arrives() -> None:
 
 
 def test_pacer_replaces_lost_relay_while_link_is_full() -> None:
-    pacer, busy = ConnectionPacer(ME), IDLE._replace(queued_us=SECOND)
+    pacer, busy = ConnectionPacer(ME), IDLE._replace(is_queued=True)
     assert not dialled(pacer, load_of([2, 3], busy), 0)
     assert len(dialled(pacer, load_of([2], busy), 0.2)) == 1
     pace = pacer.decide(OTHERS, load_of([2], busy, handshakes=1), 9 * SECOND)
@@ -107,7 +107,7 @@ def test_pacer_replaces_lost_relay_while_link_is_full() -> None:
 
 
 def test_pacer_does_not_take_one_slow_peer_for_full_link() -> None:
-    peers = dict.fromkeys(OTHERS[:-1], IDLE) | {2: IDLE._replace(backlog=50, queued_us=SECOND)}
+    peers = dict.fromkeys(OTHERS[:-1], IDLE) | {2: IDLE._replace(backlog=50, is_queued=True)}
     assert dialled(ConnectionPacer(ME), LinkLoad(peers, 0, {}), 0) == {OTHERS[-1]}
 
 
@@ -203,7 +203,7 @@ def test_node_with_full_link_refuses_relayed_member_and_dials_it_once_it_has_roo
 
             def queued(now_us: int, unproven: int = 0) -> LinkLoad:
                 load = measure(now_us, unproven)
-                slow = {one: peer._replace(queued_us=SECOND) for one, peer in load.peers.items()}
+                slow = {one: peer._replace(is_queued=True) for one, peer in load.peers.items()}
                 return load._replace(peers=slow)
 
             def is_relayed() -> bool:
