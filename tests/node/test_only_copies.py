@@ -81,6 +81,34 @@ def test_dead_member_needs_force_only_for_writes_that_it_has_announced(tmp_path:
     run(play)
 
 
+def test_node_that_has_just_started_waits_for_a_member_before_it_leaves(tmp_path: Path) -> None:
+    async def play() -> None:
+        async with cluster(tmp_path, 2) as (one, two):
+            address = one.peers.address
+            await one.stop()
+            await two.memory.space("s").put("k", "only here")
+            await two.stop()
+            async with started(two.settings) as back:
+                leaving = asyncio.ensure_future(call(back, "leave", False, PATIENCE_MS))
+                with pytest.raises(ConditionFailed, match="no other member can be reached"):
+                    await call(back, "leave", False, 200)
+                assert not leaving.done()
+                async with started(settings_of(tmp_path, "n0", listen=address)) as heir:
+                    assert (await leaving)["holders"] == (f"{heir.memory.replica_id:016x}",)
+                    assert await heir.memory.space("s").get("k") == "only here"
+
+    run(play)
+
+
+def test_lone_node_is_refused_to_leave_without_a_wait(tmp_path: Path) -> None:
+    async def play() -> None:
+        async with cluster(tmp_path, 1) as (lone,):
+            with pytest.raises(ConditionFailed, match="no other member can be reached"):
+                await call(lone, "leave", False, 3_600_000)
+
+    run(play)
+
+
 def test_quarantined_writes_keep_a_node_from_leaving(tmp_path: Path) -> None:
     async def play() -> None:
         async with cluster(tmp_path, 2) as (one, two):

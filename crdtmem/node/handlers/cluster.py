@@ -259,19 +259,19 @@ async def hand_over(node: NodeParts, timeout_ms: int, obstacle: Callable[[], str
     That includes the transfer of this node's rights of bounded counters to one of them, which
     waits while ``obstacle`` returns a reason.
 
-    Raises ``ConditionFailed`` if none is reachable, ``NotCovered`` after ``timeout_ms``.
+    A node that has just started reaches nobody yet, so it waits for the first member too. Raises
+    ``ConditionFailed`` if there is no other member, or none was reachable within ``timeout_ms``,
+    and ``NotCovered`` if the time does not suffice otherwise.
     """
-    if not reachable_members(node):
-        raise ConditionFailed(
-            "no other member can be reached: changes that only this node holds would be lost",
-            hint="wait until a member is back, or leave without handing over: --force",
-        )
-
-    reason = ""
+    membership = node.memory.engine.membership
+    if not (membership.clustered or membership.state_wait.is_waiting or reachable_members(node)):
+        raise _unreachable()
+    reason, has_reached = "", False
 
     def handed_over() -> bool:
-        nonlocal reason
+        nonlocal reason, has_reached
         reached = reachable_members(node)
+        has_reached = has_reached or bool(reached)
         engine = node.memory.engine
         if not reached or engine.replica.flight is not None or not reached <= _holders(node):
             return False
@@ -286,6 +286,8 @@ async def hand_over(node: NodeParts, timeout_ms: int, obstacle: Callable[[], str
         is_handed_over = await wait_until(handed_over, timeout_ms)
     finally:
         node.memory.engine.rights.is_leaving = is_handed_over
+    if not has_reached:
+        raise _unreachable()
     if reason:
         raise NotCovered(
             f"this node cannot leave yet: {reason}",
@@ -298,6 +300,13 @@ async def hand_over(node: NodeParts, timeout_ms: int, obstacle: Callable[[], str
             hint="stop writes to this node, allow more time, or leave without handing over: "
             "--force",
         )
+
+
+def _unreachable() -> ConditionFailed:
+    return ConditionFailed(
+        "no other member can be reached: changes that only this node holds would be lost",
+        hint="wait until a member is back, or leave without handing over: --force",
+    )
 
 
 async def wait_until(condition: Callable[[], bool], timeout_ms: int) -> bool:

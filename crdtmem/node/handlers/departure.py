@@ -78,7 +78,8 @@ async def retire_and_stop(node: NodeParts) -> None:
             await retire(node, False, timeout_ms)
         except ConditionFailed as refusal:
             _log.warning("only writes and rights are handed over, as by leave: %s", refusal.message)
-            await hand_over(node, _left_ms(ends_us))
+            # The last node of a cluster that is shut down has nobody to wait for.
+            await hand_over(node, _left_ms(ends_us) if reachable_members(node) else 0)
             raise
     except CrdtmemError as error:
         note_result(error.code)
