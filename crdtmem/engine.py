@@ -225,6 +225,8 @@ class Engine:
         replica = self.replica
         if self._undated_until_us and self.clocks.is_behind_its_past:
             return []
+        if not replica.writable and self.membership.note_source(self.sync.state_source.hello):
+            self.acknowledgements.due = True
         effects = self._check_installation(now_us) if replica.installations else []
         if replica.has_work:
             effects += self._consume_internal_replies(replica.stage(now_us))
@@ -764,7 +766,7 @@ class Engine:
     @property
     def cluster_id(self) -> int:
         """The cluster's id; 0 before it is founded."""
-        return self.membership.founding or self.epoch.cluster_id or 0
+        return self.membership.cluster_id
 
     @property
     def newcomer(self) -> bool:

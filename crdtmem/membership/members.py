@@ -7,6 +7,10 @@ One member that is missing in the view, or counted too early, would bring remove
 it has joined this record. So its writes follow all that its sponsor had joined, and what was stable
 without the newcomer stays stable.
 
+A cluster that was founded anew also holds the admissions of the earlier one, and a newcomer may
+find its own among them. So only an admission to the cluster that it takes its state from counts
+(``Epoch.is_admitted``), and of admissions to several clusters, that to the one founded last.
+
 *Stability.* A dot is stable here when each member *j* has acknowledged a vector ``W_j`` that covers
 it, and *j*'s own deltas up to ``W_j[j]`` are published here: among them may be one that *j* wrote
 concurrently, just before it joined the dot. Until then the acknowledgement waits, and the last one
@@ -23,7 +27,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from string import hexdigits
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.batch import BatchHeader
 from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, as_siblings, shard_of_replica
@@ -75,7 +79,8 @@ class Member:
     """One admitted replica, read from its admission records.
 
     ``admissions`` are the dots of all records that admit it, in canonical order; two sponsors may
-    write one at the same time. The other fields come from the first. ``predecessor`` is the former
+    write one at the same time. ``order`` and ``is_short_lived`` come from the first, and the other
+    fields from the first to the cluster that was founded last. ``predecessor`` is the former
     id of a restored or copied replica, and ``predecessor_last`` the last sequence that it is known
     to have written under that id. ``features`` are those that it announced (see ``crdt.features``).
     ``identity`` is the public key of its node, in hexadecimal digits; empty if it announced none.
@@ -103,6 +108,13 @@ class Member:
     def is_founder(self) -> bool:
         """Whether this member admitted itself, as only the founder of a cluster does."""
         return self.sponsor == self.replica
+
+
+class Source(NamedTuple):
+    """The member from which a newcomer takes its state, and the cluster that its greeting named."""
+
+    replica: int
+    cluster_id: int
 
 
 def replica_text(replica: int) -> str:
@@ -247,6 +259,8 @@ def admission_operations(
 ) -> list[Operation]:
     """Return what a sponsor writes to admit a newcomer; nothing if it is a member already.
 
+    An admission to an earlier cluster is superseded, if the newcomer has never written under it.
+
     The newcomer must not hold deltas beyond a cut. So the sponsor first checks that it holds no
     more of any evicted replica than the sponsor itself (``Evictions.admits``), and until it may
     write, the newcomer takes batches from one member only (``sync.handshake.StateSource``).
@@ -255,19 +269,23 @@ def admission_operations(
     Raises ``ConditionFailed`` if the sponsor is no member itself, and ``LimitExceeded`` if there
     are ``limit`` members already.
     """
-    if newcomer in epoch.records:
+    if not epoch.lacks_admission(newcomer):
         return []
     if epoch.own not in epoch.records or epoch.cluster_id is None:
         raise ConditionFailed(
             "only a member can admit another",
             hint="connect to a node that has joined the cluster",
         )
-    if len(epoch.members) >= limit:
+    earlier = epoch.records.get(newcomer)
+    if earlier is None and len(epoch.members) >= limit:
         raise LimitExceeded(
             f"the epoch has {len(epoch.members)} members, the limit is {limit}",
             hint="evict members that are gone for good, or raise limits.members",
         )
     former, features = (predecessor, predecessor_last), frozenset(features)
+    if earlier is not None:
+        kind = {SHORT_LIVED_MARK}
+        features = features | kind if earlier.is_short_lived else features - kind
     if features >= IMPLIED_FEATURES:
         features = features - IMPLIED_FEATURES | {_FOR_IMPLIED, _LISTED_ANYWAY}
     return [_admission((newcomer, region, node), epoch.cluster_id, former, features)]
@@ -295,12 +313,12 @@ def _admission(
     return Operation(SYSTEM_SPACE, REGISTER, key, "set", (record,))
 
 
-def _member(replica: int, entries: list[Entry]) -> Member:
-    """Return the member that admission records describe.
+def _member(replica: int, entry: Entry) -> Member:
+    """Return the member that one admission describes.
 
     A malformed record counts too, since garbage collection is unsafe if a member is left out.
     """
-    dot, value, stamp = entries[0]
+    dot, value, stamp = entry
     record = value if type(value) is dict else {}
     region, node = record.get("region"), record.get("node")
     last = record.get("predecessor_last")
@@ -314,7 +332,7 @@ def _member(replica: int, entries: list[Entry]) -> Member:
         _replica_of(record.get("cluster_id")) or sponsor,
         _replica_of(record.get("predecessor")),
         last if type(last) is int else 0,
-        tuple(entry[0] for entry in entries),
+        (dot,),
         stamp.order,
         features - {COPY_MARK, SHORT_LIVED_MARK, UPGRADED_MARK},
         is_short_lived=SHORT_LIVED_MARK in features,
@@ -337,12 +355,27 @@ def records_upgrade(key: str, value: object) -> bool:
     return key.startswith(FEATURES_PREFIX) and UPGRADED_MARK in read_features(value)
 
 
+def _founding_order(state: State, cluster_id: int) -> int:
+    """Return the order of a cluster's founding, which exceeds that of the clusters before it."""
+    admissions = records_of(state, MEMBER_PREFIX, cluster_id)
+    own = [stamp.order for dot, _, stamp in admissions if dot >> SEQUENCE_BITS == cluster_id]
+    return max(own, default=0)
+
+
 def _read_member(state: State, replica: int) -> Member | None:
     """Return a member with its latest announcements; ``None`` without an admission."""
     admissions = records_of(state, MEMBER_PREFIX, replica)
     if not admissions:
         return None
-    member = _member(replica, admissions)
+    described = [_member(replica, entry) for entry in admissions]
+    member = first = described[0]
+    if len(described) > 1:
+        member = replace(
+            max(described, key=lambda one: _founding_order(state, one.cluster_id)),
+            admissions=tuple(entry[0] for entry in admissions),
+            order=first.order,
+            is_short_lived=first.is_short_lived,
+        )
     if announced := records_of(state, FEATURES_PREFIX, replica):
         names = read_features(announced[-1][1])
         saw_upgrade = member.saw_upgrade or UPGRADED_MARK in names
@@ -421,6 +454,8 @@ class Epoch:
         self.own = own
         self._on_upgrade = on_upgrade
         self.records: dict[int, Member] = {}
+        self.source: Source | None = None
+        """Where this replica takes its state from, while it is a newcomer. It is stored."""
         self._changes = RecordChanges(
             MEMBER_PREFIX, FEATURES_PREFIX, IDENTITY_PREFIX, EXCLUDED_PREFIX, AWAY_PREFIX
         )
@@ -529,6 +564,30 @@ class Epoch:
     def is_member(self) -> bool:
         """Whether this replica has joined its own admission."""
         return self.own in self.records
+
+    def is_admitted(self, own_vector: Mapping[int, int]) -> bool:
+        """Return whether this replica has joined an admission to the cluster that it is joining."""
+        own = self.records.get(self.own)
+        if own is None:
+            return False
+        if self.source is None or own_vector.get(self.own, 0):
+            return True
+        return own.cluster_id == self.source_cluster(own_vector)
+
+    def source_cluster(self, own_vector: Mapping[int, int]) -> int | None:
+        """Return the cluster of ``source``; ``None`` until one of its deltas is published.
+
+        Those follow the admission that counts. Its greeting may be from before that admission.
+        """
+        source = None if self.source is None else self.records.get(self.source.replica)
+        return source.cluster_id if source and own_vector.get(source.replica, 0) else None
+
+    def lacks_admission(self, replica: int) -> bool:
+        """Return whether a replica was never admitted, or is a member by an earlier cluster."""
+        member = self.records.get(replica)
+        if member is None:
+            return True
+        return replica not in self.settled and member.cluster_id != self.cluster_id
 
     @property
     def cluster_id(self) -> int | None:
@@ -779,7 +838,8 @@ class Epoch:
     def to_value(self) -> dict[str, Any]:
         """Return the acknowledgements as a storable value; its loss only delays stability.
 
-        The vectors of the members in ``abridged`` leave out the origins that have ended.
+        A newcomer adds its ``source``. The vectors of the members in ``abridged`` leave out the
+        origins that have ended.
         """
         kept = sorted(replica for replica in self._progress if replica not in self.settled)
         abridged = [*filter(self._holds_ended, kept)]
@@ -796,6 +856,7 @@ class Epoch:
                 for one in kept
             ],
             "held_by_former": self._held_by_former,
+            **({} if self.source is None else {"source": [*self.source]}),
             "stable": self._stable.flat(),
         }
 
@@ -813,10 +874,14 @@ class Epoch:
             ]
             abridged = frozenset(value.get("abridged", ()))
             held_by_former = max(self._held_by_former, value.get("held_by_former", 0))
+            source = Source(*value["source"]) if "source" in value else None
         except (TypeError, KeyError) as error:
             raise ValueError(f"no exported epoch: {error}") from error
         if not all(type(replica) is int and replica > 0 for replica, _, _ in read):
             raise ValueError("no exported epoch: replica ids are positive integers")
+        if not all(type(one) is int and one >= 0 for one in source or ()):
+            raise ValueError("no exported epoch: a source is two ids")
+        self.source = source
         self._stable.join(stable)
         self._held_by_former = held_by_former
         for replica, newest, counted in read:

@@ -5,8 +5,8 @@ both: it greets peers, sponsors newcomers, founds a cluster if no peer can, and 
 as cuts on the inbox, transactions, or a ``Retire`` effect. That effect marks the store, so that the
 next start takes a new replica id and quarantines the deltas beyond the cuts.
 
-- Only a member writes. A newcomer begins once it has joined its admission, and a member is known to
-  hold all that it holds (see ``sync.handshake``).
+- Only a member writes. A newcomer begins once it has joined its admission to the cluster that it
+  takes its state from, and a member is known to hold all that it holds (see ``sync.handshake``).
 - Evictions are carried out only while no flight is out.
 - A retired replica never writes under its id again, in this process or a later one.
 """
@@ -32,6 +32,7 @@ from crdtmem.membership.members import (
     UPGRADED_MARK,
     Epoch,
     Outsiders,
+    Source,
     admission_operations,
     announcement_operation,
     exclusion_operation,
@@ -220,7 +221,7 @@ class Membership:
                 words = "this store is a member already: nothing was founded"
                 effects.append(Alarm("not founded", words, {}))
             return [*effects, *self._evict_former_ids(now_us), *self._announce(now_us)]
-        if found and not self.epoch.is_member:
+        if found and not self.epoch.is_admitted(state.vector):
             return [*effects, *self._found(now_us)]
         if self.node.peers or self.node.joins:
             return effects
@@ -236,6 +237,30 @@ class Membership:
             "gone, start it with --found)"
         )
         return [*effects, Alarm("not a member", message, {"members": sorted(others)})]
+
+    @property
+    def cluster_id(self) -> int:
+        """The cluster that this replica names to its peers; 0 before it knows one.
+
+        A newcomer that began empty may hold only the records of an earlier cluster so far, and
+        would be refused as one of its members. A restored store is known by its predecessor.
+        """
+        epoch, vector = self.epoch, self.replica.state.vector
+        is_new = epoch.records and self.node.predecessor is None
+        if epoch.source is not None and is_new and not epoch.is_admitted(vector):
+            if joined := epoch.source_cluster(vector) or epoch.source.cluster_id:
+                return joined
+        return self.founding or epoch.cluster_id or 0
+
+    def note_source(self, hello: Hello | None) -> bool:
+        """Note the member from which a newcomer takes its state; return whether it is another.
+
+        If so, the epoch has to be stored no later than the next batches.
+        """
+        if hello is None:
+            return False
+        before, self.epoch.source = self.epoch.source, Source(hello.replica, hello.cluster_id)
+        return before != self.epoch.source
 
     def _refresh_clustered(self) -> None:
         """Update ``clustered``; as stored, it stays set until this replica is a member again."""
@@ -290,11 +315,10 @@ class Membership:
 
         Before its first write, another member must hold all that it holds.
         """
-        own = self.epoch.records.get(self.own)
-        if own is None:
-            return False
         vector = self.replica.state.vector
-        if own.is_founder or vector.get(self.own, 0):
+        if not self.epoch.is_admitted(vector):
+            return False
+        if vector.get(self.own, 0):
             return True
         others = self.epoch.members - {self.own}
         return self.is_covered() or any(
@@ -326,7 +350,7 @@ class Membership:
             # The first writes follow the record of the upgrade, perhaps in the same flight.
             self.replica.policies.note_upgrade()
         self.replica.writable = True
-        self.founding = self.own
+        self.founding, self.epoch.source = self.own, None
         self.state_wait.is_founder = True
         return self.write(operations, now_us)
 
@@ -383,8 +407,11 @@ class Membership:
     def _sponsor(self, hello: Hello, now_us: int) -> list[Effect]:
         """Admit a newcomer, or raise an alarm that says why it cannot be admitted."""
         newcomer = hello.replica
-        if newcomer in self.epoch.records or newcomer in self._sponsored:
+        if not self.epoch.lacks_admission(newcomer) or newcomer in self._sponsored:
             return []
+        is_known = newcomer in self.epoch.records
+        if is_known and (hello.vector.get(newcomer) or self.replica.state.vector.get(newcomer)):
+            return []  # It has written as a member of the earlier cluster.
         beyond = self.evictions.admits(hello.vector, self.replica.state.vector)
         if beyond is not None:
             self._deferred.add(newcomer)
@@ -405,7 +432,8 @@ class Membership:
         except LocalError as error:
             return [Alarm("not admitted", str(error), {"newcomer": newcomer})]
         self._sponsored.add(newcomer)
-        return self.write([*operations, *self._exemption(hello)], now_us) if operations else []
+        exemption = [] if is_known else self._exemption(hello)
+        return self.write([*operations, *exemption], now_us) if operations else []
 
     def _exemption(self, hello: Hello) -> list[Operation]:
         """Return the write that exempts a newcomer with an empty store from complete erasures."""
@@ -494,6 +522,7 @@ class Membership:
                 names = ", ".join(map(replica_text, sorted(beyond)))
                 return self.retire(f"this newcomer took more of {names} than it may", beyond)
         self._is_member = self.replica.writable = self._must_react = True
+        self.epoch.source = None
         effects = [*self.react(now_us), *self._evict_former_ids(now_us), *self._announce(now_us)]
         for hello in self._greeted.values():
             # A disconnected newcomer may never return, and stability would wait for it.

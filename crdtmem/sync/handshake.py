@@ -61,6 +61,11 @@ class StateSource:
         return found
 
     @property
+    def hello(self) -> Hello | None:
+        """The greeting of the chosen peer; ``None`` if there is none."""
+        return None if self._session is None else self._session.hello
+
+    @property
     def holds_all(self) -> bool:
         """Whether the chosen peer is known to hold everything that is published here."""
         return self._session is not None and self._session.vector.dominates(self._host.state.vector)
