@@ -8,7 +8,8 @@ connection of their own to that member; ten times as often to a peer at which a 
 once if the caller waits for its own write (``awaited``).
 Only published state is acknowledged, once per connection and peer.
 
-A replica with many connections spares those that reach nothing new, such as most within a region:
+A replica with many connections acknowledges half as often, since its peers hear of a missing delta
+from others too. It spares further those that reach nothing new, such as most within a region:
 
 - If the peer is connected to all our other peers, these forward to it all that they forward to us.
   The last hop of a shortest path is never such a connection, so no acknowledgement arrives later.
@@ -53,7 +54,7 @@ _AWAITED_PACE: Final = 10
 
 _STALLED_US: Final = 10_000_000
 
-_MOST_SPACING: Final = {Overlap.PARTIAL: 1, Overlap.COVERED: 4, Overlap.MUTUAL: 16}
+_MOST_SPACING: Final = {Overlap.PARTIAL: 2, Overlap.COVERED: 4, Overlap.MUTUAL: 16}
 """The longest pause between acknowledgements, in ``unhurried_us``; shorter than ``ping_us``."""
 
 _SPARED_TURNS: Final = 5
