@@ -3,11 +3,15 @@
 A *probe* is a ``Hurry`` and a ``Ping``. The peer acknowledges all that it has published before it
 sends the ``Pong``, so its session's vector is then current, and the wait is for that vector.
 
-A member is *missed* if it has no connection to this replica, is reported as down, or stays silent.
-A relay cannot tell what a member holds now, so a member behind one is missed too. Silence counts
-from the first probe without an answer: of many calls on a dead link, only the first ones wait.
+A member without a connection to this replica is asked through relays (``roll_call``). Each relay
+catches up with its own peers in the same way, and is probed every second until it has done so.
 
-A probe serves all calls that began before it. A connection carries at most one every 10 ms.
+A member is *missed* if no route leads to it, or if it or its relay is reported as down or stays
+silent. Silence counts from the first probe without an answer: of many calls on a dead link, only
+the first ones wait. A peer is asked only over its own connection, until that is closed.
+
+A probe serves all calls and roll calls that began before it. A connection carries at most one
+every 10 ms.
 """
 
 from __future__ import annotations
@@ -22,9 +26,14 @@ from crdtmem.errors import CrdtmemError
 from crdtmem.replica.effects import Effect, Reply
 from crdtmem.replica.wait_queue import overloaded
 from crdtmem.sync.messages import Hurry, Ping
+from crdtmem.sync.roll_call import LIFETIME_US, Branch, Roll, RollCalls
 from crdtmem.sync.session import PeerSession, SyncHost
 
 _PROBE_PAUSE_US: Final = 10_000
+_RELAY_PROBE_US: Final = 1_000_000
+
+_MOST_ROLLS_OF_CALL: Final = 3
+"""The roll calls that one call waits for, if routes change under it."""
 
 _PATIENCE_US: Final = 5_000_000
 """The silence that is allowed beyond two round trips: the link may just have become slower."""
@@ -32,11 +41,9 @@ _PATIENCE_US: Final = 5_000_000
 
 @dataclass(slots=True)
 class _Wait:
-    """One call, and how far it has come with each member."""
+    """How far a call, or a relay in a roll call, has come with each member that it probes."""
 
-    ticket: Any
     began_us: int
-    deadline_us: int
     # The session on which each member was probed, and the time that the ``Ping`` carries.
     probes: dict[int, tuple[PeerSession, int]] = field(default_factory=dict)
     # When each member's ``Pong`` was noticed, and then what the member holds.
@@ -46,15 +53,35 @@ class _Wait:
     outcomes: dict[int, bool] = field(default_factory=dict)
 
 
+@dataclass(slots=True)
+class _Call:
+    """A caller that waits."""
+
+    ticket: Any
+    deadline_us: int
+    wait: _Wait
+    # The members that have no connection to this replica, and the roll calls that look for them.
+    sought: set[int] = field(default_factory=set)
+    rolls: list[Roll] = field(default_factory=list)
+
+    def is_reached(self, member: int) -> bool:
+        """Return whether a roll call has reached a member."""
+        return any(member in roll.reached for roll in self.rolls)
+
+
 class CatchUps:
     """The calls that wait at one host, at most ``Limits.waiters``. Times are microseconds."""
 
-    def __init__(self, host: SyncHost, by_replica: Mapping[int, PeerSession]) -> None:
+    def __init__(
+        self, host: SyncHost, by_replica: Mapping[int, PeerSession], roll_calls: RollCalls
+    ) -> None:
         """``by_replica`` holds the open sessions by replica id; ``Sync`` keeps it up to date."""
         self._host = host
         self._by_replica = by_replica
+        self._roll_calls = roll_calls
         # By the id of the ticket, for ``forget``.
-        self._waits: dict[int, _Wait] = {}
+        self._calls: dict[int, _Call] = {}
+        self._relayed: dict[Roll, _Wait] = {}
         self.other_members: Callable[[], Iterable[int]] = by_replica.keys
         """Set by the engine. It is read at each step, since catching up may reveal a new member."""
         self.next_us: int | None = None
@@ -62,23 +89,24 @@ class CatchUps:
 
     def begin(self, ticket: Any, now_us: int, deadline_us: int) -> list[Effect]:
         """Answer ``ticket`` with the ids of the missed members, at the deadline or earlier."""
-        if len(self._waits) >= self._host.limits.waiters:
+        if len(self._calls) >= self._host.limits.waiters:
             return [Reply(ticket, error=overloaded())]
-        wait = self._waits[id(ticket)] = _Wait(ticket, now_us, deadline_us)
-        return self._advance([wait], now_us)
+        call = self._calls[id(ticket)] = _Call(ticket, deadline_us, _Wait(now_us))
+        return self._advance([call], [], now_us)
 
     def forget(self, ticket: Any) -> None:
         """Remove the wait of ``ticket``, if there is one."""
-        self._waits.pop(id(ticket), None)
+        self._calls.pop(id(ticket), None)
 
     def refuse(self, error: CrdtmemError) -> list[Effect]:
         """Answer all waiting callers with an error."""
-        waiting, self._waits = self._waits, {}
-        return [Reply(wait.ticket, error=error) for wait in waiting.values()]
+        waiting, self._calls = self._calls, {}
+        return [Reply(call.ticket, error=error) for call in waiting.values()]
 
     def wake_at(self, at_us: int) -> None:
         """Look at the waits again at a time, such as now after a change that may end one."""
-        if self._waits and (self.next_us is None or at_us < self.next_us):
+        is_busy = self._calls or self._roll_calls.open
+        if is_busy and (self.next_us is None or at_us < self.next_us):
             self.next_us = at_us
 
     def answered(self, session: PeerSession, sent_us: int, now_us: int) -> None:
@@ -93,23 +121,125 @@ class CatchUps:
         if self.next_us is None or now_us < self.next_us:
             return []
         self.next_us = None
-        return self._advance([*self._waits.values()], now_us)
+        return self._advance([*self._calls.values()], [*self._roll_calls.open.values()], now_us)
 
-    def _advance(self, waits: Iterable[_Wait], now_us: int) -> list[Effect]:
+    def _advance(self, calls: list[_Call], rolls: list[Roll], now_us: int) -> list[Effect]:
         effects: list[Effect] = []
-        members, probed = sorted(self.other_members()), set[int]()
-        for wait in waits:
-            for member in members:
-                if member not in wait.outcomes:
-                    effects += self._step(wait, member, probed, now_us)
-            if now_us >= wait.deadline_us or all(one in wait.outcomes for one in members):
-                self.forget(wait.ticket)
-                effects.append(
-                    Reply(wait.ticket, [one for one in members if not wait.outcomes.get(one)])
-                )
-            else:
-                self.wake_at(wait.deadline_us)
+        members, probed = sorted(self.other_members()) if calls else [], set[int]()
+        for roll in rolls:
+            effects += self._advance_roll(roll, probed, now_us)
+        for call in calls:
+            effects += self._advance_call(call, members, probed, now_us)
+        if (begun := self._roll_calls.begin_upcoming(now_us)) is not None:
+            effects += self._advance_roll(begun, probed, now_us)
+            if begun.is_over:
+                self.wake_at(now_us + 1)
+        elif self._roll_calls.upcoming is not None:
+            self.wake_at(self._roll_calls.free_us)
         return effects
+
+    # ------------------------------------------------------------------ calls
+
+    def _advance_call(
+        self, call: _Call, members: list[int], probed: set[int], now_us: int
+    ) -> list[Effect]:
+        effects: list[Effect] = []
+        outcomes, sought_before = call.wait.outcomes, len(call.sought)
+        for member in members:
+            if member not in outcomes:
+                effects += self._step(call.wait, member, probed, now_us)
+                if outcomes.get(member) is False and member not in self._by_replica:
+                    call.sought.add(member)
+        is_probed = all(one in outcomes for one in members)
+        # Peers announce their new connections before they answer, so relays are looked for twice.
+        may_begin = is_probed or len(call.sought) > sought_before
+        is_late = now_us >= call.deadline_us
+        is_seeking = not is_late and self._seek(call, members, may_begin=may_begin)
+        if is_late or (is_probed and not is_seeking):
+            self.forget(call.ticket)
+            missed = [one for one in members if not (outcomes.get(one) or call.is_reached(one))]
+            return [*effects, Reply(call.ticket, missed)]
+        self.wake_at(call.deadline_us)
+        return effects
+
+    def _seek(self, call: _Call, members: list[int], *, may_begin: bool) -> bool:
+        """Return whether a call waits for a roll call; book one if that may reach a member."""
+        if not call.sought or all(map(call.is_reached, call.sought.intersection(members))):
+            return False
+        last = call.rolls[-1] if call.rolls else None
+        if last is not None and not last.is_over:
+            return True
+        has_turn = may_begin and len(call.rolls) < _MOST_ROLLS_OF_CALL
+        if not (has_turn and self._roll_calls.may_reach_more(last)):
+            return False
+        call.rolls.append(self._roll_calls.book())
+        return True
+
+    # ------------------------------------------------------------------ roll calls
+
+    def _advance_roll(self, roll: Roll, probed: set[int], now_us: int) -> list[Effect]:
+        """Go on with the peers and branches of a roll call, and answer the node above."""
+        effects: list[Effect] = []
+        is_new = roll not in self._relayed
+        wait = self._relayed[roll] = _Wait(roll.began_us) if is_new else self._relayed[roll]
+        if now_us >= roll.began_us + LIFETIME_US or (roll.above is not None and roll.above.closed):
+            roll.is_broken = True
+            del self._relayed[roll]
+            return self._roll_calls.answer(roll, now_us, is_last=True)
+        # At the caller, the calls probe the peers themselves.
+        peers = () if roll.above is None else roll.peers
+        for peer in peers:
+            if peer.replica not in wait.outcomes:
+                effects += self._step(wait, peer.replica, probed, now_us)
+                if wait.outcomes.get(peer.replica):
+                    roll.reached.add(peer.replica)
+        for branch in [*roll.branches.values()]:
+            effects += self._follow(roll, branch, now_us)
+        is_probed = len(wait.outcomes) == len(peers)
+        if is_new or (is_probed and not roll.branches):
+            effects += self._branch_out(roll, now_us)
+        if is_probed and not roll.branches:
+            del self._relayed[roll]
+            return effects + self._roll_calls.answer(roll, now_us, is_last=True)
+        self.wake_at(roll.began_us + LIFETIME_US)
+        if (due_us := roll.answer_due_us) is not None:
+            if now_us >= due_us:
+                return effects + self._roll_calls.answer(roll, now_us, is_last=False)
+            self.wake_at(due_us)
+        return effects
+
+    def _branch_out(self, roll: Roll, now_us: int) -> list[Effect]:
+        """Pass a roll call on to the relays that lack it, unless they are silent."""
+        effects: list[Effect] = []
+        for relay in roll.uncalled_relays():
+            roll.relays.add(relay.replica)
+            if now_us < _patient_until_us(relay, roll.began_us, now_us, is_answered=False):
+                effects.append(self._roll_calls.pass_on(roll, relay))
+                effects += self._follow(roll, roll.branches[relay.replica], now_us)
+        return effects
+
+    def _follow(self, roll: Roll, branch: Branch, now_us: int) -> list[Effect]:
+        """Count the members that a branch has named, and end it once it is complete or lost."""
+        session = branch.session
+        if branch.named and self._is_joined(branch.held):
+            roll.reached |= branch.named
+            branch.named.clear()
+        is_complete = branch.has_ended and not branch.named
+        until_us = _patient_until_us(session, roll.began_us, now_us, is_answered=False)
+        if is_complete or session.closed or session.is_doubted or now_us >= until_us:
+            roll.is_broken |= session.closed and not is_complete
+            del roll.branches[session.replica]
+            return []
+        self.wake_at(until_us)
+        if session.unanswered_since_us is not None:
+            return []
+        due_us = session.probed_us + _RELAY_PROBE_US
+        if now_us >= due_us:
+            return _probe(session, now_us)
+        self.wake_at(due_us)
+        return []
+
+    # ------------------------------------------------------------------ peers
 
     def _step(self, wait: _Wait, member: int, probed: set[int], now_us: int) -> list[Effect]:
         """Go on with one member; ``probed`` collects those that get a probe in this round."""
@@ -147,8 +277,11 @@ class CatchUps:
             if _may_hide_batches(session, wait.answered_us.setdefault(member, now_us)):
                 return False
             wait.held[member] = session.vector.copy()
+        return self._is_joined(wait.held[member])
+
+    def _is_joined(self, held: VersionVector) -> bool:
         joined, bound = self._host.state.vector, self._host.take_through
-        return joined.dominates({one: min(at, bound(one)) for one, at in wait.held[member].items()})
+        return joined.dominates({one: min(at, bound(one)) for one, at in held.items()})
 
 
 def _patient_until_us(

@@ -1091,6 +1091,73 @@ class ShortBatches(Message):
         return cls(number(known), tuple(map(positive, array(names))), tuple(batches))
 
 
+class NamedReplicas(NamedTuple):
+    """A set of replicas, as a bitmap of positions: see ``sync.replica_names``.
+
+    ``names`` follow the ``known`` replica ids of earlier messages.
+    """
+
+    known: int
+    names: tuple[int, ...]
+    bitmap: bytes
+
+
+def _named_replicas(known: Any, names: Any, bitmap: Any) -> NamedReplicas:
+    return NamedReplicas(number(known), tuple(map(positive, array(names))), byte_string(bitmap))
+
+
+@dataclass(slots=True, unsafe_hash=True)
+class RollCall(Message):
+    """Asks the receiver to catch up with the replicas behind it that are not ``covered``."""
+
+    CODE: ClassVar[int] = 79
+
+    caller: int
+    serial: int
+    covered: NamedReplicas
+
+    def body(self) -> tuple[Any, ...]:
+        """Return the fields, with those of the set in line."""
+        return self.caller, self.serial, *self.covered
+
+    @classmethod
+    def parse(cls, parts: tuple[Any, ...]) -> Self:
+        """Check the shape; ``roll_call`` checks the positions."""
+        caller, serial, *covered = parts
+        return cls(positive(caller), positive(serial), _named_replicas(*covered))
+
+
+class RollStatus(IntEnum):
+    """Whether more answers to a roll call follow, and if not, whether another may reach more."""
+
+    GOING_ON = 0
+    ENDED = 1
+    BROKEN = 2
+
+
+@dataclass(slots=True, unsafe_hash=True)
+class RollAnswer(Message):
+    """Answers ``RollCall``: the sender has acknowledged all that the ``reached`` replicas held."""
+
+    CODE: ClassVar[int] = 80
+
+    caller: int
+    serial: int
+    status: RollStatus
+    reached: NamedReplicas
+
+    def body(self) -> tuple[Any, ...]:
+        """Return the fields, with those of the set in line."""
+        return self.caller, self.serial, int(self.status), *self.reached
+
+    @classmethod
+    def parse(cls, parts: tuple[Any, ...]) -> Self:
+        """Check the shape; ``roll_call`` checks the positions."""
+        caller, serial, status, *reached = parts
+        key = positive(caller), positive(serial)
+        return cls(*key, RollStatus(number(status)), _named_replicas(*reached))
+
+
 BULK: Final = frozenset({
     Batches, Gap, SnapshotOffer, SnapshotChunk, SnapshotBatches, SnapshotEnd, ReconcileOnly,
     ReconcileOffer, ReconcileRanges, RepairFound, RepairSettle, RepairEntries, EventsPart,

@@ -85,6 +85,8 @@ from crdtmem.sync.messages import (
     RepairStart,
     Request,
     Resume,
+    RollAnswer,
+    RollCall,
     ShortBatches,
     SnapshotBatches,
     SnapshotChunk,
@@ -96,6 +98,7 @@ from crdtmem.sync.messages import (
 )
 from crdtmem.sync.receive import FORKED, BatchReceiver
 from crdtmem.sync.requests import Requests
+from crdtmem.sync.roll_call import RollCalls
 from crdtmem.sync.send import BatchSender
 from crdtmem.sync.session import (
     DEFAULT_SYNC,
@@ -158,7 +161,8 @@ class Sync:
         self.intake = Intake(self.sessions, self.receiver, self.inbound)
         self.repair = Repair(host, config, self.outbound, numbers)
         self.events = EventGaps(config, self.by_replica)
-        self.catch_ups = CatchUps(host, self.by_replica)
+        self.roll_calls = RollCalls(self.acknowledger, self.by_replica)
+        self.catch_ups = CatchUps(host, self.by_replica, self.roll_calls)
         self._fingerprint: tuple[bytes, bytes, bytes] | None = None
         self._cluster_check = ClusterCheck(host)
         self._handlers = self._handler_table()
@@ -182,6 +186,8 @@ class Sync:
             Evicted: self._evicted,
             Hurry: self.acknowledger.hurry,
             Awaits: self.awaited.notice,
+            RollCall: self._roll_call,
+            RollAnswer: self._roll_answer,
             Hears: self._hears,
             Prune: self.broadcast_tree.prune,
             SnapshotRequest: self.outbound.request,
@@ -441,6 +447,7 @@ class Sync:
         self.repair.closed(session)
         self.inbound.closed(session, now_us)
         self.events.closed(session)
+        self.roll_calls.closed(session)
         self.catch_ups.wake_at(now_us)
         return []
 
@@ -475,6 +482,16 @@ class Sync:
         self._refusals.pop(session.replica, None)
         self.catch_ups.answered(session, message.sent_us, now_us)
         return self.probes.pong(session, message, now_us)
+
+    def _roll_call(self, session: PeerSession, message: RollCall, now_us: int) -> list[Effect]:
+        effects = self.roll_calls.called(session, message, now_us)
+        self.catch_ups.wake_at(now_us)
+        return effects
+
+    def _roll_answer(self, session: PeerSession, message: RollAnswer, now_us: int) -> list[Effect]:
+        self.roll_calls.answered(session, message)
+        self.catch_ups.wake_at(now_us)
+        return []
 
     def _hears(self, session: PeerSession, message: Hears, now_us: int) -> list[Effect]:
         self.broadcast_tree.connections_changed()

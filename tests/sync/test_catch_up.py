@@ -98,8 +98,18 @@ def test_wait_ends_at_the_time_out(regions):
     assert catch_up(regions, 500) == (["eu"], pytest.approx(0.5, abs=0.01))
 
 
-def test_member_behind_relay_is_named_without_a_wait(regions):
+def test_member_behind_relay_is_asked_in_one_round_trip_of_its_route(regions):
     regions.cut("eu", "us")
+    regions.advance(ms=30_000)
+    regions.sync("eu").space(*_TRIP).put("city", "Rome")
+    missed, seconds = catch_up(regions)
+    assert not missed
+    assert seconds < 2 * 0.15
+    assert regions.sync("us").space(*_TRIP).get("city") == "Rome"
+
+
+def test_member_without_route_is_named_without_a_wait(regions):
+    regions.cut("eu")
     regions.advance(ms=30_000)
     regions.sync("ap").space(*_TRIP).put("city", "Rome")
     missed, seconds = catch_up(regions)

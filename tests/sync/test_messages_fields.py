@@ -20,6 +20,7 @@ PLAIN = m.Hello(
 LATER = {"peers": 9, "features": ("f",), "identity": "i"}
 HELLO = replace(PLAIN, **LATER, beginnings=(BEGINNING,), requested=B)
 HISTORY = m.HistoryRequest(1, A, B, C, 2, b"r", 3, True)
+NAMED = m.NamedReplicas(3, (4,), b"\5")
 EXAMPLES = [
     HELLO, HISTORY, m.SnapshotRequest(1, 2, A), m.SnapshotOffer(1, 2),
     m.SnapshotChunk(1, True, b"d"), m.SnapshotBatches(1, (b"b",)), m.SnapshotEnd(1, b"h"),
@@ -35,6 +36,7 @@ EXAMPLES = [
     m.Gap(1, 0), m.Credit(1), m.Digest(SHORT, LONG, OTHER), m.Hurry(),
     m.Hears(frozenset({1}), frozenset({2})), m.Prune(frozenset({1})), m.Awaits(1, 1),
     m.Holders(1, (2,), ((b"\3", (0, 4)),)), m.ShortBatches(1, (2,), ((b"a", (0, 1), b"z"),)),
+    m.RollCall(1, 2, NAMED), m.RollAnswer(1, 2, m.RollStatus.BROKEN, NAMED),
 ]  # fmt: skip
 
 
@@ -57,6 +59,8 @@ def test_every_message_is_parsed_whole_and_refuses_a_field_of_another_type():
     [
         (m.Ping, 0, -1),
         (m.Credit, 1, 0),
+        (lambda n: m.RollCall(n, 1, NAMED), 1, 0),
+        (lambda n: m.RollCall(1, 1, NAMED._replace(names=(n,))), 1, 0),
         (lambda n: m.Refuse("c" * n, ""), 1_024, 1_025),
         (lambda n: m.Resume(bytes(n), 1), 8, 9),
         (lambda n: m.Request(((1, n, 2),)), 1, 0),
