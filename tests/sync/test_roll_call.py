@@ -103,6 +103,17 @@ def test_call_waits_for_relay_with_slow_disk():
     assert graph.at[1].state.vector == {4: 1}
 
 
+def test_relay_acknowledges_a_write_that_it_does_not_forward_before_its_answer():
+    graph = Graph(CHAIN)
+    above = graph.at[2].sync.by_replica[1]
+    above.lazy.add(4)
+    above.acknowledged_us = graph.now_us + SECOND
+    graph.at[2].disk_us = 30_000
+    graph.write(4)
+    assert graph.outcome(graph.begin())[0] == []
+    assert graph.at[1].state.vector == {4: 1}
+
+
 def test_call_brings_write_of_dead_member_that_only_a_far_one_holds():
     graph = Graph([*CHAIN, (4, 5)])
     graph.write(5)
@@ -285,7 +296,7 @@ def test_malformed_message_closes_its_connection(message):
 
 
 @pytest.mark.property
-@settings(max_examples=examples(10))
+@settings(max_examples=examples(30))
 @given(st.data())
 def test_call_joins_what_each_member_that_it_does_not_miss_had_published(data):
     size = data.draw(st.integers(3, 8))
