@@ -17,7 +17,7 @@ from statistics import median
 import pytest
 
 import crdtmem
-from crdtmem import AgentMemory, Memory, ModelExtractor, Policy
+from crdtmem import AgentMemory, Memory, ModelExtractor, Policy, attach_sync
 from crdtmem.crdt.turns import ASSISTANT_TURN, USER_TURN
 from crdtmem.recall.index_state import CallbackSubscription
 from tests.support.inside import run
@@ -148,3 +148,34 @@ def test_single_write_stays_within_its_calls_and_one_commit(costs_of):
     calls, commits = costs_of(body)
     assert commits == 1
     assert 10 < calls < 400
+
+
+@pytest.mark.parametrize(
+    ("call", "most"),
+    [
+        (lambda memory: memory.space("notes").get("key"), 75),
+        (lambda memory: memory.space("notes").put("key", statement(1)), 440),
+        (lambda memory: memory.space("notes").stream("runs").publish(statement(1)), 540),
+        (lambda memory: _put_in_a_transaction(memory, 1_000), 17_500),
+    ],
+    ids=["get", "put", "publish", "transaction"],
+)
+def test_blocking_call_at_the_own_host_stays_within_its_calls(tmp_path, call, most):
+    costs, counts = Costs(), []
+    threading.setprofile_all_threads(costs.count_call)
+    try:
+        with attach_sync(tmp_path / "m.db") as memory:
+            for _ in range(ROUNDS):
+                before = costs._calls
+                call(memory)
+                counts.append(costs._calls - before)
+    finally:
+        threading.setprofile_all_threads(None)
+    assert 10 < median(counts) < most
+
+
+def _put_in_a_transaction(memory, count):
+    with memory.transaction() as together:
+        space = together.space("notes")
+        for number in range(count):
+            space.put(f"key {number}", number)

@@ -415,10 +415,18 @@ class Session:
             committed = await self._commit(transaction, options)
         except DurabilityTimeout as error:
             if "context" in error.details:
-                self.context = self.context.merge(Context.parse(error.details["context"]))
+                self._extend_context(Context.parse(error.details["context"]))
             raise
-        self.context = self.context.merge(committed.context)
+        self._extend_context(committed.context)
         return committed
+
+    def _extend_context(self, written: Context) -> None:
+        # The sessions of a blocking client are used on two loops; no thread runs within the `if`.
+        while True:
+            merged = (before := self.context).merge(written)
+            if self.context is before:
+                self.context = merged
+                return
 
     def _new_transaction(self, operation_id: bytes | None = None) -> Transaction:
         return self.options.transaction(operation_id)

@@ -20,7 +20,7 @@ from crdtmem.client.failover import SILENCE_MS
 from crdtmem.client.serving_process import process_at, unresponsive_process_hint
 from crdtmem.common.event_loops import retrieve_error
 from crdtmem.common.store_urls import is_postgres
-from crdtmem.crdt.version_vector import AnyContext
+from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.errors import ConfigError, CrdtmemError, StoreLocked, StoreReadOnly, Unreachable
 from crdtmem.hosting.candidate import CANDIDATES, Candidate, FileCandidate
 from crdtmem.hosting.reading_copy import ReadingCopy
@@ -198,12 +198,15 @@ def awaited_lock(urls: Sequence[str | os.PathLike[str]]) -> StoreLocked | None:
     return None if candidate is None else candidate.awaited_lock()
 
 
-def hosting_candidate(memory: Client) -> FileCandidate | None:
-    """Return the candidate of a client whose store is a writable file that this process hosts."""
-    candidate = memory._candidate if isinstance(memory, _Attached) else None
-    if isinstance(candidate, FileCandidate) and candidate.hosted is not None:
-        return candidate
-    return None
+def hosting_candidate(memory: object) -> FileCandidate | None:
+    """Return the candidate of a client whose store is a writable file that this process hosts.
+
+    Returns ``None`` for a client with a ``timeout_ms``, whose calls need their connection.
+    """
+    if not isinstance(memory, _Attached) or memory.nodes.bound_ms is not None:
+        return None
+    candidate = memory._candidate
+    return candidate if isinstance(candidate, FileCandidate) and candidate.hosted else None
 
 
 def _names_store(url: str | os.PathLike[str]) -> bool:
@@ -253,6 +256,13 @@ class _Attached(Client):
         warn_of_other_shards((await self.nodes.live(deadline_s)).greeting)
         self.nodes.require_given_seen()
 
+    @property
+    def seen(self) -> Context:
+        """See ``Client``. It covers the calls that this process has made at its own host."""
+        if isinstance(self._candidate, FileCandidate):
+            return super().seen.merge(self._candidate.published)
+        return super().seen
+
     async def _ask(self, *args: Any, **kwargs: Any) -> Any:
         """Call the host; without one, the error says why this process cannot open the store."""
         try:
@@ -271,6 +281,7 @@ class _Attached(Client):
     async def close(self) -> None:
         """Close the connection. With the last one, this process stops hosting the store."""
         await super().close()
+        self.nodes.saw(self.seen)
         candidate, self._candidate = self._candidate, None
         if candidate is not None:
             await CANDIDATES.leave(candidate)

@@ -33,6 +33,7 @@ from crdtmem.common.backoff import Backoff
 from crdtmem.common.event_loops import OwnLoop, cancel_and_wait
 from crdtmem.common.ownership import Owner, in_children
 from crdtmem.crdt.subjects import CLOSING_S
+from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Closed, ConfigError, CrdtmemError, StoreLocked, Unreachable
 from crdtmem.recall.embedders.choice import ModelChoice
 from crdtmem.store import open_store
@@ -290,7 +291,16 @@ class FileCandidate(Candidate):
         self._may_host = True
         self.hosted: Memory | None = None
         """The memory while this process hosts it, unless the host has to refuse its writes."""
+        self._last_published = Context()
         super().__init__(str(store), parse_address(FoundSocket(self.socket_path)), **options)
+
+    @property
+    def published(self) -> Context:
+        """The writes that this process has published as the host. Any thread may read it."""
+        hosted = self.hosted
+        return (
+            self._last_published if hosted is None else Context(hosted.engine.state.vector.copy())
+        )
 
     async def _attempt(self) -> bool:
         if await self._follow():
@@ -346,6 +356,7 @@ class FileCandidate(Candidate):
             self.hosted = host.memory if self._refusal is None else None
             await self._serve_as(host)
         finally:
+            self._last_published = self.published
             self.hosted = None
             await host.close()
 

@@ -196,7 +196,7 @@ class MemoryTool(BetaAbstractMemoryTool):
         self._tool = AsyncMemoryTool(files._inner, **options)
 
     def _run(self, call: Callable[[], Awaitable[str]]) -> str:
-        return cast("str", self._files._loop.run(call))
+        return cast("str", self._files._run_anywhere(call))
 
     def execute(self, command: Any) -> str:
         """Carry out a command of the model, and return the text that the model gets back.

@@ -132,6 +132,9 @@ class ChangeReader(ABC):
             self._undelivered.extend(part.changes)
             self._part_cursor = part.cursor
             self._advance_cursor()
+        return self._next_undelivered()
+
+    def _next_undelivered(self) -> Change:
         change = self._undelivered.popleft()
         self._advance_cursor()
         return change

@@ -371,6 +371,11 @@ class PutRun:
 
     def _finalize_keys(self, limits: Limits) -> None:
         keys = self.keys
+        if len(keys) != len(self.values):
+            raise InvalidValue(
+                "a write of this transaction was interrupted, and has a key but no value",
+                hint="build the transaction again",
+            )
         if set(map(type, keys)) != _STR_ONLY or "" in keys:
             keys = self.keys = [check_label(key, "key", limits.key_bytes) for key in keys]
         if self._packed_count != len(keys):

@@ -2,10 +2,6 @@
 
 A Streamlit script or a request handler makes its agent anew each time, and never closes it. The
 garbage collector may find such an agent only after hundreds more were made.
-
-If the process becomes the host of a file when it opens the memory, calls go to the host's thread
-(``hosted``). A process that takes over later keeps its connection, since its learners are bound to
-that connection's event loop.
 """
 
 from __future__ import annotations
@@ -15,18 +11,18 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from os import PathLike
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Any, Final
 from weakref import WeakSet, WeakValueDictionary
 
 from crdtmem.client.address import KEY_VARIABLE
 from crdtmem.client.client import Client
 from crdtmem.common.ownership import in_children
 from crdtmem.errors import Closed, ConfigError, Forbidden, Unauthenticated
-from crdtmem.hosting.attach import _names_store, hosting_candidate
+from crdtmem.hosting.attach import _names_store
 from crdtmem.synchronous.gates import holding
 from crdtmem.synchronous.hosted import HostedCalls
-from crdtmem.synchronous.shared import Opener, Shared
-from crdtmem.synchronous.shell import LoopHandle
+from crdtmem.synchronous.loops import LoopHandle
+from crdtmem.synchronous.shared import Shared
 
 _WAY_OUT: Final = (
     f"the adapter took its API key from {KEY_VARIABLE}: "
@@ -34,44 +30,12 @@ _WAY_OUT: Final = (
 )
 
 
-class HostOpener(Opener):
-    """Also opens the direct way to the memory, if this process is its host."""
-
-    _hosted: HostedCalls | None = None
-
-    @property
-    def hosted(self) -> HostedCalls | None:
-        """The direct way to the memory, while it is open."""
-        return self._hosted if self._hosted is not None and self._hosted.is_open else None
-
-    async def _open(self) -> Client:
-        client = await super()._open()
-        if candidate := hosting_candidate(client):
-            self._hosted = HostedCalls(candidate)
-        return client
-
-    async def close(self) -> None:
-        """Close the direct way, and then the memory."""
-        if self._hosted is not None:
-            await self._hosted.close()
-        await super().close()
-
-
 class _Leased(Shared):
     """A memory with its open leases."""
-
-    _opener: HostOpener
 
     def __init__(self, url: str | PathLike[str], **options: Any) -> None:
         super().__init__(url, **options)
         self.leases = WeakSet[Shared]()
-
-    def _new_opener(self) -> Opener:
-        return HostOpener(self._urls, self._options)
-
-    def _is_in_call(self, loop: LoopHandle) -> bool:
-        hosted = self._opener.hosted
-        return loop.thread.is_current or (hosted is not None and hosted.is_current)
 
 
 class _Pool:
@@ -131,30 +95,15 @@ class Lease(Shared):
             self._leased = _POOL.join(self, self._urls[0], self._options)
         return self._leased
 
-    async def ask[T](self, call: Callable[[Client], Awaitable[T]]) -> T:
-        """See ``Shared``."""
-        if hosted := self._memory()._opener.hosted:
-            return cast("T", await hosted.ask(lambda: hosted.with_memory(call)))
-        return await super().ask(call)
-
-    def run[T](self, call: Callable[[Client], Awaitable[T]]) -> T:
-        """See ``Shared``."""
-        if hosted := self._memory()._opener.hosted:
-            return cast("T", hosted.run(lambda: hosted.with_memory(call)))
-        return super().run(call)
-
-    def _run_within[T](self, call: Callable[[Client], Awaitable[T]], timeout_s: float) -> T:
-        if hosted := self._memory()._opener.hosted:
-            return cast("T", hosted.run(lambda: hosted.with_memory(call), timeout_s))
-        return super()._run_within(call, timeout_s)
+    @property
+    def _hosted(self) -> HostedCalls | None:
+        return self._memory()._hosted
 
     def _started(self) -> LoopHandle:
         return self._memory()._started()
 
     async def _carry_out[T](self, call: Callable[[Client], Awaitable[T]]) -> T:
-        leased = self._memory()
-        await leased._opener.memory()
-        return await (self.ask(call) if leased._opener.hosted else leased._carry_out(call))
+        return await self._memory()._carry_out(call)
 
     def close(self) -> None:
         """End the lease, from any thread. Idempotent."""

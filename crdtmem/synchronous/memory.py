@@ -12,10 +12,11 @@ from crdtmem.client.simulation import Simulation, simulation_of
 from crdtmem.common.event_loops import refuse_on_own_loop
 from crdtmem.common.ownership import call_in_children
 from crdtmem.crdt.version_vector import Context
-from crdtmem.hosting.attach import attach
-from crdtmem.memory import Memory
+from crdtmem.hosting.attach import attach, hosting_candidate
 from crdtmem.synchronous.handles import SyncMemoryProtocol
-from crdtmem.synchronous.shell import new_loop_handle
+from crdtmem.synchronous.hosted import HostedCalls
+from crdtmem.synchronous.hosted_client import HostedClient, TwoLoops
+from crdtmem.synchronous.loops import new_loop_handle
 
 
 class SyncMemory(SyncMemoryProtocol):
@@ -37,6 +38,8 @@ class SyncMemory(SyncMemoryProtocol):
     @classmethod
     def open(cls, store_url: str | PathLike[str], **options: Any) -> Self:
         """Open an embedded memory, with the arguments and errors of ``Memory.open``."""
+        from crdtmem.memory import Memory
+
         return cls._start(lambda: Memory.open(store_url, **options))
 
     @classmethod
@@ -58,6 +61,8 @@ class SyncMemory(SyncMemoryProtocol):
 
         async def opening() -> Any:
             opened.append(await begin())
+            if candidate := hosting_candidate(opened[0]):
+                opened[0] = HostedClient(opened[0], HostedCalls(candidate))
             return opened[0]
 
         async def closing() -> None:
@@ -66,7 +71,9 @@ class SyncMemory(SyncMemoryProtocol):
 
         loop = new_loop_handle(closing, simulation)
         try:
-            return cls(loop, loop.run(opening))
+            memory = loop.run(opening)
+            is_hosted = isinstance(memory, HostedClient)
+            return cls(TwoLoops(loop, memory._calls) if is_hosted else loop, memory)
         except BaseException:
             # An interrupt may come after the memory was opened.
             loop.close(closing)

@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager
 from functools import partial, wraps
+from math import inf
 from os import PathLike, fspath
 from typing import Any, Self, cast
 
@@ -31,9 +32,10 @@ from crdtmem.membership.durability import DURABILITIES
 from crdtmem.replica.transaction import WriteOptions
 from crdtmem.synchronous import Shared
 from crdtmem.synchronous.handles import SyncMemoryProtocol, SyncSession
+from crdtmem.synchronous.hosted import HostedCalls
+from crdtmem.synchronous.hosted_client import HostedClient
 from crdtmem.synchronous.leases import EnvironmentLease, Lease
-from crdtmem.synchronous.shared import within
-from crdtmem.synchronous.shell import LoopCaller, LoopHandle, carry_out
+from crdtmem.synchronous.loops import LoopCaller, LoopHandle, carry_out, within
 
 AnyMemory = (
     Shared | MemoryProtocol | Session | SyncMemoryProtocol | SyncSession | str | PathLike[str]
@@ -84,14 +86,11 @@ class _LoopBoundMemory:
         self._memory = memory
         self._loop = loop or _ProgramLoop(_loop_of(memory))
 
-    async def ask[T](self, call: Callable[[MemoryProtocol], Awaitable[T]]) -> T:
+    async def _ask_directly[T](self, call: Callable[[Any], Awaitable[T]]) -> T:
         return cast("T", await self._loop.ask(lambda: call(self._memory)))
 
-    def run[T](self, call: Callable[[MemoryProtocol], Awaitable[T]]) -> T:
-        return cast("T", self._loop.run(lambda: call(self._memory)))
-
-    def _run_within[T](self, call: Callable[[MemoryProtocol], Awaitable[T]], timeout_s: float) -> T:
-        return self.run(lambda memory: within(timeout_s, call(memory)))
+    def _run_directly[T](self, call: Callable[[Any], Awaitable[T]], timeout_s: float = inf) -> T:
+        return cast("T", self._loop.run(lambda: within(timeout_s, call(self._memory))))
 
 
 class AdapterMemory:
@@ -114,7 +113,7 @@ class AdapterMemory:
         if isinstance(memory, SyncMemoryProtocol | SyncSession):
             memory._follow_fork()
             loop, memory = memory._loop, memory._inner
-        if isinstance(memory, Session) and not isinstance(memory, MemoryBase):
+        if isinstance(memory, Session) and not isinstance(memory, MemoryBase | HostedClient):
             given = {name: getattr(memory.options, name) for name in WriteOptions.__slots__}
             changed = {name: one for name, one in given.items() if one != getattr(_DEFAULTS, name)}
             self._options, memory = changed, memory._backend
@@ -126,10 +125,15 @@ class AdapterMemory:
         shared = self._own or memory
         self._simulation = _simulation_of(shared)
         has_thread = isinstance(shared, Shared) and self._simulation is None
-        self.has_own_thread = has_thread or isinstance(loop, LoopHandle)
-        self._reach: Any = self._own or (
-            memory if isinstance(memory, Shared) else _LoopBoundMemory(memory, loop)
-        )
+        is_hosted = isinstance(memory, HostedClient)
+        self.has_own_thread = has_thread or is_hosted or isinstance(loop, LoopHandle)
+        # A blocking memory closes once its loop is dropped.
+        self._loop = loop
+        self._reach: Shared | HostedCalls | _LoopBoundMemory
+        if is_hosted:
+            self._reach = memory._calls
+        else:
+            self._reach = shared if isinstance(shared, Shared) else _LoopBoundMemory(memory, loop)
 
     def _of_process[T](self, make: Callable[[], T]) -> T:
         """Make state that one process keeps, and that simulated programs therefore cannot share."""
@@ -194,15 +198,10 @@ class AdapterMemory:
     async def _with_memory[T](
         self, call: Callable[[Any], Awaitable[T]], timeout_s: float | None
     ) -> T:
-        result: T
-        call = partial(_serve, call)
-        if timeout_s is None:
-            result = self._reach.run(call) if can_block() else await self._reach.ask(call)
-        elif can_block():
-            result = self._reach._run_within(call, timeout_s)
-        else:
-            result = await within(timeout_s, self._reach.ask(call))
-        return result
+        call, bound_s = partial(_serve, call), inf if timeout_s is None else timeout_s
+        if can_block():
+            return self._reach._run_directly(call, bound_s)
+        return await within(bound_s, self._reach._ask_directly(call))
 
     def writer(self, memory: Any, *, author: str = "", about: Sequence[str] = ()) -> Any:
         """Return a session with the adapter's write options, plus ``author`` and ``about``."""

@@ -2,14 +2,17 @@
 
 Frameworks construct an object on one loop, call it from other loops and threads, and close it
 anywhere. The memory of a ``Shared`` lives on a loop of its own, which starts with the first call.
+
+If the process hosts the store, adapters call the host's memory directly (``hosted``). A function of
+the program may block, so it always runs on the loop of the ``Shared``, with a client.
 """
 
 from __future__ import annotations
 
 import asyncio
-import inspect
 import threading
 from collections.abc import Awaitable, Callable
+from math import inf
 from os import PathLike
 from typing import TYPE_CHECKING, Any, Self, cast
 
@@ -18,53 +21,10 @@ from crdtmem.client.simulation import simulation_of
 from crdtmem.common.event_loops import refuse_on_own_loop
 from crdtmem.common.ownership import in_children
 from crdtmem.errors import Closed, StoreLocked
-from crdtmem.hosting.attach import attach, awaited_lock
-from crdtmem.memory import Memory
+from crdtmem.hosting.attach import awaited_lock
 from crdtmem.synchronous.gates import holding
-from crdtmem.synchronous.shell import LoopHandle, new_loop_handle
-
-
-async def within[T](timeout_s: float, call: Awaitable[T]) -> T:
-    """Return the result of a call, or cancel it after a time and raise ``TimeoutError``."""
-    async with asyncio.timeout(timeout_s):
-        return await call
-
-
-class Opener:
-    """Opens and closes the memory of a ``Shared``, without keeping the ``Shared`` alive."""
-
-    def __init__(self, urls: tuple[str | PathLike[str], ...], options: dict[str, Any]) -> None:
-        self._urls, self._options = urls, options
-        self.is_volatile = len(urls) == 1 and str(urls[0]).startswith("memory:")
-        self._opening: asyncio.Task[Client] | None = None
-
-    async def memory(self) -> Client:
-        """Return the memory, which the first call opens."""
-        if self._opening is None:
-            self._opening = asyncio.create_task(self._open())
-        opening = self._opening
-        try:
-            # All first calls wait for one opening, and none of them can cancel it.
-            return await asyncio.shield(opening)
-        except Exception:
-            if self._opening is opening:
-                self._opening = None
-            raise
-
-    async def _open(self) -> Client:
-        if self.is_volatile:
-            # It has the same methods, and tests need no file.
-            return cast("Client", await Memory.open(self._urls[0], **self._options))
-        return await attach(*self._urls, **self._options)
-
-    async def close(self) -> None:
-        """Close the memory, or end its opening."""
-        if self._opening is None:
-            return
-        self._opening.cancel()
-        await asyncio.wait({self._opening})
-        if not self._opening.cancelled() and self._opening.exception() is None:
-            await self._opening.result().close()
+from crdtmem.synchronous.hosted import HostedCalls, HostOpener
+from crdtmem.synchronous.loops import LoopHandle, carry_out, new_loop_handle, within
 
 
 class Shared:
@@ -94,7 +54,7 @@ class Shared:
         self._gate = threading.RLock()
         self._loop: LoopHandle | None = None
         self._closed = False
-        self._opener = self._new_opener()
+        self._opener = HostOpener(urls, options)
         in_children(self)
         if self._simulation is not None:
             self._simulation.watch(self)
@@ -118,19 +78,35 @@ class Shared:
         refuse_on_own_loop("await shared.ask(…)")
         return cast("T", self._started().run(lambda: self._carry_out(call)))
 
-    def _run_within[T](self, call: Callable[[Client], Awaitable[T]], timeout_s: float) -> T:
-        """Do the same as ``run``, and raise ``TimeoutError`` after a time."""
-        return cast("T", self._started().run(lambda: within(timeout_s, self._carry_out(call))))
+    async def _ask_directly[T](self, call: Callable[[Any], Awaitable[T]]) -> T:
+        """Do the same as ``ask`` for crdtmem's own code, which may run on the host's loop."""
+        if hosted := self._hosted:
+            return await hosted._ask_directly(call)
+        return cast("T", await self._started().ask(lambda: self._open_and_call(call)))
+
+    def _run_directly[T](self, call: Callable[[Any], Awaitable[T]], timeout_s: float = inf) -> T:
+        """Do the same as ``_ask_directly``, and block. Raises ``TimeoutError`` after a time."""
+        refuse_on_own_loop("await shared.ask(…)")
+        if hosted := self._hosted:
+            return hosted._run_directly(call, timeout_s)
+        return cast("T", self._started().run(lambda: within(timeout_s, self._open_and_call(call))))
+
+    @property
+    def _hosted(self) -> HostedCalls | None:
+        return None if self._closed else self._opener.hosted
+
+    async def _open_and_call[T](self, call: Callable[[Any], Awaitable[T]]) -> T:
+        return await self._carry_out(
+            lambda client: hosted._ask_directly(call) if (hosted := self._hosted) else call(client)
+        )
 
     def _awaited_lock(self) -> StoreLocked | None:
         """Return the error of the lock that keeps the memory from opening, if a lock does."""
         return awaited_lock(self._urls)
 
-    def _new_opener(self) -> Opener:
-        return Opener(self._urls, self._options)
-
     def _is_in_call(self, loop: LoopHandle) -> bool:
-        return loop.thread.is_current
+        hosted = self._opener.hosted
+        return loop.thread.is_current or (hosted is not None and hosted.is_current)
 
     def _started(self) -> LoopHandle:
         return holding(self._gate, self._start_once)
@@ -148,9 +124,9 @@ class Shared:
         return loop
 
     async def _carry_out[T](self, call: Callable[[Client], Awaitable[T]]) -> T:
-        result = call(await self._opener.memory())
+        memory = await self._opener.memory()
         # A function may also return a plain value, such as ``memory.region``.
-        return await result if inspect.isawaitable(result) else cast("T", result)
+        return cast("T", await carry_out(lambda: call(memory)))
 
     def close(self) -> None:
         """Close the memory, from any thread; calls under way raise ``Closed``.
@@ -171,7 +147,7 @@ class Shared:
         """Forget the lock, thread and connection of the parent. Internal: a fork calls it."""
         self._gate = threading.RLock()
         if not self._opener.is_volatile:
-            self._loop, self._opener = None, self._new_opener()
+            self._loop, self._opener = None, HostOpener(self._urls, self._options)
 
     def __enter__(self) -> Self:
         return self

@@ -3,9 +3,10 @@
 A ``Shell`` wraps one object of that API. A call runs on the loop's thread, its result is awaited
 there, and the outcome is returned, wrapped too if it has asynchronous methods itself.
 
-Invariants: reads and writes happen on the loop's thread, so threads may share a memory; a
-call on the event loop of a memory is refused, because it would stop that loop; after
-``close`` every call raises ``Closed``, also one that is under way in another thread.
+Calls that only name a place, or add a step to a transaction, stay on the caller's thread. In the
+process that hosts the store, most others run on the host's loop: see ``hosted_client``.
+
+Invariant: reads and writes happen on a loop's thread, so threads may share a memory.
 """
 
 from __future__ import annotations
@@ -13,283 +14,36 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
-import logging
-import threading
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, suppress
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import AbstractAsyncContextManager
 from functools import partial
-from math import inf
-from time import monotonic
-from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Protocol, Self, cast
-from weakref import finalize
+from types import AsyncGeneratorType, TracebackType
+from typing import TYPE_CHECKING, Any, Final, Self, cast
 
 from crdtmem.api.facts.facts import Facts
+from crdtmem.api.facts.reader import FactsRead
+from crdtmem.api.handles import Counter, Document, Flag, Handle, Log, Map, Register, Set
 from crdtmem.api.session import MemoryProtocol, OpenTransaction, Session
 from crdtmem.api.space import Space
 from crdtmem.api.streams.stream import Stream
 from crdtmem.api.tasks.tasks import Tasks, meant_error
 from crdtmem.api.working import stop_flag
-from crdtmem.client.simulation import Simulation
-from crdtmem.common.event_loops import (
-    OwnLoop,
-    cancel_and_wait,
-    refuse_on_own_loop,
-    retrieve_error,
-    running_loop,
-)
-from crdtmem.common.ownership import Owner, forget_forever
-from crdtmem.errors import Closed, CrdtmemError
-from crdtmem.synchronous.gates import holding
+from crdtmem.common.event_loops import retrieve_error
+from crdtmem.replica.changes import ChangeReader
+from crdtmem.synchronous.hosted_client import TwoLoops, is_data, run_anywhere
+from crdtmem.synchronous.loops import LoopCaller
+from crdtmem.synchronous.steps import StepCalls
 
-_SIGNAL_POLL_S: Final = 0.2
 _PLAIN: Final = frozenset({type(None), bool, int, float, str, bytes, list, dict})
 _UPDATE: Final = inspect.signature(Space.update)
 
-_log = logging.getLogger("crdtmem.memory")
+_ITEMS_AHEAD: Final = 100
+_READING_AHEAD_S: Final = 0.002
+"""A listing is read ahead by at most so many items, and for at most so long."""
 
 SHELLS: Final[dict[type, type[Shell]]] = {}
 """The synchronous class for each class of the asynchronous API, and for its subclasses."""
-
-
-def _acquire_interruptibly(lock: threading.Lock, timeout_s: float) -> None:
-    """Wait for a lock, and let the handlers of signals run meanwhile. Raises ``TimeoutError``.
-
-    A signal does not end a wait if it arrives just before the wait begins, or at another thread.
-    Without a time-out, Ctrl-C would then take effect only when the lock is released.
-    """
-    until_s = monotonic() + timeout_s
-    while not lock.acquire(timeout=max(0, min(timeout_s, _SIGNAL_POLL_S))):
-        if (timeout_s := until_s - monotonic()) <= 0:
-            raise TimeoutError
-
-
-class LoopCaller(Protocol):
-    """Makes the calls of blocking code on an event loop."""
-
-    def run(self, call: Callable[[], Any]) -> Any:
-        """Make a call on the loop, await its result, and return the outcome."""
-
-    async def ask(self, call: Callable[[], Any]) -> Any:
-        """Like ``run``, for a coroutine on any event loop."""
-
-    def check_open(self) -> None:
-        """Raise the errors with which ``run`` would refuse a call."""
-
-    def close(self, last: Callable[[], Awaitable[None]] | None = None) -> None:
-        """Release the loop, after a ``last`` call on it."""
-
-
-class LoopCalls:
-    """Makes calls on the event loop of another thread."""
-
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._loop = loop
-        self._gate = threading.RLock()
-        self._owner = Owner("memory", loop)
-        self._closed = False
-
-    def run(self, call: Callable[[], Any], timeout_s: float = inf) -> Any:
-        """Make a call on the loop's thread, await its result, and return the outcome.
-
-        An interrupt cancels the call, and so does a time-out of gevent. After ``timeout_s`` it is
-        cancelled with ``TimeoutError``, also while the loop is blocked.
-        """
-        self.check_open()
-        # An interrupt can leave the lock of a thread's future locked, which would stop the loop.
-        # And under gevent a queue does not wake another thread.
-        ended, outcome = threading.Lock(), list[tuple[BaseException | None, Any]]()
-        ended.acquire()
-        tasks = list[asyncio.Task[Any]]()
-
-        def start() -> None:
-            tasks.append(self._loop.create_task(carry_out(call)))
-            tasks[0].add_done_callback(end)
-
-        def end(task: asyncio.Task[Any]) -> None:
-            tasks.clear()
-            # Cancelled by ``close``, in another thread.
-            error = _closed() if task.cancelled() else task.exception()
-            outcome.append((error, None if error else task.result()))
-            ended.release()
-
-        try:
-            self._schedule_unless_closed(partial(self._loop.call_soon_threadsafe, start))
-            _acquire_interruptibly(ended, timeout_s)
-        except BaseException:
-            with suppress(RuntimeError):  # Another thread has closed the loop.
-                self._loop.call_soon_threadsafe(lambda: [task.cancel() for task in tasks])
-            raise
-        error, result = outcome.pop()
-        if error is None:
-            return result
-        try:
-            raise error
-        finally:
-            # Its traceback refers to this frame.
-            del error
-
-    async def ask(self, call: Callable[[], Any]) -> Any:
-        """Like ``run``, for a coroutine on any event loop."""
-        self._owner.check_process()
-        begin = partial(asyncio.run_coroutine_threadsafe, loop=self._loop)
-        begun = self._schedule_unless_closed(lambda: begin(carry_out(call)))
-        try:
-            return await asyncio.wrap_future(begun)
-        except asyncio.CancelledError:
-            caller = asyncio.current_task()
-            if self._closed and not (caller is not None and caller.cancelling()):
-                # By ``close``; the caller itself was not cancelled.
-                raise _closed() from None
-            raise
-
-    def check_open(self) -> None:
-        """Raise the errors with which ``run`` would refuse a call."""
-        refuse_on_own_loop()
-        self._owner.check_process()
-        if self._closed:
-            raise _closed()
-
-    def _schedule_unless_closed[T](self, schedule: Callable[[], T]) -> T:
-        """Call ``schedule`` under the lock that guards closing; raise ``Closed`` if closed."""
-
-        def unless_closed() -> T:
-            if self._closed:
-                raise _closed()
-            return schedule()
-
-        return holding(self._gate, unless_closed)
-
-    @property
-    def is_current(self) -> bool:
-        """Whether the caller runs on the loop's thread."""
-        return running_loop() is self._loop
-
-    @property
-    def is_forked(self) -> bool:
-        """Whether this process is a child, in which the loop does not run."""
-        return self._owner.is_forked
-
-
-class LoopThread(LoopCalls):
-    """An event loop in a thread of its own."""
-
-    def __init__(self) -> None:
-        self._thread = OwnLoop("crdtmem-loop", self._serve)
-        super().__init__(self._thread.loop)
-        # Held while the loop runs. After an interrupt, ``Thread.join`` no longer waits for the end.
-        self._running, self._has_ended = threading.Lock(), False
-        self._running.acquire()
-        self._thread.start()
-        # The last call, and its error until ``close`` raises it.
-        self._ending: asyncio.Task[None] | None = None
-        self._error: BaseException | None = None
-
-    def _serve(self) -> None:
-        asyncio.set_event_loop(self._loop)
-        self._loop.run_forever()
-        self._loop.close()
-        self._has_ended = True
-        self._running.release()
-
-    def close(self, last: Callable[[], Awaitable[None]] | None = None) -> None:
-        """End the loop and its thread, after a ``last`` call on it. Idempotent."""
-        if self._owner.is_forked:
-            return
-        try:
-            self._finish(last)
-        except KeyboardInterrupt:
-            # Otherwise a store stays locked. A second interrupt ends the wait.
-            self._finish(last)
-            raise
-        self._thread.join()
-        error, self._error = self._error, None
-        if error is not None:
-            raise error
-
-    def abandon(self, last: Callable[[], Awaitable[None]]) -> None:
-        """Begin to close, without a wait or a lock: the garbage collector calls it anywhere."""
-
-        async def close() -> None:
-            try:
-                await last()
-            except CrdtmemError as error:
-                _log.warning("a memory that was dropped could not be closed: %s", error)
-
-        if self.is_forked:
-            # Destructors would take the parent's sockets out of the selector that both share.
-            forget_forever((self, last))
-            return
-        with suppress(RuntimeError):  # The loop is closed already.
-            self._loop.call_soon_threadsafe(self._end, close)
-
-    def _finish(self, last: Callable[[], Awaitable[None]] | None) -> None:
-        holding(self._gate, partial(setattr, self, "_closed", True))
-        with suppress(RuntimeError):  # The loop is closed already.
-            self._loop.call_soon_threadsafe(self._end, last)
-        # An interrupt may leave the lock with a waiter, so the flag decides.
-        while not self._has_ended:
-            if self._running.acquire(timeout=_SIGNAL_POLL_S):
-                self._running.release()
-
-    def _end(self, last: Callable[[], Awaitable[None]] | None) -> None:
-        def stop(ending: asyncio.Task[None]) -> None:
-            self._error = ending.exception()
-            self._loop.stop()
-
-        if self._ending is None:
-            self._ending = self._loop.create_task(self._end_all(last))
-            self._ending.add_done_callback(stop)
-
-    async def _end_all(self, last: Callable[[], Awaitable[None]] | None) -> None:
-        """Make the ``last`` call, then cancel running calls, since threads may wait for them."""
-        try:
-            if last is not None:
-                await last()
-        finally:
-            await cancel_and_wait(asyncio.all_tasks())
-            await self._loop.shutdown_asyncgens()
-
-
-class LoopHandle:
-    """A new ``LoopThread`` that ends, after a ``last`` call, once this handle is dropped."""
-
-    def __init__(self, last: Callable[[], Awaitable[None]]) -> None:
-        self.thread = LoopThread()
-        finalize(self, self.thread.abandon, last).atexit = False
-
-    def run(self, call: Callable[[], Any]) -> Any:
-        """Make a call on the loop, await its result, and return the outcome."""
-        return self.thread.run(call)
-
-    async def ask(self, call: Callable[[], Any]) -> Any:
-        """Like ``run``, for a coroutine on any event loop."""
-        return await self.thread.ask(call)
-
-    def check_open(self) -> None:
-        """Raise the errors with which ``run`` would refuse a call."""
-        self.thread.check_open()
-
-    def close(self, last: Callable[[], Awaitable[None]] | None = None) -> None:
-        """End the loop and its thread, after a ``last`` call on it. Idempotent."""
-        self.thread.close(last)
-
-
-def new_loop_handle(
-    last: Callable[[], Awaitable[None]], simulation: Simulation | None
-) -> LoopHandle:
-    """Return a loop for a new memory: that of its simulated regions, or else a thread's."""
-    return LoopHandle(last) if simulation is None else cast("LoopHandle", simulation.loop_handle())
-
-
-async def carry_out(call: Callable[[], Any]) -> Any:
-    """Make a call, and await its result if that is awaitable."""
-    result = call()
-    return await result if inspect.isawaitable(result) else result
-
-
-def _closed() -> Closed:
-    return Closed("this memory is closed", hint="open it again")
 
 
 class Shell:
@@ -303,16 +57,40 @@ class Shell:
         """Connect anew in a forked child, if this is a client."""
 
     def _call(self, name: str, /, *args: Any, **kwargs: Any) -> Any:
-        """Carry out a method on the loop's thread, and return its outcome."""
+        """Carry out a method on the memory's own loop, and return its outcome.
+
+        The outcome may hold code of the program, so its calls stay on that loop too.
+        """
         self._follow_fork()
-        found = getattr(self._inner, name)
-        return self._shell(self._loop.run(lambda: found(*args, **kwargs)))
+        loop = self._loop
+        found = loop.run(lambda: getattr(self._inner, name)(*args, **kwargs))
+        return _shell(_own(loop), found)
+
+    def _call_anywhere(self, name: str, /, *args: Any, **kwargs: Any) -> Any:
+        """Do as ``_call``; on the host's loop if there is one, and the arguments are data."""
+        self._follow_fork()
+        loop = self._loop
+        if type(loop) is TwoLoops and is_data(args) and is_data(kwargs.values()):
+            found = loop.run_at_host(lambda: getattr(self._inner, name)(*args, **kwargs))
+            return _shell(loop, found)
+        return self._call(name, *args, **kwargs)
+
+    def _run_anywhere(self, call: Callable[[], Any]) -> Any:
+        """Make a call that runs no code of the program, on the host's loop if there is one."""
+        return run_anywhere(self._loop, call)
+
+    def _add_step(self, name: str, /, *args: Any, **kwargs: Any) -> Any:
+        """Carry out a plain write, which in a transaction needs no change of threads."""
+        if type(self._loop) is not StepCalls:
+            return self._call_anywhere(name, *args, **kwargs)
+        self._loop.add(partial(getattr(self._inner, name), *args, **kwargs))
+        return None
 
     def _make_handle(self, name: str, /, *args: Any, **kwargs: Any) -> Any:
         """Carry out a method that only names a place or options, without a change of threads."""
         self._follow_fork()
         self._loop.check_open()
-        return self._shell(getattr(self._inner, name)(*args, **kwargs))
+        return _shell(self._loop, getattr(self._inner, name)(*args, **kwargs))
 
     def _work(self, *args: Any, stop: Any = None, **kwargs: Any) -> None:
         """Carry out ``work`` of tasks or a stream, which needs the caller's thread for signals.
@@ -349,22 +127,7 @@ class Shell:
         self._follow_fork()
         given = _UPDATE.bind(self._inner, *args, **kwargs)
         given.apply_defaults()
-        return Space._update(**given.arguments)._run_blocking(self._loop.run)
-
-    def _shell(self, result: Any) -> Any:
-        """Return a shell around a result with asynchronous methods, any other result unchanged."""
-        if type(result) in _PLAIN:
-            return result
-        is_feed = hasattr(result, "__anext__")
-        is_block = isinstance(result, AbstractAsyncContextManager) and not is_feed
-        if is_block and type(result) not in SHELLS:
-            return SyncBlock(self._loop, result)
-        for kind in type(result).__mro__:
-            if kind in SHELLS:
-                return SHELLS[kind](self._loop, result)
-        if is_feed:
-            return SyncFeed(self._loop, result)
-        return result
+        return Space._update(**given.arguments)._run_blocking(self._run_anywhere)
 
     if not TYPE_CHECKING:
 
@@ -374,7 +137,7 @@ class Shell:
                 raise AttributeError(name)
             found = getattr(self._inner, name)
             if not callable(found):
-                return self._shell(found)
+                return _shell(self._loop, found)
 
             @functools.wraps(found)
             def call(*args: Any, **kwargs: Any) -> Any:
@@ -392,6 +155,37 @@ class Shell:
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self._inner!r})"
+
+
+def _own(loop: LoopCaller) -> LoopCaller:
+    return loop.own if type(loop) is TwoLoops else loop
+
+
+def _shell(loop: LoopCaller, result: Any) -> Any:
+    """Return a shell around a result with asynchronous methods, any other result unchanged."""
+    kind: Any = type(result)
+    if kind in _PLAIN:
+        return result
+    if (shell := _shell_class(kind)) is None:
+        return result
+    if kind is OpenTransaction:
+        return shell(StepCalls(loop), result)
+    # These keep tasks, locks or native objects of a loop, and feeds have to outlive a host.
+    is_bound = kind is Document or issubclass(shell, SyncBlock | SyncFeed)
+    return shell(_own(loop) if is_bound and shell is not SyncListing else loop, result)
+
+
+@functools.lru_cache(1_024)
+def _shell_class(kind: type) -> type[Shell] | None:
+    is_feed = hasattr(kind, "__anext__")
+    if issubclass(kind, AbstractAsyncContextManager) and not is_feed and kind not in SHELLS:
+        return SyncBlock
+    for base in kind.__mro__:
+        if base in SHELLS:
+            return SHELLS[base]
+    if kind is AsyncGeneratorType:
+        return SyncListing
+    return SyncFeed if is_feed else None
 
 
 def shell_of[S: Shell](kind: type) -> Callable[[type[S]], type[S]]:
@@ -417,10 +211,40 @@ def _reading(name: str, declared: Any) -> Callable[[Shell], Any]:
     @functools.wraps(declared)
     def read(self: Shell) -> Any:
         self._follow_fork()
-        return self._shell(getattr(self._inner, name))
+        return _shell(self._loop, getattr(self._inner, name))
 
     return read
 
+
+_STEPS: Final[dict[type, tuple[str, ...]]] = {
+    Counter: ("increment", "decrement"),
+    Flag: ("enable", "disable"),
+    Handle: ("delete",),
+    Log: ("append", "extend"),
+    Map: ("set", "update", "remove"),
+    OpenTransaction: ("put", "put_many", "count_many"),
+    Register: ("set",),
+    Set: ("add", "update", "remove", "discard"),
+    Space: ("put", "put_many", "delete"),
+}
+"""The writes that read nothing."""
+
+_HANDLES: Final[dict[type, tuple[str, ...]]] = {
+    Facts: ("of",),
+    MemoryProtocol: ("space", "session", "made_from", "transaction"),
+    Session: ("space", "session", "made_from", "transaction"),
+    Space: ("handle", "register", "flag", "counter", "set", "map", "log", "stream"),
+    OpenTransaction: ("space",),
+}
+
+_FORWARDS: Final[dict[tuple[type, str], Callable[..., Any]]] = {
+    **{(kind, name): Shell._add_step for kind, names in _STEPS.items() for name in names},
+    **{(kind, name): Shell._make_handle for kind, names in _HANDLES.items() for name in names},
+    # These open a feed, which belongs to the loop that has opened it.
+    (FactsRead, "disagreements"): Shell._call,
+    (MemoryProtocol, "changes"): Shell._call,
+    (Stream, "subscribe"): Shell._call,
+}
 
 _ON_CALLERS_THREAD: Final[dict[tuple[type, str], Callable[..., Any]]] = {
     (Space, "update"): Shell._update,
@@ -429,18 +253,10 @@ _ON_CALLERS_THREAD: Final[dict[tuple[type, str], Callable[..., Any]]] = {
     (Tasks, "release"): Shell._release,
 }
 
-_HANDLE_METHODS: Final[dict[type, tuple[str, ...]]] = {
-    Facts: ("of",),
-    MemoryProtocol: ("space", "session", "made_from"),
-    Session: ("space", "session", "made_from"),
-    Space: ("handle", "register", "flag", "counter", "set", "map", "log"),
-    OpenTransaction: ("space",),
-}
-
 
 def _forwarding_method(kind: type, name: str, declared: Any) -> Callable[..., Any]:
     own = _ON_CALLERS_THREAD.get((kind, name))
-    forward = Shell._make_handle if name in _HANDLE_METHODS.get(kind, ()) else Shell._call
+    forward: Callable[..., Any] = _FORWARDS.get((kind, name), Shell._call_anywhere)
 
     @functools.wraps(declared)
     def call(self: Shell, /, *args: Any, **kwargs: Any) -> Any:
@@ -453,7 +269,10 @@ class SyncBlock[T](Shell):
     """An asynchronous context manager, for use in a plain ``with`` block."""
 
     def __enter__(self) -> T:
-        return cast("T", self._shell(self._loop.run(self._inner.__aenter__)))
+        if steps := self._steps():
+            steps.add(self._inner._calls.check_open)
+            return cast("T", self)
+        return cast("T", _shell(self._loop, self._loop.run(self._inner.__aenter__)))
 
     def __exit__(
         self,
@@ -461,8 +280,12 @@ class SyncBlock[T](Shell):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> bool | None:
-        ended: bool | None = self._loop.run(lambda: self._inner.__aexit__(kind, error, trace))
+        run = steps.end if (steps := self._steps()) else self._loop.run
+        ended: bool | None = run(lambda: self._inner.__aexit__(kind, error, trace))
         return ended
+
+    def _steps(self) -> StepCalls | None:
+        return cast("StepCalls", self._loop) if type(self._inner) is OpenTransaction else None
 
 
 class SyncFeed[T](Shell):
@@ -485,7 +308,12 @@ class SyncFeed[T](Shell):
         return self
 
     def __next__(self) -> T:
-        found = self._loop.run(lambda: self._following(None))
+        inner = self._inner
+        if isinstance(inner, ChangeReader) and self._next_item is None and inner._undelivered:
+            # Only the feed's reader touches the changes that have arrived.
+            self._loop.check_open()
+            return cast("T", inner._next_undelivered())
+        found = self._run_anywhere(lambda: self._following(None))
         if found is _END:
             raise StopIteration
         return cast("T", found)
@@ -495,7 +323,7 @@ class SyncFeed[T](Shell):
 
         No item is lost by a time-out.
         """
-        found = self._loop.run(lambda: self._following(timeout_ms / 1_000))
+        found = self._run_anywhere(lambda: self._following(timeout_ms / 1_000))
         return None if found is _END else found
 
     async def _following(self, timeout_s: float | None) -> Any:
@@ -521,6 +349,45 @@ class SyncFeed[T](Shell):
             return await anext(self._inner)
         except StopAsyncIteration:
             return _END
+
+
+class SyncListing[T](SyncFeed[T]):
+    """A feed of what is stored already. It is read ahead, since changing threads takes longer."""
+
+    def __init__(self, loop: LoopCaller, inner: Any) -> None:
+        super().__init__(loop, inner)
+        self._ahead = deque[T]()
+        self._error: Exception | None = None
+
+    def __next__(self) -> T:
+        while not self._ahead:
+            super().__next__()
+        return self._ahead.popleft()
+
+    def poll(self, timeout_ms: int) -> T | None:
+        """See ``SyncFeed``."""
+        if not self._ahead:
+            super().poll(timeout_ms)
+        return self._ahead.popleft() if self._ahead else None
+
+    async def _next(self) -> Any:
+        """Read some items ahead. The end, or an error, follows when all were taken."""
+        if (error := self._error) is not None:
+            self._error = None
+            raise error
+        if (first := await super()._next()) is _END:
+            return _END
+        self._ahead.append(first)
+        clock = asyncio.get_running_loop().time
+        until_s = clock() + _READING_AHEAD_S
+        try:
+            for _ in range(_ITEMS_AHEAD):
+                if clock() > until_s or (item := await super()._next()) is _END:
+                    break
+                self._ahead.append(item)
+        except Exception as later:  # noqa: BLE001 - raised after the items before it
+            self._error = later
+        return None
 
 
 _END: Final = object()

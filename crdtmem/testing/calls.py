@@ -24,7 +24,7 @@ from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.transaction import Committed, Transaction
 from crdtmem.simulated.event_heap import EventHeap
-from crdtmem.synchronous.shell import carry_out
+from crdtmem.synchronous.loops import carry_out
 from crdtmem.testing.call_texts import (
     answer_text,
     persons_of,

@@ -30,7 +30,7 @@ from crdtmem.common.event_loops import (
     running_loop,
 )
 from crdtmem.errors import Closed
-from crdtmem.synchronous.shell import carry_out
+from crdtmem.synchronous.loops import carry_out
 from crdtmem.testing.failures import Stuck
 from crdtmem.testing.loop import NumberedTask, VirtualLoop
 from crdtmem.testing.origins import Origin, origin_of_caller

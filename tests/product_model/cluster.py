@@ -23,7 +23,7 @@ from crdtmem.crdt.version_vector import Context
 from crdtmem.node.kafka.lines import Line
 from crdtmem.node.node import Node
 from crdtmem.node.shards.shard_file import ShardFile, Split, read_shard_file, write_shard_file
-from crdtmem.synchronous.shell import LoopThread
+from crdtmem.synchronous.loops import LoopThread
 from tests.node.kafka.broker import service_of
 from tests.support.inside import settings_of, start
 from tests.support.postgres_server import Postgres

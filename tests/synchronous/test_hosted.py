@@ -26,14 +26,18 @@ def store(tmp_path):
 
 def test_every_kind_of_call_gets_the_hosts_memory(store):
     with Lease(store) as lease:
-        assert lease.run(type) is lease.run(type) is Memory
-        assert asyncio.run(lease.ask(type)) is lease._run_within(type, PATIENCE_S) is Memory
+        assert lease._run_directly(type) is lease._run_directly(type) is Memory
+        assert (
+            asyncio.run(lease._ask_directly(type))
+            is lease._run_directly(type, PATIENCE_S)
+            is Memory
+        )
 
 
 def test_traced_program_gets_a_client(store, monkeypatch):
     monkeypatch.setattr("crdtmem.synchronous.hosted.tracer", object)
     with Lease(store) as lease:
-        assert issubclass(lease.run(type), Client)
+        assert issubclass(lease._run_directly(type), Client)
     SyncMemory.open(store, tune_gc=False).close()
 
 
@@ -49,7 +53,7 @@ def test_caller_shares_no_value_with_the_store(store):
             one["in"]["more"] = 3
 
     with Lease(store) as lease, attach_sync(store) as client:
-        lease.run(change_values)
+        lease._run_directly(change_values)
         space = client.space("a")
         assert space.get("k") == space.map("m").get("f") == {"in": {"list": [1]}}
 
@@ -58,8 +62,8 @@ def test_caller_shares_no_value_with_the_store(store):
 def test_call_under_way_raises_closed(store, ending):
     begun = threading.Event()
     with ThreadPoolExecutor() as threads, attach_sync(store), Lease(store) as lease:
-        lease.run(type)
-        call = threads.submit(lease.run, lambda _: begun.set() or asyncio.Event().wait())
+        lease._run_directly(type)
+        call = threads.submit(lease._run_directly, lambda _: begun.set() or asyncio.Event().wait())
         assert begun.wait(PATIENCE_S)
         (lease if ending == "lease" else CANDIDATES.of(store)).close()
         assert isinstance(call.exception(PATIENCE_S), Closed)
@@ -68,9 +72,9 @@ def test_call_under_way_raises_closed(store, ending):
 def test_call_times_out_while_the_hosts_loop_is_blocked(store):
     freed = threading.Event()
     with Lease(store) as lease:
-        lease.run(type)
+        lease._run_directly(type)
         with pytest.raises(TimeoutError):
-            lease._run_within(lambda _: freed.wait(PATIENCE_S), 0.01)
+            lease._run_directly(lambda _: freed.wait(PATIENCE_S), 0.01)
         freed.set()
 
 
@@ -82,7 +86,7 @@ def test_close_does_not_wait_for_a_thread_in_a_model_call(store):
         loop.run_in_executor(None, lambda: answers.append(freed.wait(PATIENCE_S)))
 
     with Lease(store) as lease:
-        lease.run(ask_model)
+        lease._run_directly(ask_model)
     assert not answers
     freed.set()
 
@@ -130,14 +134,14 @@ def test_judge_runs_beside_the_loop_of_the_host(store):
         assert asyncio.get_running_loop() not in loops
 
     with closing(Lease(store)) as lease:
-        lease.run(body)
+        lease._run_directly(body)
 
 
 def test_call_may_close_its_own_lease(store):
     lease = Lease(store)
-    lease.run(type)
+    lease._run_directly(type)
     candidate = CANDIDATES.of(store)
-    lease.run(lambda _: lease.close())
+    lease._run_directly(lambda _: lease.close())
     wait_until(lambda: candidate.has_ended, "the end of the host")
 
 
@@ -150,17 +154,17 @@ def test_host_that_fails_to_close_does_not_open_the_store_again(store, monkeypat
     close = Host.close
     monkeypatch.setattr(Host, "close", fail_once)
     with Lease(store) as lease:
-        lease.run(type)
+        lease._run_directly(type)
         CANDIDATES.of(store).close().result(PATIENCE_S)
     assert "not closed cleanly: the folder is gone" in caplog.text
 
 
 def test_calls_go_on_after_a_defect_of_the_host(store):
     with Lease(store) as lease:
-        lease.run(lambda memory: memory.space("a").put("k", 1))
-        former, identity = CANDIDATES.of(store).hosted, lease.run(identity_of)
-        lease.run(lambda memory: memory.runtime.stop_for(RuntimeError("a test's defect")))
+        lease._run_directly(lambda memory: memory.space("a").put("k", 1))
+        former, identity = CANDIDATES.of(store).hosted, lease._run_directly(identity_of)
+        lease._run_directly(lambda memory: memory.runtime.stop_for(RuntimeError("a test's defect")))
         wait_until(lambda: CANDIDATES.of(store).hosted is not former, "the end of the host")
-        assert lease.run(lambda memory: memory.space("a").get("k")) == 1
-        assert lease.run(identity_of) == identity
-        wait_until(lambda: lease.run(type) is Memory, "the next host")
+        assert lease._run_directly(lambda memory: memory.space("a").get("k")) == 1
+        assert lease._run_directly(identity_of) == identity
+        wait_until(lambda: lease._run_directly(type) is Memory, "the next host")

@@ -24,7 +24,7 @@ def thread_of(shared):
 
 
 def learners(shared):
-    tasks = shared.run(lambda _: asyncio.all_tasks())
+    tasks = shared._run_directly(lambda _: asyncio.all_tasks())
     # asyncio closes an abandoned asynchronous generator in a task whose coroutine has no name.
     names = [getattr(task.get_coro(), "__qualname__", "") for task in tasks]
     return names.count("Learner.keep_running")

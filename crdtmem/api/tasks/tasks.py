@@ -17,7 +17,7 @@ from dataclasses import asdict, dataclass, field, replace
 from functools import lru_cache
 from typing import Any, Final
 
-from crdtmem.api.backend import InternalBackend
+from crdtmem.api.backend import InternalBackend, TaskReads
 from crdtmem.api.handles import Register, Write
 from crdtmem.api.places import listed, page_size
 from crdtmem.api.shards.tenants import backend_of
@@ -201,7 +201,7 @@ class Tasks[R]:
     is granted, the task stays claimed until the lease expires.
     """
 
-    __slots__ = ("_author", "_backend", "_calls", "_in_transaction", "_reads", "_space", "_write")
+    __slots__ = ("_author", "_backend", "_calls", "_in_transaction", "_space", "_write")
 
     def __init__(
         self,
@@ -215,11 +215,14 @@ class Tasks[R]:
     ) -> None:
         self._calls = calls
         self._backend = backend
-        self._reads = backend.task_reads
         self._space = (*space, SPACE_LABEL)
         self._write = write
         self._author = author
         self._in_transaction = in_transaction
+
+    @property
+    def _reads(self) -> TaskReads:
+        return self._backend.task_reads
 
     def __repr__(self) -> str:
         return f"<tasks in {space_text(self._space[:-1])}>"

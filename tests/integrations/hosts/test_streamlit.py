@@ -34,7 +34,7 @@ def test_reruns_learn_and_keep_no_threads_files_or_tasks(
             assert memory.wait_for_learning()
 
         def resources() -> int:
-            tasks = memory._memory._reach.run(lambda _: len(asyncio.all_tasks()))
+            tasks = memory._memory._reach._run_directly(lambda _: len(asyncio.all_tasks()))
             return tasks + threading.active_count() + psutil.Process().num_fds()
 
         rerun(6)
