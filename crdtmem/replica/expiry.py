@@ -302,14 +302,14 @@ def _later_us(item: Item, table: Table, policy: Policy, grace_us: int, now_us: i
     """Return when an entry may be removed, as seen at a time; for most that is past."""
     _, dot, _, _, key, field = item
     slot, reader = table.slot(key, field), SpaceReader(now_us, policy).of_key(table.slots.get(key))
-    live = reader.live(slot)
-    if any(entry[0] == dot for entry in live):
-        # Versions that are merged expire together, or not at all.
-        ends = [entry[2].expires_at_us for entry in live]
-        return max([end or reader.now_us + _LOOK_AGAIN_US for end in ends]) + grace_us
     for entry in prolonged(as_siblings(slot), reader.spans):
         if entry[0] == dot:
-            return (entry[2].expires_at_us or 0) + grace_us
+            end_us = entry[2].expires_at_us or 0
+            live = reader.live(slot) if end_us <= now_us else ()
+            if any(one[0] == dot for one in live):
+                # Only a merged version outlives its own end: it expires with the others, or never.
+                end_us = max([one[2].expires_at_us or now_us + _LOOK_AGAIN_US for one in live])
+            return end_us + grace_us
     # A prolongation, which nothing prolongs.
     return max([one[2].expires_at_us or 0 for one in as_siblings(slot) if one[0] == dot])
 

@@ -199,3 +199,20 @@ def test_value_that_was_emptied_in_the_same_transaction_is_not_prolonged() -> No
     node.commit(operation("log", "x", "append", 1))
     node.commit(operation("log", "x", "pop"), operation("log", "x", "extend", [], **until))
     assert not list(node.replica.state.entries())
+
+
+@pytest.mark.parametrize("other_end", [{"expires_at_us": NOW_US + 100 * GRACE_US}, {}])
+@pytest.mark.parametrize(("datatype", "name"), [("set", "add"), ("multi_value", "set")])
+def test_prolonged_entry_is_removed_before_longer_lived_sibling(
+    datatype: str, name: str, other_end: dict[str, int]
+) -> None:
+    nodes = [KernelNode(1), KernelNode(2)]
+    write(nodes[0], datatype, name, "x", expires_at_us=NOW_US + 10)
+    write(nodes[0], datatype, "prolong", NOW_US + 2 * GRACE_US)
+    write(nodes[1], datatype, name, "x", **other_end)
+    settle(*nodes)
+    for time_us in (GRACE_US + 10, 3 * GRACE_US):
+        at(time_us, *nodes)
+        expire(*nodes)
+    for node in nodes:
+        assert [entry[2].replica for *_, entry in node.replica.state.entries()] == [2]
