@@ -26,6 +26,7 @@ from simulations.checkers.operations import (
     TransactionChecker,
     competing,
     covers,
+    live_among,
     place_of,
 )
 from simulations.checkers.states import named
@@ -315,12 +316,12 @@ class SiblingLimits(TransactionChecker):
         if applied.call.conditional:
             return
         place, observed = applied.asked[0].place, applied.call.observed or frozenset()
-        held = self._places.live(*place, applied.basis)
-        limit = self.world.config.limits.siblings
-        if len(held) >= limit and observed.isdisjoint(held):
+        basis, limit = applied.basis, self.world.config.limits.siblings
+        possible = [live_among(deltas, basis) for deltas in self._places.histories(place, basis)]
+        if all(len(held) >= limit and observed.isdisjoint(held) for held in possible):
             message = (
                 f"{unpack_dot(applied.first)} was written to {place} and observed none of the "
-                f"{len(held)} siblings; the limit is {limit}"
+                f"{len(possible[0])} siblings; the limit is {limit}"
             )
             raise self.fail(message, applied.call.machine)
 
@@ -341,7 +342,7 @@ class Trust(TransactionChecker):
     So a space counts as ordered only if its policy was so ``_BATCHES_BEFORE`` batches earlier, and
     ever since. Claims of facts are ordered by trust in every space, and so are registers and maps
     unless a policy has turned that off. Policies and entries come from the history, at the writer's
-    own context.
+    own context. If that fits several histories of a forked id, the write must be right in one.
     """
 
     name = "trust"
@@ -360,7 +361,7 @@ class Trust(TransactionChecker):
                 or (place[1] in (REGISTER, MAP) and self._protects_values(place[0]))
                 or self._is_ordered(place[0], self._earlier(applied.first), context)
             ):
-                self._check(applied, place, context)
+                self._check(applied, place)
 
     def _protects_values(self, space: SpaceName) -> bool:
         """Return whether a space holds a client's values, and no policy ever left them open."""
@@ -392,31 +393,36 @@ class Trust(TransactionChecker):
             not delta.removes_only and delta.value.get("trust_ordered") for delta in held + since
         )
 
-    def _check(self, applied: Applied, place: Place, context: VersionVector) -> None:
-        trust = applied.call.step.arguments.get("trust", 0)
-        first, end = applied.first, applied.first + applied.count
-        known = {delta.dot: delta for delta in self._places.deltas(*place)}
-        mine = competing(place[1], (d for dot, d in known.items() if first <= dot < end))
-        gone = {dot for delta in mine for dot in delta.superseded}
-        above = _above((known[dot] for dot in gone if dot in known), trust)
-        if above:
-            message = (
-                f"{unpack_dot(first)}, of trust {trust}, supersedes {named(above)}, which was "
-                "written with higher trust"
-            )
-            raise self.fail(message, applied.call.machine)
-        alone = len(applied.asked) == 1 and applied.asked[0].name in ("set", "delete")
-        if place[1] not in REGISTERS or not alone or applied.call.observed is not None:
-            return
-        held = self._places.live(*place, context)
-        spared = held.keys() - _above(held.values(), trust) - gone
-        if applied.asked[0].name == "set":
-            spared -= {dot for dot, one in held.items() if is_stub((dot, one.value, one.stamp))}
-        if spared and mine:
-            message = (
-                f"{unpack_dot(first)}, of trust {trust}, does not supersede {named(spared)} as well"
-            )
-            raise self.fail(message, applied.call.machine)
+    def _check(self, applied: Applied, place: Place) -> None:
+        histories = self._places.histories(place, applied.basis)
+        faults = [_breach_of_trust(applied, place, deltas) for deltas in histories]
+        if all(faults):
+            raise self.fail(faults[0], applied.call.machine)
+
+
+def _breach_of_trust(applied: Applied, place: Place, deltas: list[Delta]) -> str:
+    """Return how a transaction breaks the order of trust among a key's deltas, or an empty text."""
+    trust = applied.call.step.arguments.get("trust", 0)
+    first, end = applied.first, applied.first + applied.count
+    known = {delta.dot: delta for delta in deltas}
+    mine = competing(place[1], (d for dot, d in known.items() if first <= dot < end))
+    gone = {dot for delta in mine for dot in delta.superseded}
+    above = _above((known[dot] for dot in gone if dot in known), trust)
+    if above:
+        return (
+            f"{unpack_dot(first)}, of trust {trust}, supersedes {named(above)}, which was "
+            "written with higher trust"
+        )
+    alone = len(applied.asked) == 1 and applied.asked[0].name in ("set", "delete")
+    if place[1] not in REGISTERS or not alone or applied.call.observed is not None:
+        return ""
+    held = live_among(deltas, applied.basis)
+    spared = held.keys() - _above(held.values(), trust) - gone
+    if applied.asked[0].name == "set":
+        spared -= {dot for dot, one in held.items() if is_stub((dot, one.value, one.stamp))}
+    if spared and mine:
+        return f"{unpack_dot(first)}, of trust {trust}, does not supersede {named(spared)} as well"
+    return ""
 
 
 def _above(deltas: Iterable[Delta], trust: int) -> set[int]:

@@ -2,7 +2,7 @@
 
 ``Places`` has all deltas of a key, and its live entries at a vector: those whose delta the vector
 covers, and that no covered delta supersedes. It uses neither joins nor tables, so it does not share
-their defects. Of two batches with the same dots, the first one counts.
+their defects. Of two batches with the same dots, the first one counts, except in ``histories``.
 
 Some guarantees concern operations: an increment counts once, a removal wins over additions that it
 had not seen. A checker that derived operations from deltas would share the defects of the code that
@@ -20,7 +20,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from crdtmem.crdt.batch import REMOVED, SpaceName
+from crdtmem.crdt.batch import REMOVED, Batch, SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM
@@ -69,25 +69,62 @@ class Places:
     def deltas(self, space: SpaceName, code: int, key: str) -> list[Delta]:
         """Return all deltas of a key that were ever durable."""
         for batch in self._new_batches:
-            for segment in batch.segments:
-                for dot, name, field, value, superseded in segment.deltas():
-                    place = (segment.space, segment.datatype, name)
-                    found = self._deltas.setdefault(place, [])
-                    found.append(Delta(dot, field, value, superseded, segment.stamp))
+            for place, delta in _deltas_in(batch):
+                self._deltas.setdefault(place, []).append(delta)
         return self._deltas.get((space, code, key), [])
+
+    def histories(self, place: Place, vector: Mapping[int, int]) -> list[list[Delta]]:
+        """Return the deltas of a key, once for each history that a replica at a vector may hold.
+
+        A vector does not say which history of a forked id was joined, only that a batch of that
+        history ends at its sequence. Without forks there is one history.
+        """
+        found = [self.deltas(*place)]
+        for replica in sorted(self._history.forked & vector.keys()):
+            if branches := self._branches(place, replica, vector[replica]):
+                found = [
+                    [one for one in deltas if one.dot >> SEQUENCE_BITS != replica] + branch
+                    for deltas in found
+                    for branch in branches
+                ]
+        return found
+
+    def _branches(self, place: Place, replica: int, last: int) -> list[list[Delta]]:
+        """Return a forked id's deltas of a key, for each of its batches that ends at a sequence."""
+        chains = [
+            self._history.between({}, {replica: last}, {replica: (last, tip.hash)})
+            for tip in self._history.by_hash.values()
+            if (tip.header.replica, tip.header.last) == (replica, last)
+        ]
+        return [
+            [delta for batch in chain for at, delta in _deltas_in(batch) if at == place]
+            for chain in chains
+        ]
 
     def live(
         self, space: SpaceName, code: int, key: str, vector: Mapping[int, int]
     ) -> dict[int, Delta]:
         """Return the entries of a key at a vector, by dot."""
-        found: dict[int, Delta] = {}
-        superseded_dots: set[int] = set()
-        for delta in self.deltas(space, code, key):
-            if covers(vector, delta.dot):
-                superseded_dots.update(delta.superseded)
-                if not delta.removes_only:
-                    found[delta.dot] = delta
-        return {dot: delta for dot, delta in found.items() if dot not in superseded_dots}
+        return live_among(self.deltas(space, code, key), vector)
+
+
+def _deltas_in(batch: Batch) -> Iterator[tuple[Place, Delta]]:
+    for segment in batch.segments:
+        for dot, name, field, value, superseded in segment.deltas():
+            place = (segment.space, segment.datatype, name)
+            yield place, Delta(dot, field, value, superseded, segment.stamp)
+
+
+def live_among(deltas: Iterable[Delta], vector: Mapping[int, int]) -> dict[int, Delta]:
+    """Return the entries that the deltas of one key leave at a vector, by dot."""
+    found: dict[int, Delta] = {}
+    superseded_dots: set[int] = set()
+    for delta in deltas:
+        if covers(vector, delta.dot):
+            superseded_dots.update(delta.superseded)
+            if not delta.removes_only:
+                found[delta.dot] = delta
+    return {dot: delta for dot, delta in found.items() if dot not in superseded_dots}
 
 
 def competing(code: int, deltas: Iterable[Delta]) -> list[Delta]:

@@ -16,6 +16,7 @@ from crdtmem.runtime.replica_id_change import RETIRED
 from simulations.checkers import CHECKERS
 from simulations.checkers.base import NewItems
 from simulations.errors import LivenessViolation, MachineFailed, SafetyViolation
+from simulations.faults import FAULTS
 from simulations.ground_truth import Call, Conflict, History
 from simulations.node import Machine
 from simulations.workloads.base import operation, write
@@ -457,6 +458,46 @@ def test_trust_detects_superseded_entry_of_higher_trust() -> None:
 
 def test_trust_detects_surviving_entry_of_lower_trust() -> None:
     small = ranked_life()
+    pretend(small.history.calls[-1], trust=3)
+    assert "does not supersede" in trips(small)
+
+
+def forked_life(checker: str, copy_keys: list[str], trust: int = 0) -> SmallWorld:
+    """Return a world in which ``m0`` wrote ``k`` after joining the writes of a copy of ``m1``.
+
+    Before that, ``m1`` itself wrote ``k`` under the copy's first dot, and nobody heard it.
+    """
+    small = SmallWorld(2, [checker])
+    small.settle()
+    world, original = small.world, small.machine(1)
+    world.network.cut(["m1"], ["m0"])
+    FAULTS["clone"].apply(world, {"machine": "m1", "hidden": True})
+    world.network.cut(["m1"], ["m1-copy"])
+    small.do(1, put("k", "of the original"), client=1)
+    for key in copy_keys:
+        small.do(2, put(key, "of the copy", trust=trust), client=2)
+    world.run(5)
+    assert small.history.forked == {original.engine.replica_id}
+    assert small.do(0, put("k", "after the fork")).outcome == "ok"
+    return small
+
+
+def test_trust_accepts_write_that_never_met_other_history_of_forked_id() -> None:
+    forked_life("trust", ["other"]).checker.finished()
+
+
+def test_sibling_limit_ignores_other_history_of_forked_id() -> None:
+    small = forked_life("sibling_limit", ["other"])
+    config = small.world.config
+    small.world.config = replace(config, limits=replace(config.limits, siblings=1))
+    rewind(small)
+    small.checker.finished()
+
+
+def test_trust_detects_surviving_entry_in_joined_history_of_forked_id() -> None:
+    small = forked_life("trust", ["other", "k"], trust=2)
+    small.checker.finished()
+    rewind(small)
     pretend(small.history.calls[-1], trust=3)
     assert "does not supersede" in trips(small)
 
