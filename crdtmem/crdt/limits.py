@@ -64,7 +64,9 @@ class Limits:
     early_batches_per_peer: int = _bound(
         10_000,
         "Most batches of one peer that may wait for their causal predecessors. Batches beyond it "
-        "are dropped unacknowledged and requested again: memory is bounded, nothing is lost.",
+        "are dropped unacknowledged and requested again: memory is bounded, nothing is lost. "
+        "A node that is behind fetches half as many per round trip, which must outpace the peer's "
+        "commits.",
     )
     queue_transactions: int = _bound(
         100_000,
