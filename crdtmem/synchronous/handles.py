@@ -8,9 +8,7 @@ class declares its methods, and ``shell_of`` carries them out.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from typing import Any, Literal, Never, Unpack, overload
-
-import pycrdt
+from typing import TYPE_CHECKING, Any, Literal, Never, Unpack, overload
 
 from crdtmem.api.backend import ChangeFeed
 from crdtmem.api.blob import Blob
@@ -74,6 +72,9 @@ from crdtmem.replica.subjects.mentions import Mention
 from crdtmem.replica.tasks import NO_ERROR
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
 from crdtmem.synchronous.shell import Shell, SyncBlock, SyncFeed, shell_of
+
+if TYPE_CHECKING:
+    import pycrdt
 
 
 @shell_of(Handle)

@@ -13,7 +13,6 @@ from crdtmem.common.event_loops import refuse_on_own_loop
 from crdtmem.common.ownership import call_in_children
 from crdtmem.crdt.version_vector import Context
 from crdtmem.hosting.attach import attach
-from crdtmem.memory import Memory
 from crdtmem.synchronous.handles import SyncMemoryProtocol
 from crdtmem.synchronous.shell import new_loop_handle
 
@@ -37,6 +36,8 @@ class SyncMemory(SyncMemoryProtocol):
     @classmethod
     def open(cls, store_url: str | PathLike[str], **options: Any) -> Self:
         """Open an embedded memory, with the arguments and errors of ``Memory.open``."""
+        from crdtmem.memory import Memory  # A client needs no engine.
+
         return cls._start(lambda: Memory.open(store_url, **options))
 
     @classmethod

@@ -19,7 +19,6 @@ from crdtmem.common.event_loops import refuse_on_own_loop
 from crdtmem.common.ownership import in_children
 from crdtmem.errors import Closed, StoreLocked
 from crdtmem.hosting.attach import attach, awaited_lock
-from crdtmem.memory import Memory
 from crdtmem.synchronous.gates import holding
 from crdtmem.synchronous.shell import LoopHandle, new_loop_handle
 
@@ -53,6 +52,8 @@ class Opener:
 
     async def _open(self) -> Client:
         if self.is_volatile:
+            from crdtmem.memory import Memory  # A client needs no engine.
+
             # It has the same methods, and tests need no file.
             return cast("Client", await Memory.open(self._urls[0], **self._options))
         return await attach(*self._urls, **self._options)

@@ -88,8 +88,8 @@ def handles() -> str:
     used |= _TWINS.keys()
     lines = [f"from {module} import {name}" for name, module in imports.items() if name in used]
     lines.append("from crdtmem.synchronous.shell import Shell, SyncBlock, SyncFeed, shell_of")
-    lines.append("from typing import overload")
-    lines.append("import pycrdt")
+    lines.append("from typing import TYPE_CHECKING, overload")
+    lines.append("if TYPE_CHECKING:\n    import pycrdt")
     text = f"{_HEADER}\n" + "\n".join(lines) + f"\n\n{body}\n"
     return _formatted(text, HANDLES)
 
