@@ -7,6 +7,8 @@ from typing import Final
 
 HASH_LETTERS: Final = 32
 ID_LETTERS: Final = 12
+TEXT_ROOT: Final = "text"
+"""The name of the root that holds the text in a file's document."""
 
 _FILE_KEY: Final = re.compile(rf"[^/].*//[0-9a-f]{{{ID_LETTERS}}}", re.DOTALL)
 _BLOB_KEY: Final = re.compile(rf"//.+//[0-9a-f]{{{HASH_LETTERS}}}", re.DOTALL)

@@ -49,6 +49,15 @@ async def write():
 asyncio.run(write())
 """
 
+CLIENT: Final = """
+import sys
+from crdtmem import AgentMemory, Shared, attach_sync
+
+with attach_sync(sys.argv[1]) as memory:
+    memory.space("team").put("key", "value")
+    assert memory.space("team").get("key") == "value"
+"""
+
 NODE: Final = """
 import os, sys
 from crdtmem.cli import main
@@ -97,6 +106,17 @@ def test_command_imports_no_heavy_package(tmp_path: Path, arguments: tuple[str, 
     assert late(modules, ALWAYS_LATE | NODES_ONLY) == (
         {"rich"} if arguments == ("status",) else set()
     )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("named_by", ["url", "store"])
+def test_client_of_a_node_imports_no_engine_or_pycrdt(tmp_path: Path, named_by: str) -> None:
+    with NodeProcess(tmp_path) as node:
+        (tmp_path / "store.sock").symlink_to(node.socket)
+        modules = imported(CLIENT, getattr(node, named_by))
+    engine = {"crdtmem.engine", "crdtmem.hosting.host", "crdtmem.memory", "crdtmem.sync"}
+    assert "crdtmem.client.client" in modules
+    assert late(modules, ALWAYS_LATE | engine) == set()
 
 
 def test_no_command_imports_rich_before_it_draws() -> None:

@@ -15,7 +15,6 @@ from collections.abc import Sequence
 from crdtmem.api.files.reader import FileReader, StoredRecord
 from crdtmem.api.files.records import content_hash
 from crdtmem.api.files.writer import FileWriter, RecordChanged
-from crdtmem.api.texts.updates import text_update
 from crdtmem.errors import CrdtmemError
 
 
@@ -39,6 +38,8 @@ async def correct_merge(
     if writer.trust > held.trust and await reader.orders_trust():
         # A mere read would give the file the reader's trust, and lock its authors out.
         return False
+    from crdtmem.api.texts.updates import text_update
+
     text, losers = await reader.merged([one.record for one in existing])
     try:
         for lost in losers:

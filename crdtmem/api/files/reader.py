@@ -42,12 +42,11 @@ from crdtmem.api.files.records import (
 from crdtmem.api.listing import keys_of
 from crdtmem.api.policies import find_policy
 from crdtmem.api.shards.tenants import backend_of, concerning
-from crdtmem.api.texts.updates import ROOT, text_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import DOCUMENT, MULTI_VALUE, REGISTER
 from crdtmem.crdt.datatypes.document import updates_of
 from crdtmem.crdt.entries import ORIGIN, UNDOES, parse_dot
-from crdtmem.crdt.file_keys import is_file_key
+from crdtmem.crdt.file_keys import TEXT_ROOT, is_file_key
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.version_vector import AnyContext, Context, VersionVector
 from crdtmem.errors import ConditionFailed, HistoryGap, InvalidToken, NotCovered
@@ -266,9 +265,11 @@ class FileReader:
     async def text(self, file: str) -> str:
         """Return the text in the document of one file."""
         if self._as_of is None:
+            from crdtmem.api.texts.updates import text_of
+
             return text_of(await self.updates(file))
         reading = await self._backend.read(self._space, DOCUMENT, file, as_of=self._as_of)
-        text = reading.value.get(ROOT) if isinstance(reading.value, Mapping) else None
+        text = reading.value.get(TEXT_ROOT) if isinstance(reading.value, Mapping) else None
         return text if isinstance(text, str) else ""
 
     async def content(self, records: Iterable[FileRecord]) -> str | bytes:

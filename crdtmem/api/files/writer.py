@@ -33,7 +33,6 @@ from crdtmem.api.files.records import (
     link_key,
 )
 from crdtmem.api.shards.tenants import backend_of
-from crdtmem.api.texts.updates import text_update
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.codes import DOCUMENT, REGISTER
@@ -133,6 +132,8 @@ class FileWriter:
         if "large" in value:
             replaced = tuple([hashed for hashed in replaced if hashed != value["hash"]])
         elif isinstance(content, str):
+            from crdtmem.api.texts.updates import text_update
+
             update = text_update(await self._reader.updates(file), content)
             if update is not None:
                 operations.append(self.update(file, update))

@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Callable, Iterable, Sequence
-from itertools import accumulate
+from itertools import accumulate, pairwise
 from typing import Any, Final
 
 import pycrdt
@@ -18,6 +18,7 @@ import pycrdt
 from crdtmem.api.texts.insertions import PLACEHOLDER, assign_client_ids
 from crdtmem.api.texts.words import Edit, edits
 from crdtmem.crdt.datatypes.yjs_updates import clients_of, materialise
+from crdtmem.crdt.file_keys import TEXT_ROOT
 
 _CLIENT_ID_BITS: Final = 53
 
@@ -26,16 +27,13 @@ _BLANK: Final = re.compile(r"\s")
 _EMPTY_DOCUMENT: Final = b"\0\0"
 """The update of a document without content."""
 
-ROOT: Final = "text"
-"""The name of the document's root that holds the file's text."""
-
 
 def text_of(updates: Iterable[bytes]) -> str:
     """Return the text in a file's document."""
     return text_in(materialise(updates))
 
 
-def text_in(document: pycrdt.Doc[Any], root: str = ROOT) -> str:
+def text_in(document: pycrdt.Doc[Any], root: str = TEXT_ROOT) -> str:
     """Return the text in an open document."""
     return str(document.get(root, type=pycrdt.Text))
 
@@ -43,7 +41,7 @@ def text_in(document: pycrdt.Doc[Any], root: str = ROOT) -> str:
 def text_update(
     updates: Iterable[bytes],
     new: str,
-    root: str = ROOT,
+    root: str = TEXT_ROOT,
     compare: Callable[[str, str], list[Edit]] = edits,
 ) -> bytes | None:
     """Return the update that makes the text ``new``; ``None`` if it is that already."""
@@ -100,10 +98,7 @@ def _apply(text: pycrdt.Text, old: str, changes: Sequence[Edit]) -> None:
 
     All insertions come first: beside a letter that is deleted they would have another neighbour.
     """
-    # The library counts bytes of UTF-8.
-    sizes: Sequence[int] = range(len(old) + 1)
-    if not old.isascii():
-        sizes = [0, *accumulate(len(letter.encode()) for letter in old)]
+    sizes = _byte_offsets(old, [at for one in changes for at in (one.start, one.place, one.end)])
     added = 0
     for edit in reversed(changes):
         if edit.text:
@@ -115,3 +110,10 @@ def _apply(text: pycrdt.Text, old: str, changes: Sequence[Edit]) -> None:
         added -= len(edit.text.encode())
         if edit.start < edit.place:
             del text[sizes[edit.start] + added : sizes[edit.place] + added]
+
+
+def _byte_offsets(text: str, places: Sequence[int]) -> dict[int, int]:
+    """Return where some places of a text lie in its UTF-8, in which the library counts."""
+    ordered = sorted({0, *places})
+    sizes = [len(text[start:end].encode()) for start, end in pairwise(ordered)]
+    return dict(zip(ordered, accumulate(sizes, initial=0), strict=True))
