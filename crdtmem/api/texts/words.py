@@ -14,6 +14,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from difflib import SequenceMatcher
 from typing import Final, NamedTuple
 
+from crdtmem.api.texts.matches import matching_blocks
+
 _UNITS: Final = (
     "[ap]m|[AP]M|%|[€$£°]C?|[kmµ]?g|[kcmµ]?m|[mc]?l|[mµn]?s|min|h|[KMGT]i?B|EUR|USD|GBP|CHF|JPY"
     "|(?:second|minute|hour|day|week|month|year)s?"
@@ -192,14 +194,15 @@ def _differences(old: Sequence[str], new: Sequence[str]) -> Iterator[_Passage]:
         # The matcher pairs a line's end with the nearest one, not with the last.
         tail = 0
     start = first = sum(map(len, old[:head]))
-    middle = old[head : len(old) - tail], new[head : len(new) - tail]
-    matcher = SequenceMatcher(None, *middle, autojunk=max(map(len, middle)) > _MOST_WORDS)
-    for kind, old_from, old_to, new_from, new_to in matcher.get_opcodes():
-        end = start + sum(map(len, middle[0][old_from:old_to]))
-        last = first + sum(map(len, middle[1][new_from:new_to]))
-        if kind != "equal":
+    old, new = old[head : len(old) - tail], new[head : len(new) - tail]
+    a = b = 0
+    for match in matching_blocks(old, new, autojunk=max(len(old), len(new)) > _MOST_WORDS):
+        end, last = start + sum(map(len, old[a : match.a])), first + sum(map(len, new[b : match.b]))
+        if (a, b) != (match.a, match.b):
             yield _Passage(start, end, first, last)
-        start, first = end, last
+        a, b = match.a + match.size, match.b + match.size
+        size = sum(map(len, old[match.a : a]))
+        start, first = end + size, last + size
 
 
 def apply_edits(text: str, changes: Iterable[Edit]) -> str:
