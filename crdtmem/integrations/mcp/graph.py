@@ -280,7 +280,8 @@ class KnowledgeGraph:
         The relations from and to them are included.
         """
         said = {"OR": [{name: {"icontains": query}} for name in ("subject", "object")]}
-        found = _graph_of(await self._find({"tags": {"in": (ENTITY, OBSERVATION)}, **said}))
+        # The text comes first, since it rules out most facts.
+        found = _graph_of(await self._find({**said, "tags": {"in": (ENTITY, OBSERVATION)}}))
         words = query.lower()
         names = [
             entity["name"]

@@ -908,9 +908,11 @@ class FactIndex:
         asked = _rows_of_scopes(query.scopes)
         is_whole = self.has_whole_facts(space, query)
         # With users' spaces, the claims of a contested fact may lie in two tables.
-        if query.needs_siblings and (is_whole or not self.users.include(space)):
+        has_claims = is_whole or not self.users.include(space)
+        if query.needs_siblings and has_claims:
             asked.append(SEVERAL)
-        return held.fewest(asked, query.where, has_labels=is_whole)
+        has_claims = has_claims or lacks_user(query.scopes)
+        return held.fewest(asked, query.where, has_labels=is_whole, has_claims=has_claims)
 
 
 def _rows_of_scopes(scopes: Mapping[str, str] | None) -> list[Row]:

@@ -1,4 +1,4 @@
-"""Indexes the facts of one space by scope, subject, predicate, and whether claims compete.
+"""Indexes the facts of one space by scope, subject, predicate, object, and whether claims compete.
 
 A *row* is a name and a value, and holds the ids of the facts that have a claim with that value. The
 row ``ALL`` holds every fact. A row is read in the order of claims, newest first. Which claim a
@@ -52,6 +52,8 @@ Listed = tuple[int, int, str]
 """A claim's order and dot, by which it is sorted, and the id of its fact."""
 
 INDEXED: Final = (*SCOPES, "subject", "predicate")
+_OBJECT: Final = "object"
+"""Has rows too. A resolver may show an object that no claim has, so these need ``SEVERAL``."""
 AS_WRITTEN: Final = "="
 """Prefix of a name whose value is indexed as written, without Unicode normalization."""
 
@@ -84,7 +86,9 @@ def _rows_of(choices: Choices) -> list[Row]:
     """Return the rows of some names and texts; ``ALL`` for a missing name other than the user."""
     rows = [(name, text) for name, text in choices if text is not None]
     rows += [NO_USER] * (("user", None) in choices)
-    return sorted(rows) if len(rows) == len(choices) else [ALL]
+    if len(rows) != len(choices):
+        return [ALL]
+    return sorted(rows + [SEVERAL] * any(name == _OBJECT for name, _ in rows))
 
 
 def _rows_for_prompts(place: Mapping[Any, Slot]) -> list[Row]:
@@ -184,6 +188,9 @@ class FactRows:
             if type(value := claim.get(name)) is str
         ]
         further = _rows_for_prompts(place) if place else []
+        further += [
+            (_OBJECT, one) for _, claim, _ in claims if type(one := claim.get(_OBJECT)) is str
+        ]
         now = frozenset([(name, composed(value)) for name, value in named + further])
         if accented := [(AS_WRITTEN + name, value) for name, value in named if not value.isascii()]:
             now |= frozenset(accented)
@@ -230,11 +237,17 @@ class FactRows:
         return list(self.rows) if rows == [ALL] else sorted(set().union(*map(self.ids, rows)))
 
     def fewest(
-        self, asked: Iterable[Row], where: Mapping[str, Any], *, has_labels: bool = False
+        self,
+        asked: Iterable[Row],
+        where: Mapping[str, Any],
+        *,
+        has_labels: bool = False,
+        has_claims: bool = False,
     ) -> list[Row]:
         """Return the shortest rows that hold each fact which is in all ``asked`` and matches.
 
-        ``has_labels`` promises that no other table holds labels of these facts.
+        ``has_labels`` promises that no other table holds labels of these facts, and
+        ``has_claims`` that none holds claims of them.
         """
         options = [[(name, composed(value))] for name, value in asked]
         users = [value for [(name, value)] in options if name == "user"]
@@ -246,7 +259,8 @@ class FactRows:
             options.append([(_MESSAGE_NAME, composed(mark))])
         if has_labels and (origin := _named_origin(where)):
             options.append([(_NAMING, ""), (_NAMING, composed(origin))])
-        if where and (choices := required_choices(where, INDEXED, self._cost)) is not None:
+        names = (*INDEXED, _OBJECT) if has_claims else INDEXED
+        if where and (choices := required_choices(where, names, self._cost)) is not None:
             options.append(_rows_of(choices))
         rows = min(options, key=self.size, default=[ALL])
         # Uniting rows that hold most facts would cost more than it saves.

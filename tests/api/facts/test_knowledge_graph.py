@@ -9,10 +9,12 @@ from typing import Any
 
 import pytest
 
-from crdtmem import LimitExceeded, Memory, UnknownName
+from crdtmem import LimitExceeded, Memory, Policy, UnknownName
 from crdtmem.api.importing.formats import read_events
 from crdtmem.api.importing.writing import import_events
 from crdtmem.integrations.mcp.graph import Entity, KnowledgeGraph
+from crdtmem.replica.facts.views import FactViews
+from crdtmem.replica.read_results import SpaceReader
 from tests.support.memories import fresh_url, with_memory
 from tests.support.regions import Regions, in_regions
 
@@ -159,3 +161,43 @@ def test_entity_with_observations_above_transaction_limit_is_deleted(
         assert await graph.read_graph() == {"entities": [], "relations": []}
 
     with_memory(fresh_url(), body)
+
+
+@pytest.mark.parametrize("scopes", [{}, {"user": "ada"}])
+@pytest.mark.parametrize("per_user", [False, True])
+def test_opening_and_deleting_an_entity_read_no_other_facts(
+    scopes: dict[str, str], per_user: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def body(memory: Memory) -> None:
+        await memory.space("memory").set_policy(Policy(facts_per_user=per_user))
+        await graph_of(memory, user="ben").create_entities([entity("5", "is another")])
+        graph = graph_of(memory, **scopes)
+        chain = [{"from": f"{at}", "to": f"{at + 1}", "relationType": "knows"} for at in range(30)]
+        await graph.create_entities([entity(f"{at}", "likes tea") for at in range(30)])
+        await graph.create_relations(chain)
+        read, view = set[str](), FactViews.of
+        monkeypatch.setattr(FactViews, "of", lambda views, key: read.add(key) or view(views, key))
+        opened = await graph.open_nodes(["5"])
+        assert opened == {"entities": [entity("5", "likes tea")], "relations": chain[4:6]}
+        await graph.delete_entities(["5"])
+        assert len(read) <= 6
+        assert (await graph.open_nodes(["4", "5", "6"]))["relations"] == [chain[3], chain[6]]
+
+    with_memory(fresh_url(), body)
+
+
+def test_filter_by_object_finds_a_value_that_no_claim_has(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def body(regions: Regions) -> None:
+        here, there = (regions[at].space("memory").facts for at in (0, 1))
+        for number in range(9):
+            await here.set(f"trip {number}", "goes by", "train")
+        await regions.exchange()
+        await asyncio.gather(
+            here.set("trip 0", "goes by", "bus"), there.set("trip 0", "goes by", "car")
+        )
+        await regions.exchange()
+        monkeypatch.setattr(SpaceReader, "resolve", lambda *_: "road")
+        found = await here.get_all(where={"object": "road"}, everybody=True)
+        assert [fact.subject for fact in found.facts] == ["trip 0"]
+
+    in_regions(body, "eu", "us")
