@@ -11,7 +11,7 @@ new ``stored.RULES``.
 from __future__ import annotations
 
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from itertools import count, groupby, permutations, repeat
 from typing import Any, Final, NamedTuple
@@ -162,7 +162,7 @@ class _Rewrites:
         self._balance = Counter[Version]()
         self.kept_by_all = 0
 
-    def note(self, held: Sequence[Held], *, is_plain: bool) -> None:
+    def note(self, held: Sequence[Held], *, is_plain: bool, times: int = 1) -> None:
         if not is_common(held[0].node.born, self._versions):
             return
         keepers = [
@@ -172,7 +172,7 @@ class _Rewrites:
             or any(v.sees(one.node.changed) for v in self._versions if v is not one.version)
         ]
         for version in self._versions:
-            self._balance[version] += 1 if version in keepers else -1
+            self._balance[version] += times if version in keepers else -times
 
     def has_any(self) -> bool:
         """Return whether a version has replaced most of the parts."""
@@ -183,7 +183,15 @@ def _dicts(live: Sequence[Held], write: int) -> _Joined | None:
     """Return a dict merged name by name; ``None`` if the versions are different records."""
     joined, clashes = _Joined({}, {}, []), []
     rewrites = _Rewrites([one.version for one in live])
+    first, alike = live[0], defaultdict[tuple[int, bool], list[str]](list)
     for name in sorted({name for one in live for name in one.value}):
+        if (node := _shared_node(live, name)) is not None:
+            value = joined.value[name] = first.value[name]
+            if node != first.node.inner:
+                joined.parts[name] = node
+            if (is_divisible := has_parts(value)) or not _TIME_OF_CHANGE.fullmatch(name):
+                alike[node, is_divisible].append(name)
+            continue
         holders = [one for one in live if name in one.value]
         held = [Held(one.version, one.value[name], long(one.node.child(name))) for one in holders]
         merged = _part(held, [one.version for one in live if name not in one.value], write)
@@ -199,10 +207,24 @@ def _dicts(live: Sequence[Held], write: int) -> _Joined | None:
             joined.parts[name] = merged.node
         if merged.losers:
             clashes.append(name)
+    for (node, _), names in alike.items():
+        held = [Held(one.version, one.value[names[0]], long(node)) for one in live]
+        rewrites.note(held, is_plain=False, times=len(names))
     are_unrelated = len({one.node.inner for one in live}) > 1
     if clashes and (are_unrelated or rewrites.has_any() or any(n in ID_NAMES for n in clashes)):
         return None
     return joined
+
+
+def _shared_node(live: Sequence[Held], name: str) -> int | None:
+    """Return the write from which all versions have a name unchanged, as most of a large dict."""
+    value, node = live[0].value.get(name, ABSENT), live[0].node.child(name)
+    if value is ABSENT or type(node) is not int:
+        return None
+    for one in live[1:]:
+        if one.node.child(name) != node or not is_same(one.value.get(name, ABSENT), value):
+            return None
+    return node
 
 
 def _sequences(live: Sequence[Held], write: int) -> _Joined | None:
