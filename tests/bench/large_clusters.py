@@ -16,7 +16,6 @@ from simulations.region_latency import REGIONS
 from simulations.world import World
 
 WRITES_PER_S = 5
-_IDLE_S = 10
 
 
 def formed(members: int) -> World:
@@ -46,10 +45,10 @@ def sent_bytes(world: World, seconds: int) -> int:
 
 def bytes_per_write_and_member(world: World, seconds: int = 30) -> int:
     """Return the bytes that a write costs each other member."""
-    idle = sent_bytes(world, _IDLE_S) / _IDLE_S
+    idle = sent_bytes(world, seconds)
     for number in range(WRITES_PER_S * seconds):
         world.after(number / WRITES_PER_S, write, world, number)
-    busy = sent_bytes(world, seconds) - idle * seconds
+    busy = sent_bytes(world, seconds) - idle
     return round(busy / (WRITES_PER_S * seconds) / (len(world.machines) - 1))
 
 
