@@ -5,7 +5,7 @@ The figures need no knowledge of the bandwidth. ``node.peers.pacing`` judges the
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from crdtmem.sync.session import PeerSession
@@ -37,6 +37,8 @@ class LinkLoad(NamedTuple):
     """The connections whose peer has not introduced itself yet."""
     refusals: Mapping[int, int]
     """How often in a row each replica has refused a connection because its link was full."""
+    holds_all: Callable[[int], bool] = lambda _: False
+    """Returns whether a member has acknowledged all that is published here, by any route."""
 
 
 def link_load(

@@ -324,7 +324,11 @@ class Sync:
     def link_load(self, now_us: int, unproven: int = 0) -> LinkLoad:
         """Return how loaded the connections are; ``unproven`` ones have no session yet."""
         load = link_load(self.sessions.values(), self.host.state.vector, self._refusals, now_us)
-        return load._replace(handshakes=load.handshakes + unproven)
+        return load._replace(handshakes=load.handshakes + unproven, holds_all=self._holds_all)
+
+    def _holds_all(self, member: int) -> bool:
+        held = self.host.acknowledged().get(member)
+        return held is not None and held.dominates(self.host.state.vector)
 
     def equal_states(self) -> dict[int, bool]:
         """Return, for each peer at our vector, whether its digest equals ours."""

@@ -13,9 +13,10 @@ returns.
 * Each probe carries a hash of its sender's published vector. If a member's hash differs from the
   own one, and neither has changed for ``settle_us``, no transfer is under way that would make them
   equal. Then anti-entropy is requested over the open connection. Without one, a *detour* is opened,
-  and closed once the hashes are equal, or it has carried its backlog and a peer relays the member.
-  A member is heard only now and then, so a hash that is older than the own one is mostly outdated,
-  and counts only after ``grace_us``. If the two really differ, that member hears the newer hash and
+  and closed once the hashes are equal, or it has carried its backlog and either a peer relays the
+  member or the writes pause. A member is heard only now and then, so a hash that is older than the
+  own one is mostly outdated. It counts only after ``grace_us``, and causes no detour to a member
+  that has acknowledged everything. If the two really differ, that member hears the newer hash and
   acts sooner.
 * A member that this node evicts may still run, and be the only one that the mesh names. What it
   forwards may lie beyond its cut. So the node then also dials a few members that stay, the lowest
@@ -243,8 +244,8 @@ class ConnectionPlanner:
         """
         self._pace = self._decide_pace(now_us, leaving, load, short_lived) if load else Pace()
         if load and not self._open.isdisjoint(self._detours):
-            self._end_relayed_detours(load(), now_us)
-        compare = self._compare(now_us)
+            self._end_finished_detours(load(), now_us)
+        compare = self._compare(now_us, load)
         dial = {
             replica: address
             for replica, address in self._wanted.items()
@@ -330,7 +331,7 @@ class ConnectionPlanner:
             return own_us + self._grace_us
         return heard_us + self._settle_us
 
-    def _compare(self, now_us: int) -> tuple[int, ...]:
+    def _compare(self, now_us: int, load: Callable[[], LinkLoad] | None) -> tuple[int, ...]:
         """Return the replicas to compare with; open and close detours."""
         own = self._own.annotation
         compare: list[int] = []
@@ -350,15 +351,19 @@ class ConnectionPlanner:
             if replica in self._open:
                 self._compared[replica] = pair
                 compare.append(replica)
-            elif self._open_detour(replica):
+                continue
+            is_outdated = announced.since_us < self._own.since_us and replica not in self._detours
+            if (is_outdated and load and load().holds_all(replica)) or self._open_detour(replica):
                 self._compared[replica] = pair
         return tuple(sorted(compare))
 
-    def _end_relayed_detours(self, load: LinkLoad, now_us: int) -> None:
+    def _end_finished_detours(self, load: LinkLoad, now_us: int) -> None:
         """End the detours that have done their work: during writes, hashes are seldom equal."""
         relays = [peer for one, peer in load.peers.items() if one in self._wanted]
         for replica in sorted(self._detours.keys() & load.peers.keys()):
-            if not load.peers[replica].backlog and any(replica in one.reaches for one in relays):
+            is_equal = now_us >= self._own.since_us + self._settle_us and load.holds_all(replica)
+            is_relayed = any(replica in one.reaches for one in relays)
+            if not load.peers[replica].backlog and (is_equal or is_relayed):
                 del self._detours[replica]
                 self._idle_since_us[replica] = now_us
 

@@ -126,6 +126,31 @@ def test_pause_in_writes_opens_no_stream_for_a_hash_that_was_heard_before_them()
     assert mine.due_actions(11 * SECOND).dial == {2: "b:1"}
 
 
+@pytest.mark.parametrize(
+    ("heard_s", "holds_all", "is_dialled"), [(0, True, False), (0, False, True), (2, True, True)]
+)
+def test_outdated_hash_opens_no_stream_to_a_member_that_has_acknowledged_everything(
+    heard_s, holds_all, is_dialled
+):
+    mine, load = links(1), LinkLoad({}, 0, {}, lambda _: holds_all)
+    mine.members({}, {2: "b:1"}, (), 0)
+    mine.own(b"new", SECOND)
+    mine.heard(2, b"other", heard_s * SECOND)
+    assert (2 in mine.due_actions(11 * SECOND, load=lambda: load).dial) == is_dialled
+
+
+def test_additional_stream_without_a_relay_ends_only_in_a_pause_of_the_writes() -> None:
+    mine, load = links(1), LinkLoad({2: PeerLoad()}, 0, {}, lambda _: True)
+    mine.members({}, {2: "b:1"}, (), 0)
+    mine.own(b"x", 0)
+    mine.heard(2, b"y", 0)
+    assert 2 in mine.due_actions(SECOND).dial
+    mine.set_connected([2], SECOND)
+    mine.own(b"z", 2 * SECOND)
+    assert 2 in mine.due_actions(3 * SECOND - 1, load=lambda: load).dial
+    assert mine.due_actions(3 * SECOND, load=lambda: load).dial == {}
+
+
 def test_additional_streams_are_bounded() -> None:
     mine = ConnectionPlanner(1)
     mine.members({}, {one: f"m:{one}" for one in range(2, 12)}, (), 0)
