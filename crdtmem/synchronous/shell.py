@@ -244,6 +244,8 @@ _FORWARDS: Final[dict[tuple[type, str], Callable[..., Any]]] = {
     (FactsRead, "disagreements"): Shell._call,
     (MemoryProtocol, "changes"): Shell._call,
     (Stream, "subscribe"): Shell._call,
+    # The host reads a small export at once for a connection, so no commit falls into it.
+    (MemoryProtocol, "export"): Shell._call,
 }
 
 _ON_CALLERS_THREAD: Final[dict[tuple[type, str], Callable[..., Any]]] = {

@@ -119,6 +119,7 @@ def test_every_method_that_opens_a_feed_stays_on_the_own_loop():
         for name, method in vars(twin).items()
         if callable(method) and method.__annotations__.get("return") in feeds
     }
+    opening.add((shell.MemoryProtocol, "export"))
     assert opening == {one for one, how in shell._FORWARDS.items() if how is shell.Shell._call}
 
 
@@ -263,6 +264,15 @@ def test_listing_and_feed_change_threads_for_many_items_at_once(memory, counts, 
         assert (next(feed).key, feed.cursor) == ("key 299", written)
     assert sorted(record["key"] for record in memory.export("a")) == [*values]
     assert counts["changes"] < 15
+
+
+def test_small_export_shows_no_half_of_a_transaction_that_commits_meanwhile(memory):
+    space = memory.space("a")
+    space.put_many({f"key {number:03}": 100 for number in range(200)})
+    listing = memory.export("a")
+    first = next(listing)
+    space.put_many({"key 000": 50, "key 199": 150})
+    assert sum(record["arguments"][0] for record in (first, *listing)) == 200 * 100
 
 
 def test_listing_raises_its_error_after_the_items_before_it(memory):
