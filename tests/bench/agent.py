@@ -5,20 +5,18 @@
 - ``postgres``: the chat through a node, beside LangGraph's PostgresSaver; both on Unix sockets.
 - ``instances``: the same with the store on that server, in its host and in a guest.
 - ``turn``: what ``AgentMemory`` adds to a turn of a user with 500 earlier turns, through a node.
-- ``mem0``: adding and searching one user's facts with ``attach_sync``, beside mem0 on a local
-  PostgreSQL with pgvector. Both use crdtmem's default embeddings, and no language model. mem0 runs
-  with and without an HNSW index, and the faster of the two counts.
+- ``mem0``: adding and searching one user's facts, beside mem0's embedded store. Both use crdtmem's
+  default embeddings, and no language model.
 
-The sides take turns in one run, on one disk. Savers use a ``Shared``, and all options are the
-defaults, so a turn ends when its checkpoints are durable. Times are medians. A part whose peer is
-not installed is left out, and the caption names what it needs.
+The sides take turns in one run, on one disk, and each checkpoint is durable before the next step.
+Times are medians. A part whose peer is not installed is
+left out, and the caption names what it needs.
 
 ``--only`` selects parts. To install all peers::
 
     pip install langgraph langgraph-checkpoint-sqlite langgraph-checkpoint-postgres orjson mem0ai
-    pip install 'psycopg[binary,pool]'
 
-A turn has messages of 50 and 150 words. It should be as fast as with
+A turn has messages of 50 and 150 words, and takes five transactions. It should be as fast as with
 the peer, and late in the chat 1.3 times as fast as with SqliteSaver. Traffic between regions is all
 that two nodes send each other over TCP, on a link too fast for compression to be used.
 """
@@ -31,7 +29,7 @@ import random
 import sqlite3
 import tempfile
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack, closing
+from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 from importlib.metadata import PackageNotFoundError, version
@@ -39,10 +37,9 @@ from pathlib import Path
 from statistics import median, quantiles
 from typing import Any, Final
 
-from crdtmem import AgentMemory, Shared, attach_sync
-from tests.bench import mem0_peer
+from crdtmem import AgentMemory, Shared, SyncMemory
 from tests.bench.clocks import timed
-from tests.bench.postgres_peer import PeerPostgres
+from tests.bench.mem0_peer import embedded_mem0
 from tests.bench.report import Row, show_progress
 from tests.support.linked import linked_nodes
 from tests.support.processes import NodeProcess
@@ -98,7 +95,9 @@ def _chat(savers: Sequence[Any], turns: int) -> list[list[float]]:
     for _ in range(turns):
         said += _words(draw, 50), _words(draw, 150)
         asked = {"messages": [("user", said[-2])]}
-        _by_turns([partial(one.invoke, asked, _THREAD) for one in graphs], times_ms)
+        _by_turns(
+            [partial(one.invoke, asked, _THREAD, durability="sync") for one in graphs], times_ms
+        )
     for graph in graphs:
         if [one.content for one in graph.get_state(_THREAD).values["messages"]] != said:
             raise AssertionError(f"{type(graph.checkpointer).__name__} returns another chat")
@@ -140,10 +139,10 @@ def _beside_sqlite(folder: Path, savers: Sequence[Any], turns: int) -> tuple[lis
 def _saver(folder: Path, plan: Plan) -> list[Row]:
     from crdtmem.integrations.langgraph import CrdtSaver
 
-    with Shared(f"sqlite:///{folder}/once.db") as memory:
-        times_ms, theirs = _beside_sqlite(folder, [CrdtSaver(memory)], plan.turns)
-    with Shared(f"sqlite:///{folder}/whole.db") as memory:
-        _chat([CrdtSaver(memory, store_once=False)], plan.turns)
+    with CrdtSaver(folder / "once.db") as saver:
+        times_ms, theirs = _beside_sqlite(folder, [saver], plan.turns)
+    with CrdtSaver(folder / "whole.db", store_once=False) as saver:
+        _chat([saver], plan.turns)
     return [
         *_turn_rows("in a file", "SqliteSaver", times_ms, 1.3),
         Row("that chat on disk", megabytes(folder / "once.db"), "MB", "SqliteSaver", theirs, 15),
@@ -181,15 +180,16 @@ def _postgres(folder: Path, plan: Plan) -> list[Row]:
     from langgraph.checkpoint.postgres import PostgresSaver
 
     from crdtmem.integrations.langgraph import CrdtSaver
+    from tests.support.postgres_server import Postgres
 
     with (
-        PeerPostgres() as server,
+        Postgres("fsync=on") as server,
         PostgresSaver.from_conn_string(server.url) as theirs,
         NodeProcess(folder) as node,
-        Shared(node.url) as memory,
+        CrdtSaver(node.url) as ours,
     ):
         theirs.setup()
-        times_ms = _chat([CrdtSaver(memory), theirs], plan.turns)
+        times_ms = _chat([ours, theirs], plan.turns)
     return _turn_rows("through a node", "PostgresSaver", times_ms, 1.0)
 
 
@@ -198,18 +198,17 @@ def _instances(_: Path, plan: Plan) -> list[Row]:
 
     from crdtmem.integrations.langgraph import CrdtSaver
     from tests.hosting.postgres.instance import Instance
+    from tests.support.postgres_server import Postgres
 
     with (
-        PeerPostgres() as server,
+        Postgres("fsync=on") as server,
         PostgresSaver.from_conn_string(server.url) as theirs,
-        Shared(f"{server.url}&schema=own") as host,
+        CrdtSaver(f"{server.url}&schema=own") as host,
         Instance(server.url, "host"),
-        Shared(server.url) as guest,
+        CrdtSaver(server.url) as guest,
     ):
         theirs.setup()
-        host_ms, guest_ms, theirs_ms = _chat(
-            [CrdtSaver(host), CrdtSaver(guest), theirs], plan.turns
-        )
+        host_ms, guest_ms, theirs_ms = _chat([host, guest, theirs], plan.turns)
     return [
         *_turn_rows("on PostgreSQL as the host", "PostgresSaver", [host_ms, theirs_ms], 1.0),
         *_turn_rows("on PostgreSQL as a guest", "PostgresSaver", [guest_ms, theirs_ms], 1.0),
@@ -236,31 +235,30 @@ def _turn(folder: Path, plan: Plan) -> list[Row]:
 
 
 def _mem0(folder: Path, plan: Plan) -> list[Row]:
-    draw, adds, searches = random.Random(1), ([], [], []), ([], [], [])
-    with PeerPostgres() as server, ExitStack() as stack:
-        memory = stack.enter_context(attach_sync(f"sqlite:///{folder}/ours.db"))
-        peers = [
-            stack.enter_context(mem0_peer.mem0_on(server.url, folder, index))
-            for index in mem0_peer.INDEXES
-        ]
+    peer, draw = embedded_mem0(folder), random.Random(1)
+    adds, searches = ([], []), ([], [])
+    with (
+        closing(peer.vector_store.client),
+        SyncMemory.open(f"sqlite:///{folder}/ours.db") as memory,
+    ):
         facts = {
             f"u{number}": memory.space("app").facts.of(user=f"u{number}")
             for number in range(plan.users)
         }
         for user in [*facts] * plan.facts:
             said = _words(draw, 10)
-            theirs = [partial(peer.add, said, user_id=user, infer=False) for peer in peers]
-            _by_turns([partial(facts[user].add, said), *theirs], adds)
+            theirs = partial(peer.add, said, user_id=user, infer=False)
+            _by_turns([partial(facts[user].add, said), theirs], adds)
         for user in draw.choices([*facts], k=plan.searches):
             asked = _words(draw, 5)
-            theirs = [partial(peer.search, asked, filters={"user_id": user}) for peer in peers]
-            _by_turns([partial(facts[user].recall, asked), *theirs], searches)
-        if not (facts[user].recall(asked) and all(one()["results"] for one in theirs)):
+            theirs = partial(peer.search, asked, filters={"user_id": user})
+            _by_turns([partial(facts[user].recall, asked), theirs], searches)
+        if not (facts[user].recall(asked) and theirs()["results"]):
             raise AssertionError("a search finds nothing")
     searched = f"search one user's facts among {plan.users * plan.facts:,}"
     return [
-        Row(name, median(times[0]), "ms", "mem0", min(map(median, times[1:])))
-        for name, times in (("add a fact", adds), (searched, searches))
+        Row(name, median(times[0]), "ms", "mem0, embedded", median(times[1]), target)
+        for name, times, target in (("add a fact", adds, 3), (searched, searches, 6.4))
     ]
 
 
@@ -270,7 +268,7 @@ _PARTS: Final[dict[str, tuple[Callable[[Path, Plan], list[Row]], tuple[str, ...]
     "postgres": (_postgres, ("langgraph", "langgraph-checkpoint-postgres")),
     "instances": (_instances, ("langgraph", "langgraph-checkpoint-postgres")),
     "turn": (_turn, ()),
-    "mem0": (_mem0, mem0_peer.PACKAGES),
+    "mem0": (_mem0, ("mem0ai",)),
 }
 """Each part with the packages that it needs."""
 
