@@ -66,7 +66,8 @@ class MemoryHooks(RunHooks, UserFilter):
         run = self.runs.of_runner(variables)
         if isinstance(run, Run):
             if joining := variables.get("pending") or variables.get("pending_input"):
-                run.questions.note_joining(joining)
+                # From 0.32 on, the runner makes this list only when a guardrail needs it.
+                run.questions.note_joining(joining() if callable(joining) else joining)
             elif not variables.get("is_resumed_state", True):
                 run.is_resumed = False
                 given = variables.get("original_user_input", variables.get("starting_input"))

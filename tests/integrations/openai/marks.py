@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 repeats_run_sync = pytest.mark.filterwarnings(
-    "ignore:asynchronous generator <async_generator object _computer_run_scope .*"
+    "ignore:asynchronous generator <async_generator object"
+    " (_computer_run_scope|_sibling_snapshot_cleanup) .*"
     " was scheduled after loop.shutdown_asyncgens:ResourceWarning"
 )
 """For a test that calls ``Runner.run_sync`` more than once.
