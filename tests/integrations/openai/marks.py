@@ -5,12 +5,10 @@ from __future__ import annotations
 import pytest
 
 repeats_run_sync = pytest.mark.filterwarnings(
-    "ignore:asynchronous generator <async_generator object"
-    " (_computer_run_scope|_sibling_snapshot_cleanup) .*"
-    " was scheduled after loop.shutdown_asyncgens:ResourceWarning"
+    "ignore:asynchronous generator .* was scheduled after loop.shutdown_asyncgens:ResourceWarning"
 )
 """For a test that calls ``Runner.run_sync`` more than once.
 
-Each call ends with ``shutdown_asyncgens`` on a loop that the next call uses again. In openai-agents
-0.30 every run starts a generator, so asyncio warns from the second call on, also without crdtmem.
+Each call ends with ``shutdown_asyncgens`` on a loop that the next call uses again. In openai-agents,
+every run starts generators, so asyncio warns from the second call on, also without crdtmem.
 """
