@@ -9,6 +9,6 @@ repeats_run_sync = pytest.mark.filterwarnings(
 )
 """For a test that calls ``Runner.run_sync`` more than once.
 
-Each call ends with ``shutdown_asyncgens`` on a loop that the next call uses again. In openai-agents,
-every run starts generators, so asyncio warns from the second call on, also without crdtmem.
+Each call ends with ``shutdown_asyncgens`` on a loop that the next call uses again. Every run of
+the SDK starts generators, so asyncio warns from the second call on, also without crdtmem.
 """
