@@ -22,6 +22,7 @@ from dataclasses import replace
 from random import Random
 from typing import Any, Final
 
+from crdtmem.crdt.limits import DEFAULT_LIMITS
 from simulations.client_steps import Step
 from simulations.environment import MESHES
 from simulations.faults import FAULTS, Fault, Shape
@@ -33,7 +34,7 @@ from simulations.faults.shelf import SHELF
 from simulations.faults.short_lived import SHORT_LIVED
 from simulations.kernel import Kernel
 from simulations.plan import Injection, Place, Plan
-from simulations.region_latency import REGIONS
+from simulations.region_latency import REGIONS, one_way_us
 from simulations.workloads import WORKLOADS
 from simulations.workloads.bulky import LARGE_VALUES, bulky
 from simulations.workloads.failover import Failover
@@ -112,6 +113,9 @@ _UNUSUAL: Final[dict[str, tuple[int, ...]]] = {
 }
 """The settings that a plan may override, each with its possible values."""
 
+_COMMIT_US: Final = 50_000
+"""The time that is allowed for reading a requested batch, and for committing it on a slow disk."""
+
 _MEMBERSHIP_FAULTS: Final = frozenset({"clone", "restored_backup", "lost_disk", "join", "evict"})
 """Faults that change the membership. A plan has at most three of them."""
 
@@ -134,23 +138,35 @@ def draw_plan(seed: int) -> Plan:
     packing, shelf_faults = _packing(chance("swarm/packing"), shape)
     spaces = _tenants(chance("swarm/tenants"), shape) if packing and drawn is None else {}
     injections = (*_injections(chance("swarm/faults"), shape), *mesh_faults, *shelf_faults)
+    config = _config(chance("swarm/config")) | packing
     plan = Plan(
         seed=seed,
         machines=machines,
         topology=topology.choice(("mesh",) * 8 + ("ring", "star")),
-        config=_config(chance("swarm/config")) | packing,
+        config=config,
         mesh=mesh,
         workloads=(*workloads, *spaces, *recorded),
         steps=_merged(_merged(steps, spaces), recorded),
         injections=tuple(sorted(injections, key=lambda injection: injection.at_us)),
         safety_us=safety_us,
-        steady_per_s=chance("swarm/steady").choice((0, 0, 20)),
+        steady_per_s=min(chance("swarm/steady").choice((0, 0, 20)), fetched_per_s(config, regions)),
     )
     if drawn is None and chance("swarm/failovers").random() < _FAILOVER:
         plan = with_failover(plan)
     if chance("swarm/pods").random() < _SHORT_LIVED:
         plan = with_short_lived(plan)
     return with_leases(plan) if chance("swarm/leases").random() < _LEASES else plan
+
+
+def fetched_per_s(config: Mapping[str, int], regions: Mapping[str, str]) -> int:
+    """Return how many batches of one origin every node can fetch in a second, at least 1.
+
+    A node that is behind requests half of its inbox for each round trip and commit. So with room
+    for 3 batches and a round trip of 300 ms, no node can keep up with 20 writes a second.
+    """
+    room = config.get("limits.early_batches_per_peer", DEFAULT_LIMITS.early_batches_per_peer)
+    longest_us = max(one_way_us(a, b) for a in regions.values() for b in regions.values())
+    return max(1, room // 2 * _SECOND // (2 * longest_us + _COMMIT_US))
 
 
 def with_leases(plan: Plan) -> Plan:

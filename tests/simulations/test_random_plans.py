@@ -78,3 +78,11 @@ def test_recordings_only_add_steps_to_a_plan(monkeypatch: pytest.MonkeyPatch) ->
         assert len(plan.steps) == len(kept) + 5
     assert named.keys() == set(RECORDED)
     assert len(seeds) / 4 < named.total() < len(seeds) * 3 / 4
+
+
+def test_steady_writes_slow_down_only_for_an_inbox_that_is_too_small_for_the_round_trip() -> None:
+    plans = [plan for plan in map(draw_plan, range(300)) if plan.steady_per_s]
+    slowed = [plan for plan in plans if plan.steady_per_s < 20]
+    assert slowed
+    assert {plan.config.get("limits.early_batches_per_peer") for plan in slowed} == {3}
+    assert len(slowed) < len(plans) / 5
