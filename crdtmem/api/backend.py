@@ -535,6 +535,10 @@ class InternalBackend(Backend, Protocol):
         """Let a node carry out a step of a turn; ``None`` if the caller has to do so itself."""
         return None
 
+    async def _read_thread(self, space: SpaceName, checkpoint_id: str) -> Any:
+        """Return the first reads of a LangGraph thread; ``None`` if the caller has to make them."""
+        return None
+
     @property
     def _local_prompts(self) -> LocalPrompts | None:
         """Reads the candidates of a prompt; ``None`` unless the index is in this process."""

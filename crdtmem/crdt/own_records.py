@@ -49,6 +49,12 @@ THREADS, CHANNELS = "threads", "channels"
 LEAVES: Final = "/leaves"
 """The key, among a thread's channels, of the register that names its newest checkpoints."""
 
+GENERATION: Final = "generation"
+"""In a record or leaf: how often the thread had been deleted when the run read it; absent for 0."""
+
+REQUIRE_RUN: Final = "require_run"
+"""The operation on the leaves that refuses an outdated run: see ``replica.staging.thread_runs``."""
+
 NOTES_KEY: Final = re.compile(r"[a-z ]+ [a-z2-7]{26}")
 """The key of a set of ``Notes`` beside facts."""
 

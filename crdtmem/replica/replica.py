@@ -594,6 +594,7 @@ class Replica(ReadSide):
         route_facts(transaction, self.facts, flight.overlay, self.policy)
         stage = TransactionStage(batch, flight.overlay, transaction, stamps, self.policy)
         stage.users, stage.policies = self.facts.users, self._policies
+        stage.erasures_digest = self.erased.digest
         if transaction.check_growth is not None:
             stage.journalled = True
         # Quotas do not bind the replica's own transactions.

@@ -117,7 +117,9 @@ def check_space(labels: Iterable[str], limits: Limits) -> SpaceName:
     """Return a space's name as a tuple of labels; raises ``InvalidValue``."""
     if isinstance(labels, str):
         labels = (labels,)
-    return _check_labels(tuple(labels), limits.key_bytes)
+    name = tuple(labels)
+    check = _require_labels if _STR_ONLY.issuperset(map(type, name)) else _check_labels
+    return check(name, limits.key_bytes)
 
 
 def _check_labels(name: tuple[str, ...], limit_bytes: int) -> SpaceName:
@@ -560,6 +562,8 @@ class Transaction:
     def note_read(self, context: Context) -> None:
         """Note a context at which data of this transaction was read: see ``Session.made_from``."""
         if MADE_FROM in self.metadata:
+            if self.metadata[MADE_FROM] == str(context):
+                return
             context = Context(context.vector.meet(Context.parse(self.metadata[MADE_FROM]).vector))
         self.metadata = {**self.metadata, MADE_FROM: str(context)}
 

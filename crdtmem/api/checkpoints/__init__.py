@@ -5,6 +5,7 @@
   the registers that keep shared ones from being pruned. ``old_forms`` reads earlier layouts.
 - ``leaves`` names the newest checkpoints and a thread's deletions, and ``lineage`` finds the bases
   of its branches. ``pruning`` deletes checkpoints, and ``copying`` copies a thread.
+- ``read_ahead`` holds the first reads of a run, which a node makes in one request.
 - ``plain_data`` decodes a value without running code, and ``view`` reads a checkpoint for people.
 """
 

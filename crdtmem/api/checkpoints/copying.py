@@ -8,11 +8,11 @@ from typing import Any, Final
 
 from crdtmem.api.blob import blob_descriptor, write_expiring
 from crdtmem.api.checkpoints import old_forms
-from crdtmem.api.checkpoints.leaves import GENERATION, RANK
+from crdtmem.api.checkpoints.leaves import RANK
 from crdtmem.api.checkpoints.pruning import sweep
 from crdtmem.api.checkpoints.threads import PAGE, Namespace, Threads, namespace_of
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.own_records import CHANNELS, LEAVES, THREADS
+from crdtmem.crdt.own_records import CHANNELS, GENERATION, LEAVES, THREADS
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.version_vector import Observed
 

@@ -20,10 +20,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
+from crdtmem.crdt.own_records import GENERATION
 from crdtmem.replica.read_results import Reading
-
-GENERATION: Final = "generation"
-"""In a record or leaf: how often the thread had been deleted when the run read it; absent for 0."""
 
 RANK: Final = "rank"
 """In a record: a number above those of all its ancestors. Only a record with a leaf has it."""

@@ -11,7 +11,6 @@ Branches are joined in three ways, as git joins commits: several bases are first
 
 from __future__ import annotations
 
-import asyncio
 import heapq
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
@@ -94,10 +93,10 @@ class Lineage:
     async def ends(self) -> Ends:
         """Return the leaves, or for one that has lost content its nearest whole ancestor."""
         threads, namespace = self._threads, self._namespace
-        leaves, greatest = await asyncio.gather(
-            threads.leaves(namespace), self._space.keys(reverse=True, limit=1)
-        )
+        leaves, greatest = await threads.leaves(namespace), await threads.greatest(namespace)
         named = {one.id for one in leaves.living.values()}
+        if not (named or greatest):
+            return Ends([], leaves)
         for key in {*greatest} - named if named else ():
             # A checkpoint without a rank has written no leaf.
             if RANK not in (await self._space.get(key) or {RANK: 0}):

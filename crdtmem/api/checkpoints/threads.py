@@ -20,7 +20,6 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
 from operator import attrgetter
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
@@ -32,13 +31,14 @@ from crdtmem.api.blob import write_expiring
 from crdtmem.api.checkpoints import old_forms
 from crdtmem.api.checkpoints.chains import Tip, tips_of, value_of
 from crdtmem.api.checkpoints.leaves import Leaves, is_dead
+from crdtmem.api.checkpoints.read_ahead import ReadAhead, decode_read_ahead
 from crdtmem.api.checkpoints.transcript_parts import PARTS, TranscriptPart, Transcripts, entries_of
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import backend_of, joined_at
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.own_records import CHANNELS, LEAVES, THREADS
 from crdtmem.crdt.slices import sliced
-from crdtmem.crdt.subjects import persons_of
+from crdtmem.crdt.subjects import is_refused_as_erased, persons_of
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import ConditionFailed
 
@@ -77,6 +77,10 @@ NO_HISTORY: Final = b"history\n"
 
 _PERIODS: Final = 4
 """An expiry is rounded up to a multiple of the lifetime divided by this."""
+
+
+_NOTHING_AHEAD: Final = ReadAhead()
+_NO_ENTRIES: Final = Observed()
 
 
 class Namespace(NamedTuple):
@@ -143,6 +147,7 @@ class Threads:
         self.restored: Mapping[Tip, bytes] = {}
         """Values that need not be joined again, as long as all their pieces are stored."""
         self.generations: dict[str, int] = {}
+        self._ahead = _NOTHING_AHEAD
         self.until_ms: int | None = None
         if ttl_ms is not None:
             period = max(1, ttl_ms // _PERIODS)
@@ -153,16 +158,19 @@ class Threads:
         """The lifetime of a write that is made now."""
         return self.until_ms and max(1, self.until_ms - self.memory.now_us() // 1000)
 
+    def name(self, kind: str, namespace: Namespace) -> SpaceName:
+        """Return the name of one of the two spaces of a namespace."""
+        return self.root, kind, namespace.thread, namespace.label
+
     def space(self, kind: str, namespace: Namespace) -> Any:
         """Return one of the two spaces of a namespace."""
         if (kind, namespace) not in self._spaces:
-            labels = self.root, kind, namespace.thread, namespace.label
-            self._spaces[kind, namespace] = self.writer.space(labels)
+            self._spaces[kind, namespace] = self.writer.space(self.name(kind, namespace))
         return self._spaces[kind, namespace]
 
     async def node(self, namespace: Namespace) -> InternalBackend:
         """Return the backend of the node that takes the writes to a namespace now."""
-        return await backend_of(self.writer._backend, self.space(CHANNELS, namespace).name)
+        return await backend_of(self.writer._backend, self.name(CHANNELS, namespace))
 
     # ------------------------------------------------------------------ writes
 
@@ -173,10 +181,10 @@ class Threads:
 
     def set_all(self, transaction: Any, space: SpaceName, values: Mapping[str, Any]) -> None:
         """Add the writes of registers to a transaction."""
-        written = transaction.space(space)
         if (ttl_ms := self.ttl_ms) is None:
-            written.put_many(values)
+            transaction.put_many(space, values)
             return
+        written = transaction.space(space)
         for key, value in values.items():
             written.put(key, value, ttl_ms=ttl_ms)
 
@@ -208,8 +216,11 @@ class Threads:
         new = {_write_key(checkpoint_id, one.task, one.number): one for one in writes}
         if not self.apart({key: one.data for key, one in new.items()}):
             # Writes are seldom repeated, so a condition stands in for the read.
-            with suppress(ConditionFailed):
-                return await self._set_writes(namespace, checkpoint_id, new, Observed())
+            try:
+                return await self._set_writes(namespace, checkpoint_id, new, _NO_ENTRIES)
+            except ConditionFailed as error:
+                if ends_run(error):
+                    raise
         pending = self.space(THREADS, namespace).map(checkpoint_id)
         tasks = {task: await pending.get([task], {}) for task in {one.task for one in writes}}
         new = {
@@ -232,7 +243,7 @@ class Threads:
             await write_expiring(blob, writes[key].data, self.ttl_ms)
         if writes:
             async with self.writer.transaction() as transaction:
-                written = transaction.space(*self.space(THREADS, namespace).name).map(checkpoint_id)
+                written = transaction.space(self.name(THREADS, namespace)).map(checkpoint_id)
                 for key, (path, task, index, channel, data) in writes.items():
                     member = [path, channel, None if key in large else data]
                     written.set([task, str(index)], member, expect=expected, ttl_ms=self.ttl_ms)
@@ -250,9 +261,31 @@ class Threads:
 
     # ------------------------------------------------------------------ reads
 
+    async def read_ahead(self, namespace: Namespace, checkpoint_id: str | None) -> ReadAhead:
+        """Let a node make the reads for a checkpoint, or for the newest, in one request."""
+        space = self.space(THREADS, namespace).name
+        if (
+            reads := await self.writer._backend._read_thread(space, checkpoint_id or "")
+        ) is not None:
+            self._ahead = decode_read_ahead((namespace, *reads))
+        return self._ahead
+
+    def forget_ahead(self) -> None:
+        """Make all further reads anew, as is needed before a deletion that relies on them."""
+        self._ahead = _NOTHING_AHEAD
+
+    async def greatest(self, namespace: Namespace) -> list[str]:
+        """Return the greatest id of a namespace's checkpoints, if it has any."""
+        found = self._ahead.greatest.pop(namespace, None)
+        if found is None:
+            found = await self.space(THREADS, namespace).keys(reverse=True, limit=1)
+        return found
+
     async def leaves(self, namespace: Namespace) -> Leaves:
         """Read the leaves of a namespace."""
-        reading = await self.space(CHANNELS, namespace).register(LEAVES).read()
+        reading = self._ahead.leaves.pop(namespace, None)
+        if reading is None:
+            reading = await self.space(CHANNELS, namespace).register(LEAVES).read()
         if namespace.name:
             return Leaves.of_reading(reading, await self.generation(namespace.thread))
         found = Leaves.of_reading(reading)
@@ -273,8 +306,14 @@ class Threads:
 
     async def persons(self, namespace: Namespace, checkpoint_id: str) -> frozenset[str]:
         """Return the persons of a checkpoint."""
-        reading = await self.space(THREADS, namespace).register(checkpoint_id).read()
-        return persons_of(reading.entries)
+        return (await self._record(namespace, checkpoint_id))[1]
+
+    async def _record(self, namespace: Namespace, key: str) -> tuple[Any, frozenset[str]]:
+        """Return the record of a checkpoint, and its persons."""
+        if known := self._ahead.records.pop((namespace, key), None):
+            return known
+        reading = await self.space(THREADS, namespace).register(key).read()
+        return reading.value, persons_of(reading.entries)
 
     async def load(
         self, namespace: Namespace, checkpoint_id: str | None, record: Record | None = None
@@ -315,10 +354,8 @@ class Threads:
     ) -> StoredCheckpoint | None:
         """Return a checkpoint; ``read`` has the values that were read for it already."""
         about = frozenset[str]()
-        space = self.space(THREADS, namespace)
         if record is None:
-            reading = await space.register(checkpoint_id).read()
-            record, about = reading.value, persons_of(reading.entries)
+            record, about = await self._record(namespace, checkpoint_id)
         if record is None or is_dead(record, await self.generation(namespace.thread)):
             return None
         tips = tips_of(record)
@@ -326,9 +363,8 @@ class Threads:
         if record.get(SHORTENED):
             own.append(Tip(metadata_key(checkpoint_id)))
         wanted = [*own, *[tip for tip in tips.values() if tip not in read]]
-        found, writes = await asyncio.gather(
-            self.values(namespace, wanted), self.pending(namespace, checkpoint_id)
-        )
+        found = await self.values(namespace, wanted)
+        writes = await self.pending(namespace, checkpoint_id)
         data, *more = found[: len(own)]
         held = {**read, **dict(zip(wanted, found, strict=True))}
         values = {name: value for name, tip in tips.items() if (value := held[tip]) is not None}
@@ -440,7 +476,12 @@ class Threads:
         """Return the pieces of some tips by their keys, in requests of about 2 MiB."""
         held = self.space(CHANNELS, namespace)
         requests, left = [list[str]()], _TRANSACTION_BYTES
+        ahead = self._ahead.pieces.pop(namespace, {})
+        found: dict[str, bytes | None] = {}
         for tip in tips:
+            if ahead and all(map(ahead.__contains__, named := tip.pieces())):
+                found |= {key: ahead[key] for key in named}
+                continue
             is_small = 0 < tip.weight <= _TRANSACTION_BYTES
             for keys in sliced(tip.pieces(), tip.length + 1 if is_small else 1):
                 size = tip.weight if is_small else _INLINE_BYTES
@@ -449,7 +490,6 @@ class Threads:
                     left = _TRANSACTION_BYTES
                 requests[-1] += keys
                 left -= size
-        found: dict[str, bytes | None] = {}
         for request in filter(None, requests):
             for key, value in zip(request, await held.get_many(request), strict=True):
                 found[key] = await self._blob(namespace, key) if type(value) is dict else value
@@ -457,7 +497,9 @@ class Threads:
 
     async def pending(self, namespace: Namespace, checkpoint_id: str) -> list[PendingWrite]:
         """Return pending writes in the order in which a run applies them."""
-        pending = await self.space(THREADS, namespace).map(checkpoint_id).get()
+        pending = self._ahead.pending.pop((namespace, checkpoint_id), None)
+        if pending is None:
+            pending = await self.space(THREADS, namespace).map(checkpoint_id).get()
         found = []
         for task, members in (pending or {}).items():
             for index, (path, channel, data) in members.items():
@@ -507,6 +549,11 @@ class Threads:
         prefix = (self.root, THREADS)
         page = await self.memory.select(prefix, where=where, newest=True, after=after, limit=100)
         return [(namespace_of(item.space), item.key, item.value) for item in page], page.after
+
+
+def ends_run(error: ConditionFailed) -> bool:
+    """Return whether a write was refused for an erasure or a deletion, so that no retry helps."""
+    return is_refused_as_erased(error) or "is_deleted" in error.details
 
 
 def namespace_of(space: SpaceName) -> Namespace:

@@ -326,6 +326,14 @@ class VerbReads(InternalBackend):
         self._saw(context)
         return list(missed)
 
+    async def _read_thread(self, space: SpaceName, checkpoint_id: str) -> Any:
+        try:
+            reads, context = await self._answer("thread", space, checkpoint_id)
+        except UnknownName:
+            return None  # The node runs the previous release, which lacks the verb.
+        self._saw(context)
+        return reads
+
     async def _held_spaces(self, names: Sequence[SpaceName]) -> list[SpaceName]:
         return [*map(tuple, await self._answer("spaces", tuple(names)))]
 

@@ -446,6 +446,10 @@ _DECLARED: Final = (
     Verb("catch_up", Access.SPACE, Routing.SPACE, _SPACE, _TIMEOUT,
          answer="[[name, …] of the members whose present writes the node may lack, context]",
          no_route="only the resumption of LangGraph's interrupts needs it"),
+    Verb("thread", Access.SPACE, Routing.SPACE, _SPACE, Arg("checkpoint", TEXT),
+         answer="[[context before, digest of erasures, reading of the leaves, that of the graph's "
+         "or nil, [greatest id], [id, record, persons, pending writes or nil, a map of pieces] or "
+         "nil], context] of a LangGraph thread", no_route="it only saves a client round trips"),
     Verb("is_upgraded", Access.ANY, Routing.SPACE, _SPACE,
          answer="whether all members that hold the space run 0.8.0",
          no_route="only policies and the turns of agents in Python need it"),

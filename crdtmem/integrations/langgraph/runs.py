@@ -103,10 +103,17 @@ class Run:
     """By a store's number: its ``context``, which a node then gets without a call of the memory."""
     _contexts: dict[tuple[object, SpaceName], Context] = field(default_factory=dict)
 
-    async def context(self, memory: MemoryProtocol, space: SpaceName) -> Context:
-        """Return the context of the shards at and below a space, as of the run's first call."""
+    async def context(
+        self, memory: MemoryProtocol, space: SpaceName, joined: Context | None = None
+    ) -> Context:
+        """Return the context of the shards at and below a space, as of the run's first call.
+
+        ``joined`` is the context of a memory without shards, if the caller has just read it.
+        """
         placement = await placement_of(memory, space)
         key = identity_of(memory), () if placement is None else space
+        if joined is not None and placement is None:
+            return self._contexts.setdefault(key, joined)
         if key not in self._contexts:
             is_spread = placement is not None and len(placement.owners_below(space)) > 1
             with concerning(await with_answering_shards(memory, space) if is_spread else [space]):

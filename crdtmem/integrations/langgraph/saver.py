@@ -47,7 +47,7 @@ from crdtmem.api.checkpoints.threads import (
 )
 from crdtmem.api.lost_writes import lost_of
 from crdtmem.api.session import MemoryProtocol
-from crdtmem.api.shards.tenants import concerning, with_answering_shards
+from crdtmem.api.shards.tenants import concerning, placement_of, with_answering_shards
 from crdtmem.crdt.edits import ABSENT
 from crdtmem.crdt.own_records import CHANNELS, THREADS
 from crdtmem.errors import ConditionFailed, Forbidden, InvalidValue, NotCovered
@@ -56,13 +56,14 @@ from crdtmem.integrations.langgraph.callers import Caller, caller_of, is_answer
 from crdtmem.integrations.langgraph.line import LINE, Line, state_checksum
 from crdtmem.integrations.langgraph.listing import Listing
 from crdtmem.integrations.langgraph.merged_values import Codec
+from crdtmem.integrations.langgraph.run_writer import Continued, RunWriter
 from crdtmem.integrations.langgraph.runs import RUNTIME, LoadedThread, Run, run_of
 from crdtmem.integrations.langgraph.serializer import AllowedType, load_value, strict_serializer
 from crdtmem.integrations.langgraph.states import holds_state
 from crdtmem.integrations.langgraph.store import CrdtStore
 from crdtmem.integrations.langgraph.transcripts import restored_transcript, split_transcripts
 from crdtmem.integrations.langgraph.users import note_start, users_of
-from crdtmem.integrations.langgraph.writing import NewCheckpoint, Recent, Writing, refuse_if_deleted
+from crdtmem.integrations.langgraph.writing import NewCheckpoint, Recent, Writing
 from crdtmem.synchronous.reach import AdapterMemory, AnyMemory, sync_method
 
 _HANDOVERS_AT_MOST: Final = 1_000
@@ -319,11 +320,12 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         if run is not None and run_of(config) is None:
             with self._lock:
                 self._reads[namespace, new.id] = run
-        await self._write(
-            lambda threads: Writing(threads, self._recent, new).put(once=self._store_once),
-            config,
-            about,
-        )
+
+        def write(threads: Threads, is_upgraded: bool) -> Awaitable[None]:
+            writing = Writing(threads, self._recent, new)
+            return writing.put(once=self._store_once, is_upgraded=is_upgraded)
+
+        await self._write(write, config, about, line)
         if run is not None and not namespace.name and namespace.thread in run.threads:
             run.threads[namespace.thread].latest = [new.id]
         return _config(namespace, checkpoint["id"])
@@ -340,14 +342,9 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         about, line = await self._persons_of(config), self._line_of(config)
         if line is not None and line.tasks is not None:
             line.tasks.setdefault(place[1], set()).add(task_id)
-
-        async def write(threads: Threads) -> None:
-            await threads.put_writes(*place, pending)
-            # LangGraph does not wait for these, so they may land after the run's last checkpoint.
-            if line is not None:
-                await refuse_if_deleted(threads, line, place[1])
-
-        await self._write(write, config, about)
+        await self._write(
+            lambda threads, _: threads.put_writes(*place, pending), config, about, line
+        )
 
     async def adelete_thread(self, thread_id: str) -> None:
         """Delete a thread with all its namespaces; later runs begin it anew.
@@ -495,16 +492,24 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
         """
         namespace, wanted = _namespace(config), get_checkpoint_id(config)
         threads.restored = self._recent.chain_values(namespace)
-        await run.context(threads.memory, (self._root, CHANNELS))
+        channels = self._root, CHANNELS
+        if await placement_of(threads.memory, channels) is not None:
+            # The context may span shards, and has to be older than the reads.
+            await run.context(threads.memory, channels)
+        ahead = await threads.read_ahead(namespace, wanted)
+        await run.context(threads.memory, channels, ahead.context)
         known, digest = run.threads.get(namespace.thread), None
         if known is None and not namespace.name:
-            digest = await (await threads.node(namespace)).erasures_digest()
+            digest = (
+                ahead.erasures_digest or await (await threads.node(namespace)).erasures_digest()
+            )
         named = None
         if wanted:
             ends = Ends([], await threads.leaves(namespace))
             named = await threads.load(namespace, wanted)
         if not wanted or (named and (caller.writes or len(ends.leaves.living) > 1)):
             ends = await Lineage(threads, namespace).ends()
+        threads.forget_ahead()
         if ends.leaves.needs_tending and not namespace.name:
             # A key that may only read leaves this to its node.
             with suppress(Forbidden):
@@ -547,21 +552,43 @@ class CrdtSaver(BaseCheckpointSaver[str], AdapterMemory):
             return self._reads.get((_namespace(config), get_checkpoint_id(config)))
 
     async def _write(
-        self, call: Callable[[Threads], Awaitable[None]], config: Any, about: Iterable[str]
+        self,
+        call: Callable[[Threads, bool], Awaitable[None]],
+        config: Any,
+        about: Iterable[str],
+        line: Line | None,
     ) -> None:
-        """Call a function with threads whose writes have the persons and context of a run."""
-        run, thread = self._run_behind(config), _namespace(config).thread
+        """Call a function with threads whose writes have the persons and conditions of a run.
+
+        It also learns whether the cluster is upgraded.
+        """
+        run, namespace = self._run_behind(config), _namespace(config)
+        thread, generation = namespace.thread, None if line is None else line.generation
 
         async def write(memory: MemoryProtocol) -> None:
-            writer = self.writer(memory, author=self._author, about=tuple(about))
+            session = self.writer(memory, author=self._author, about=tuple(about))
             if run is not None:
-                writer = writer.made_from(await run.context(memory, (self._root, CHANNELS)))
-            threads = Threads(memory, self._root, writer, self._ttl_ms)
-            if run is not None and thread in run.threads:
-                await _refuse_erased_words(threads, thread, run.threads[thread])
-            await call(threads)
+                session = session.made_from(await run.context(memory, (self._root, CHANNELS)))
+            threads = Threads(memory, self._root, session, self._ttl_ms)
+            is_upgraded = await self._is_upgraded(threads, namespace)
+            loaded = None if run is None else run.threads.get(thread)
+            continued = Continued(thread, get_checkpoint_id(config), generation, loaded)
+            writer = RunWriter(threads, continued, is_upgraded=is_upgraded)
+            try:
+                await call(Threads(memory, self._root, writer, self._ttl_ms), is_upgraded)
+            except ConditionFailed as error:
+                await writer.explain(error)
+                raise
 
         await self._serve(thread, write)
+
+    async def _is_upgraded(self, threads: Threads, namespace: Namespace) -> bool:
+        node, known = await threads.node(namespace), self._recent.upgraded
+        if node.replica_id not in known and await node._is_upgraded(
+            threads.name(CHANNELS, namespace)
+        ):
+            known.add(node.replica_id)
+        return node.replica_id in known
 
     def _space_of(self, config: Any) -> tuple[str, ...]:
         """Return a space on the shard of a config's thread."""
@@ -647,21 +674,3 @@ def _config_of(thread: str) -> Any:
 def _config(namespace: Namespace, checkpoint_id: str) -> Any:
     named = {"thread_id": namespace.thread, "checkpoint_ns": namespace.name}
     return {"configurable": {**named, "checkpoint_id": checkpoint_id}}
-
-
-async def _refuse_erased_words(threads: Threads, thread: str, loaded: LoadedThread) -> None:
-    """Raise ``ConditionFailed`` if an erasure by words has taken a value of a run's state.
-
-    The replica cannot refuse such a copy, which has a new key and does not name the erased person.
-    """
-    namespace = Namespace(thread, "")
-    if (
-        loaded.latest
-        and await (await threads.node(namespace)).erasures_digest() != loaded.erasures_digest
-        and any([await threads.lacks_content(namespace, one) for one in loaded.latest])
-    ):
-        raise ConditionFailed(
-            f"a part of the thread {thread!r:.80} has been erased since this run read it",
-            hint="run the graph again, from the newest checkpoint",
-            is_erased=True,
-        )

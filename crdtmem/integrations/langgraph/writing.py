@@ -27,8 +27,7 @@ from cachetools import FIFOCache
 from crdtmem.api.checkpoints import old_forms
 from crdtmem.api.checkpoints.chains import SHARED_BYTES, Tip, extended, tips_of
 from crdtmem.api.checkpoints.keys import head_key, plain_key
-from crdtmem.api.checkpoints.leaves import GENERATION, Leaf
-from crdtmem.api.checkpoints.pruning import sweep
+from crdtmem.api.checkpoints.leaves import Leaf
 from crdtmem.api.checkpoints.threads import (
     DELTA_COUNTERS,
     HISTORIES,
@@ -40,14 +39,15 @@ from crdtmem.api.checkpoints.threads import (
     Record,
     StoredCheckpoint,
     Threads,
+    ends_run,
     metadata_key,
     packed_writes,
     seeded,
 )
 from crdtmem.api.checkpoints.transcript_parts import PARTS, Transcripts
 from crdtmem.crdt.codec import freeze, pack
-from crdtmem.crdt.own_records import CHANNELS, LEAVES, THREADS
-from crdtmem.crdt.subjects import is_refused_as_erased, persons_of
+from crdtmem.crdt.own_records import CHANNELS, GENERATION, LEAVES, THREADS
+from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import ConditionFailed
 from crdtmem.integrations.langgraph.line import Line
@@ -152,33 +152,13 @@ class Writing:
         self._ancestry: Record = {}
         self._written: tuple[dict[int, Leaf], set[int]] = {}, set()
 
-    async def put(self, *, once: bool) -> None:
+    async def put(self, *, once: bool, is_upgraded: bool) -> None:
         """Store the checkpoint; with ``once``, only what its values add to those before.
 
-        Raises ``ConditionFailed`` if the thread was deleted since the run read it.
+        Only a cluster that ``is_upgraded`` takes leaves.
         """
-        new = self._new
-        if await self._is_upgraded():
-            self._ancestry = new.line.fields(new.id)
-        try:
-            relied = await self._put(once=once)
-        except ConditionFailed:
-            await refuse_if_deleted(self._threads, new.line, new.record["parent"])
-            raise
-        # A deletion takes the head too, so a checkpoint that has relied on it came before.
-        if not relied:
-            await refuse_if_deleted(self._threads, new.line, new.record["parent"])
-
-    async def _is_upgraded(self) -> bool:
-        node = await self._threads.node(self._namespace)
-        if node.replica_id not in self._recent.upgraded and await node._is_upgraded(
-            self._held.name
-        ):
-            self._recent.upgraded.add(node.replica_id)
-        return node.replica_id in self._recent.upgraded
-
-    async def _put(self, *, once: bool) -> bool:
-        """Store the checkpoint, and return whether it relies on the head."""
+        if is_upgraded:
+            self._ancestry = self._new.line.fields(self._new.id)
         threads, parent_id = self._threads, self._new.record["parent"]
         parent = await self._checkpoint(parent_id) if parent_id else None
         await self._find_values(self._new.line.joined or parent)
@@ -191,8 +171,6 @@ class Writing:
             head = known if known is not None and known.key == key else await self._read_head(key)
             known = None
             base = await self._base(head, parent) if attempts < _SHARING_ATTEMPTS else None
-            if base is None and parent_id:
-                await refuse_if_deleted(threads, self._new.line, parent_id)
             earlier = [one.record.get("until") for one in (parent, base) if one is not None]
             if not is_prolonged and any(one and one < threads.until_ms for one in earlier):
                 await threads.prolong(self._namespace.thread)
@@ -204,7 +182,7 @@ class Writing:
             try:
                 moved = await self._commit(record, pieces, head, relies=base is not None)
             except ConditionFailed as error:
-                if base is None or is_refused_as_erased(error):
+                if base is None or ends_run(error):
                     raise
                 continue
             # After a failover it was another node that checked the head, by a copy that may lag.
@@ -215,7 +193,6 @@ class Writing:
         )
         self._recent.note(self._namespace, stored, moved)
         self._new.line.advance(self._new.id, record, *self._written)
-        return base is not None
 
     async def _checkpoint(self, checkpoint_id: str) -> StoredCheckpoint | None:
         known = self._recent.find(self._namespace, checkpoint_id)
@@ -376,42 +353,28 @@ class Writing:
             await threads.store(self._held, {one: pieces.pop(one) for one in apart})
         async with threads.writer.transaction() as transaction:
             moved = {"id": checkpoint_id, "token": record["token"]}
-            written = transaction.space(self._held.name).register(head.key)
-            written.set(moved, expect=expected, ttl_ms=threads.ttl_ms)
-            leaves, replaced = self._set_leaves(transaction)
+            held = transaction.space(self._held.name)
+            held.register(head.key).set(moved, expect=expected, ttl_ms=threads.ttl_ms)
+            leaves, replaced = self._set_leaves(held.register(LEAVES))
             if not head.value["id"]:
                 # A head of the other form would keep its content from pruning.
-                other = old_forms.wrapped_head_key(head.key)
-                transaction.space(self._held.name).register(other).delete()
+                held.register(old_forms.wrapped_head_key(head.key)).delete()
             threads.set_all(transaction, self._held.name, pieces)
-            records = threads.space(THREADS, self._namespace).name
+            records = threads.name(THREADS, self._namespace)
             threads.set_all(transaction, records, {checkpoint_id: record})
         first = transaction.committed.first
         self._written = dict(enumerate(leaves, first + 1)), replaced
         return Head(head.key, moved, Observed([first]), self._about)
 
-    def _set_leaves(self, transaction: Any) -> tuple[list[Leaf], set[int]]:
-        """Add the checkpoint's leaf and clashes to a transaction: see ``Line.entries``."""
+    def _set_leaves(self, register: Any) -> tuple[list[Leaf], set[int]]:
+        """Add the checkpoint's leaf and clashes to the leaves: see ``Line.entries``."""
         new = self._new
         if not (self._ancestry and new.line.has_leaf):
             return [], set()
         leaves, replaced = new.line.entries(new.id, new.state, new.changed)
-        register = transaction.space(self._held.name).register(LEAVES)
         for leaf in leaves:
             register.set(leaf.value(), observed=Observed(replaced), ttl_ms=self._threads.ttl_ms)
         return leaves, replaced
-
-
-async def refuse_if_deleted(threads: Threads, line: Line, continued: str | None) -> None:
-    """Raise ``ConditionFailed`` if a run's thread was deleted, and sweep the run's rest."""
-    thread = line.namespace.thread
-    if (await threads.leaves(Namespace(thread, ""))).generation > line.generation:
-        await sweep(threads, thread, filter(None, [continued]))
-        raise ConditionFailed(
-            f"the thread {thread!r:.80} has been deleted since this run read it",
-            hint="the next run begins with an empty thread",
-            is_deleted=True,
-        )
 
 
 def _size_of(stored: StoredCheckpoint) -> int:

@@ -79,6 +79,7 @@ from crdtmem.node.handlers.activity import activity_verbs
 from crdtmem.node.handlers.request import (
     KEEP_ALIVE_S,
     LATER,
+    ConnectedRequest,
     Handler,
     Quick,
     VerbRequest,
@@ -892,6 +893,11 @@ class _MemoryVerbs:
         request.release_admission()
         missed = await self._memory._catch_up(space, timeout_ms)
         return missed, encode_folded(self._memory.engine.replica.context)
+
+    def thread(self, request: ConnectedRequest, space: SpaceName, checkpoint: str) -> Work:
+        from crdtmem.node.handlers.threads import answer_thread
+
+        return answer_thread(self._memory, request, space, checkpoint)
 
     def is_upgraded(self, request: VerbRequest, _: SpaceName) -> None:
         request.set_result(self._memory.engine.replica.policies.is_upgraded)

@@ -39,6 +39,7 @@ from crdtmem.crdt.entries import (
 from crdtmem.crdt.findings import FINDINGS_PER_SIBLING, is_team_space
 from crdtmem.crdt.join import is_fresh
 from crdtmem.crdt.limits import Limits
+from crdtmem.crdt.own_records import REQUIRE_RUN
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy
 from crdtmem.crdt.prolonging import (
     WHOLE_KEY,
@@ -73,6 +74,7 @@ from crdtmem.replica.staging.log import uncover_copies
 from crdtmem.replica.staging.moves import COPY, SETTLE, stage_move
 from crdtmem.replica.staging.policy_writes import with_stored_policy
 from crdtmem.replica.staging.stage import TransactionStage
+from crdtmem.replica.staging.thread_runs import require_run
 from crdtmem.replica.staging.trust import (
     require_trust,
     require_trust_of_run,
@@ -124,6 +126,9 @@ def carry_out_all(
             finish(_put_run(stage, step, policy, limits))
         elif step.name in (COPY, SETTLE):
             results.append(stage_move(stage, step))
+        elif step.name == REQUIRE_RUN:
+            require_run(stage, step)
+            results.append(None)
         else:
             results.append(carry_out(stage, step, policy, limits, superseded, orders))
     return results

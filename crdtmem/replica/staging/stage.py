@@ -125,6 +125,8 @@ class TransactionStage:
         self.users: UserSpaces | None = None
         # What a client's write of a policy changes: see ``policy_writes``.
         self.policies: Policies | None = None
+        # The digest of the published erasures: see ``thread_runs``.
+        self.erasures_digest = 0
         # Whether a run that is the only step keeps a journal too: a quota may refuse it.
         self.journalled = False
         # The metadata of the last operation that had any, and its encoding.
