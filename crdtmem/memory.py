@@ -20,6 +20,7 @@ from collections.abc import (
     Collection,
     Coroutine,
     Iterable,
+    Iterator,
     Mapping,
     Sequence,
 )
@@ -674,8 +675,17 @@ class Memory(MemoryBase):
         prefix = space_name(prefix)
         if not prefix:
             return list(replica.facts.users.shown(hidden=hidden))
-        below = [main_space_of(name) for name in spaces_below(replica, prefix) if name is not None]
-        return sorted({name for name in below if len(name) >= len(prefix)} - hidden)
+        return sorted({*self._spaces_below(prefix, hidden)})
+
+    async def _first_spaces(
+        self, prefix: SpaceName, limit: int, shown: Callable[[SpaceName], bool] | None = None
+    ) -> list[SpaceName]:
+        self.runtime.check_alive()
+        return [*islice(filter(shown, self._spaces_below(prefix, HIDDEN_SPACES)), limit)]
+
+    def _spaces_below(self, prefix: SpaceName, hidden: frozenset[SpaceName]) -> Iterator[SpaceName]:
+        below = map(main_space_of, filter(None, spaces_below(self.engine.replica, prefix)))
+        return (name for name in below if len(name) >= len(prefix) and name not in hidden)
 
     async def usage(self, space: AnySpace) -> dict[str, int | None]:
         self.runtime.check_alive()

@@ -678,6 +678,10 @@ class MemoryBase(Session, MemoryProtocol, InternalBackend):
     async def __aexit__(self, *error: object) -> None:
         await self.close()
 
+    async def _first_spaces(self, prefix: SpaceName, limit: int) -> list[SpaceName]:
+        """Return the first ``limit`` of the ``spaces`` below a prefix, or else all of them."""
+        return await self.spaces(prefix=prefix)
+
     async def commit(
         self, transaction: Transaction, options: WriteOptions | None = None
     ) -> Committed:

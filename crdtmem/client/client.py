@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 from crdtmem.api.backend import ChangeFeed
 from crdtmem.api.opening import Opening
 from crdtmem.api.places import AnySpace, listed, space_name
+from crdtmem.api.wire.verbs import MOST_NAMES
 from crdtmem.client.address import check_key, parse_addresses
 from crdtmem.client.cluster_client import ClusterClient, ShardClient
 from crdtmem.client.connection import AnswerParts, NodeConnection
@@ -320,6 +321,12 @@ class Client(ClusterClient):
         plain, name = super().spaces, space_name(prefix)
         return await self._either(
             lambda: plain(prefix=name, system=system), lambda to: to.spaces(name, system=system)
+        )
+
+    async def _first_spaces(self, prefix: SpaceName, limit: int) -> list[SpaceName]:
+        most = limit if limit <= MOST_NAMES else None
+        return await self._either(
+            lambda: self._listed_spaces(prefix, most), lambda to: to.spaces(prefix, system=False)
         )
 
     async def changes(

@@ -361,14 +361,7 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
 
     async def spaces(self, *, prefix: AnySpace = (), system: bool = False) -> list[SpaceName]:
         prefix = space_name(prefix)
-
-        async def ask(connection: NodeConnection, deadline_s: float, _: int) -> list[SpaceName]:
-            body = (prefix, None, None) if prefix else ()
-            names = await connection.call("spaces", body, deadline_s)
-            self._saw(await connection.call("context", (), deadline_s))
-            return [decode_space(labels) for labels in names]
-
-        held = await self._ask(ask)
+        held = await self._listed_spaces(prefix, None)
         if system:
             from crdtmem.api.listing import system_spaces
 
@@ -376,6 +369,17 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
         if not prefix:
             return held
         return [name for name in held if composed(name[: len(prefix)]) == composed(prefix)]
+
+    async def _listed_spaces(self, prefix: SpaceName, most: int | None) -> list[SpaceName]:
+        async def ask(connection: NodeConnection, deadline_s: float, _: int) -> list[SpaceName]:
+            # The previous release takes no bound, and lists all.
+            bound = most if connection.is_of_this_release else None
+            body = (prefix, None, bound) if prefix else ()
+            names = await connection.call("spaces", body, deadline_s)
+            self._saw(await connection.call("context", (), deadline_s))
+            return [decode_space(labels) for labels in names]
+
+        return await self._ask(ask)
 
     async def changes(
         self,

@@ -92,7 +92,11 @@ def _exceeds(value: Value, left: list[int]) -> bool:
     if left[0] < 0:
         return True
     members = value.values() if kind is dict else value
-    return not SCALARS.issuperset(map(type, members)) and any(_exceeds(m, left) for m in members)
+    if not SCALARS.issuperset(map(type, members)):
+        for member in members:
+            if type(member) not in SCALARS and _exceeds(member, left):
+                return True
+    return False
 
 
 class Canonical(bytes):

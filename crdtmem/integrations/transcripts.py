@@ -11,8 +11,9 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from crdtmem.api.blob import small_blob
 from crdtmem.api.session import MemoryProtocol, Session
@@ -22,6 +23,7 @@ from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.subjects import is_refused_as_erased, persons_of
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import ConditionFailed, InvalidValue
+from crdtmem.replica.read_results import Reading
 from crdtmem.synchronous import Shared
 from crdtmem.synchronous.handles import SyncMemoryProtocol, SyncSession
 from crdtmem.synchronous.reach import AdapterMemory
@@ -60,6 +62,17 @@ def adapter_memory(memory: Any, space: object, about: str | Sequence[str]) -> Ad
     return AdapterMemory(memory, about)
 
 
+class End(NamedTuple):
+    """The context of a read of a conversation, and the persons of its last entry.
+
+    The next entries may repeat their data. A session that names another person writes for that
+    one, and inherits nobody.
+    """
+
+    context: Context
+    persons: frozenset[str]
+
+
 class Transcript:
     """One conversation, written by a session. Calls raise the errors of the memory."""
 
@@ -77,13 +90,18 @@ class Transcript:
         """Return the context that a read of the conversation would have now."""
         return await joined_at(self._memory, self._space)
 
-    async def inherited_persons(self) -> frozenset[str]:
-        """Return the persons of the last entry, whose data the next entries may repeat.
+    async def end(self) -> End:
+        """Read how the conversation ends."""
+        return self._end_of(await self._log.read(last=1))
 
-        A session that names another person writes for that one, and inherits nobody.
-        """
-        persons = persons_of((await self._log.read(last=1)).entries)
-        return persons if persons.issuperset(self._session.options.about) else frozenset()
+    def _end_of(self, page: Reading) -> End:
+        persons = persons_of(page.entries[-1:])
+        is_inherited = persons.issuperset(self._session.options.about)
+        return End(page.context, persons if is_inherited else frozenset())
+
+    async def inherited_persons(self) -> frozenset[str]:
+        """Return the ``persons`` of the conversation's end."""
+        return (await self.end()).persons
 
     def about(self, persons: Collection[str]) -> Transcript:
         """Return the conversation with further persons as the marks of its new entries."""
@@ -146,19 +164,28 @@ class Transcript:
 
     async def last(self, count: int | None = None) -> list[Any]:
         """Return the last objects, or all, oldest first, without those that were erased."""
+        return (await self.read(count))[0]
+
+    async def read(self, count: int | None) -> tuple[list[Any], End]:
+        """Return the same as ``last``, and how the conversation ended when the read began."""
+        if count is not None and count <= 0:
+            return [], await self.end()
         pages: list[list[Any]] = []
         before: str | None = None
-        left = count
-        while left is None or left > 0:
-            size = _PAGE if left is None else min(left, _PAGE)
-            page = await self._log.read(last=size, before=before)
-            pages.append(await asyncio.gather(*map(self._object, page.value)))
-            before = page.before
-            if before is None:
-                break
-            if left is not None:
-                left -= len(page.value)
-        return [item for page in reversed(pages) for item in page if item is not None]
+        left, end = math.inf if count is None else count, None
+        while end is None or (before is not None and left > 0):
+            page = await self._log.read(last=int(min(left, _PAGE)), before=before)
+            pages.append(await self._objects(page.value))
+            end, before, left = end or self._end_of(page), page.before, left - len(page.value)
+        return [item for page in reversed(pages) for item in page if item is not None], end
+
+    async def _objects(self, entries: list[Any]) -> list[Any]:
+        """Replace the entries of a page by their objects; most entries are their own."""
+        if apart := [at for at, entry in enumerate(entries) if type(entry) in (str, bytes)]:
+            found = await asyncio.gather(*[self._object(entries[at]) for at in apart])
+            for at, item in zip(apart, found, strict=True):
+                entries[at] = item
+        return entries
 
     async def _object(self, entry: Any) -> Any:
         """Return the object of an entry."""

@@ -29,9 +29,9 @@ _REFERENCE_FIELDS: Final = frozenset({"id", "parts", "size"})
 
 def item_value(entries: Sequence[Entry]) -> dict[str, Any] | None:
     """Return the frozen dict that the live versions of an item make; ``None`` without one."""
-    if len(entries) < 2 or not are_marked(entries):
+    if len(entries) != 1 and (not entries or not are_marked(entries)):
         return merge_dicts(entries)
-    value = merged_value(entries)
+    value = entries[0][1] if len(entries) == 1 else merged_value(entries)
     return value if type(value) is dict else None
 
 

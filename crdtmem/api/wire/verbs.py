@@ -473,10 +473,11 @@ _DECLARED: Final = (
          Arg("after", TEXT, ""), Arg("limit", NUMBER_OR_NIL, None), Arg("prefix", TEXT, ""),
          Arg("reverse", FLAG, False), lengths=(2, 4, 6),
          answer="events [key, …], then their number", own_spaces=Merge.KEYS, asked_by="list_keys"),
-    Verb("spaces", Access.ANY, Merge.SPACES, Arg("selection"), Arg("limit"), Arg("nil"),
+    Verb("spaces", Access.ANY, Merge.SPACES, Arg("selection"), Arg("limit"), Arg("most"),
          lengths=(0, 1, 2, 3), whole=True,
          answer="[space, …]; the selection is a list of names, the space after which a page "
-         "begins, or, with two nils, a prefix", asked_by="list_spaces"),
+         "begins, or, before a nil, a prefix, of whose spaces `most` or nil for all are listed",
+         asked_by="list_spaces"),
     Verb("select", Access.PREFIX, Merge.SELECTION, *_SELECTION, whole=True,
          answer="[[[space, key, reading, score or nil], …], cursor or nil, context]",
          asked_by="select_items"),

@@ -6,16 +6,16 @@ import asyncio
 import logging
 import math
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from langgraph.store.base import GetOp, Item, ListNamespacesOp, PutOp, SearchItem, SearchOp
 
 from crdtmem.api.handles import Register, is_read_by_edits
 from crdtmem.api.select import Item as Found
-from crdtmem.api.session import MemoryProtocol, OpenTransaction
+from crdtmem.api.session import MemoryBase, MemoryProtocol, OpenTransaction
 from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.codec import freeze, pack, thaw
 from crdtmem.crdt.edits import UNITES
@@ -194,7 +194,7 @@ class OperationBatch:
         reads = [number for number, op in enumerate(self._ops) if not isinstance(op, PutOp)]
         for part in sliced(reads, _AT_ONCE):
             asked = [self._read(self._ops[number], read) for number in part]
-            for number, result in zip(part, await asyncio.gather(*asked), strict=True):
+            for number, result in zip(part, await _all(asked), strict=True):
                 results[number] = result
         if read:
             await _prolong(self._memory, read)
@@ -208,7 +208,7 @@ class OperationBatch:
         """Return the result of one operation; note in ``read`` which items it prolongs."""
         if isinstance(op, GetOp):
             space, key = place = self._place(op)
-            reading = await self._memory.space(space).register(key).read()
+            reading = await _reading(self._memory, place)
             value = await self._resolve_and_track_value(place, reading)
             if value is None:
                 return None
@@ -290,13 +290,15 @@ class OperationBatch:
         return prefix
 
     async def _namespaces(self, op: ListNamespacesOp) -> list[tuple[str, ...]]:
-        conditions = op.match_conditions or ()
-        names: dict[tuple[str, ...], None] = {}
-        for space in await self._memory.spaces(prefix=self._listed_prefix(op)):
-            name = namespace_of(space)
-            if name and all(_matches(name, one.match_type, one.path) for one in conditions):
-                names[name[: op.max_depth]] = None
-        return list(names)[op.offset : op.offset + op.limit]
+        prefix, end = self._listed_prefix(op), op.offset + op.limit
+        has_suffix = any(one.match_type != "prefix" for one in op.match_conditions or ())
+        if op.offset >= 0 and op.limit > 0 and op.max_depth is None and not has_suffix:
+            # Usually each of the first spaces is wanted, but for that of the empty namespace.
+            first = await cast("MemoryBase", self._memory)._first_spaces(prefix, end + 1)
+            names = _namespaces_among(first, op)
+            if len(names) >= end or len(first) != end + 1:
+                return names[op.offset : end]
+        return _namespaces_among(await self._memory.spaces(prefix=prefix), op)[op.offset : end]
 
     # ------------------------------------------------------------------ puts
 
@@ -383,8 +385,7 @@ class OperationBatch:
         spaces = {space: self._memory.space(space) for space, _ in places}
         for part in sliced(places, _AT_ONCE):
             asked = [spaces[space].register(key).read() for space, key in part]
-            readings = await asyncio.gather(*asked) if asked[1:] else [await asked[0]]
-            for place, reading in zip(part, readings, strict=True):
+            for place, reading in zip(part, await _all(asked), strict=True):
                 is_simple = not reading.exists or (
                     is_read_by_edits(reading) and len(reading.entries) == 1
                 )
@@ -401,7 +402,7 @@ class OperationBatch:
         known: list[SpaceKey] = []
         for part in sliced(list(keys.items()), _AT_ONCE):
             asked = [self._memory.space(space).get_many(named) for space, named in part]
-            for (space, named), values in zip(part, await asyncio.gather(*asked), strict=True):
+            for (space, named), values in zip(part, await _all(asked), strict=True):
                 for key, value in zip(named, values, strict=True):
                     if value is None:
                         self._note_persons((space, key), None)
@@ -547,6 +548,11 @@ class OperationBatch:
         await self._note_stale({place: one.now for place, one in self._stale.items()})
 
 
+async def _all[T](reads: Sequence[Awaitable[T]]) -> list[T]:
+    """Make some reads at once; a single one needs no task."""
+    return [await reads[0]] if len(reads) == 1 else await asyncio.gather(*reads)
+
+
 def _searched(index: Any) -> dict[str, Any]:
     """Return the metadata for the argument ``index`` of ``put``, for stores without an index."""
     paths = searched_paths(index)
@@ -622,6 +628,14 @@ def _where(given: Mapping[str, Any] | None) -> dict[str, Any]:
         )
         where[name] = wanted if is_condition else {"$eq": wanted}
     return where
+
+
+def _namespaces_among(spaces: Iterable[SpaceName], op: ListNamespacesOp) -> list[tuple[str, ...]]:
+    """Return the namespaces that a listing shows of some spaces, each once."""
+    names = [*filter(None, map(namespace_of, spaces))]
+    for one in op.match_conditions or ():
+        names = [name for name in names if _matches(name, one.match_type, one.path)]
+    return [*dict.fromkeys([name[: op.max_depth] for name in names])]
 
 
 def _matches(name: tuple[str, ...], kind: str, path: Iterable[str]) -> bool:

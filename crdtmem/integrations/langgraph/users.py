@@ -28,6 +28,7 @@ _SIGNED_IN_ID: Final = "langgraph_auth_user_id"
 _OF_LANGMEM: Final = "langgraph_user_id"
 _KEY_HOLDER: Final = "StudioUser"
 """The server's class for a developer, or a backend, that calls with a key of LangSmith."""
+_NOBODY: Final = RunUsers()
 
 
 def users_of(config: Mapping[str, Any] | None = None) -> RunUsers:
@@ -78,7 +79,10 @@ def _named_in(config: Mapping[str, Any], context: Any = None) -> RunUsers:
     """Return the users in a config; ``context`` is one that is not in the config yet."""
     given = config.get("configurable") or {}
     runtime = given.get(RUNTIME)
-    places = config.get("metadata"), context, getattr(runtime, "context", None)
+    held = config.get("metadata"), context, getattr(runtime, "context", None)
+    places = [one for one in held if one is not None]
+    if not (given or places):
+        return _NOBODY
     named = users_in(given, *places) or users_in(given, *places, name=_OF_LANGMEM)
     account = given.get(_SIGNED_IN) or field_of(getattr(runtime, "server_info", None), "user")
     if account is None and _SIGNED_IN_ID not in given:

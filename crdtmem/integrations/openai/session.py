@@ -17,7 +17,7 @@ from agents.memory import (
     resolve_session_limit,
 )
 
-from crdtmem.api.facts.messages import USER, message_of
+from crdtmem.api.facts.messages import USER, text_of_content
 from crdtmem.api.session import MemoryProtocol, Session
 from crdtmem.crdt.version_vector import Context
 from crdtmem.integrations.openai.users import running
@@ -82,10 +82,9 @@ class CrdtSession:
         count, users = resolve_session_limit(limit, self.session_settings), _users()
 
         async def read(transcript: Transcript) -> list[Any]:
-            context = await transcript.joined()
-            self._held = users or await transcript.inherited_persons()
-            items = await transcript.last(count)
-            self._read = context, {*map(_question_hash, filter(_is_question, items))}
+            items, end = await transcript.read(count)
+            self._held = users or end.persons
+            self._read = end.context, {*map(_question_hash, filter(_is_question, items))}
             return items
 
         return await self._ask(read)
@@ -101,13 +100,16 @@ class CrdtSession:
         """Append items as made from the history that was read for the user's latest message."""
         (read, earlier), self._read = self._read or (None, set[int]()), None
         questions = [*filter(_is_question, items)]
+        held = users or self._held
+        if not held:
+            end = await transcript.end()
+            read, held = read or end.context, end.persons
         if questions or self._began is None:
             self._began = read or await transcript.joined()
             if not questions and any(map(_is_result, items)) and not await transcript.last(1):
                 # A run goes on after an approval, and its call is gone: any erasure may be later.
                 self._began = Context()
-        self._held = users or self._held or await transcript.inherited_persons()
-        transcript = transcript.about(self._held)
+        self._held, transcript = held, transcript.about(held)
         if await transcript.extend_unless_erased(items, self._began) is not None:
             await transcript.extend(one for one in questions if _question_hash(one) not in earlier)
 
@@ -142,4 +144,4 @@ def _is_result(item: Any) -> bool:
 
 
 def _question_hash(item: Any) -> int:
-    return hash(message_of(item).text)
+    return hash(text_of_content(item.get("content")))

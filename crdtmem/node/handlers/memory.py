@@ -48,7 +48,7 @@ from crdtmem.api.wire.values import (
     packed_outcomes,
     require,
 )
-from crdtmem.api.wire.verbs import DATATYPE, KEYS_PER_GET, TIMEOUT
+from crdtmem.api.wire.verbs import DATATYPE, KEYS_PER_GET, MOST_NAMES, TIMEOUT
 from crdtmem.common.telemetry import NodeSpan, tracer
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
@@ -716,8 +716,11 @@ class _MemoryVerbs:
                 request.run(self._covered_page(shown, request.grant, first, limit))
             return
         if type(body) is tuple and len(body) == 3:
-            require(body[1:] == (None, None), "the body of spaces")
-            request.run(self._covered_spaces(shown, decode_space(body[0])))
+            prefix, most = decode_space(body[0]), body[2]
+            is_bounded = type(most) is int and 0 < most <= MOST_NAMES
+            require(body[1] is None and (most is None or is_bounded), "the body of spaces")
+            first_ones = partial(self._memory._first_spaces, prefix, most, shown)
+            request.run(first_ones() if is_bounded else self._covered_spaces(shown, prefix))
             return
         require(type(body) is tuple and len(body) == 1, "the body of spaces")
         (requested,) = body

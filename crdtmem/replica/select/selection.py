@@ -187,6 +187,8 @@ class Scan:
         self._among = among
         self._composed = composed(query.prefix)
         self._resolves = query.resolver != "" and not self.kind.nested
+        # The policy that was used last, and its copy with the query's resolver.
+        self._resolving: tuple[object, Any] = None, None
         self._testers: dict[SpaceName, Callable[[Any], bool]] = {}
         self._bytes = 0
         self._taken_from: SpaceName | None = None
@@ -379,8 +381,11 @@ class Scan:
         """Return the reader of a space, with the resolver of the query if it names one."""
         policy = self.replica.policy(space)
         if self._resolves:
-            version = 2 if policy.trust_ordered else 1
-            policy = replace(policy, resolver=self.query.resolver, resolver_version=version)
+            if policy is not self._resolving[0]:
+                version = 2 if policy.trust_ordered else 1
+                own = replace(policy, resolver=self.query.resolver, resolver_version=version)
+                self._resolving = policy, own
+            policy = self._resolving[1]
         team = None if self._resolves else self.replica.team_rule(space)
         return SpaceReader(self.now_us, policy, outsiders=self.replica.state.outsiders, team=team)
 

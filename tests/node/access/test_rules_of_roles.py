@@ -34,7 +34,7 @@ _OPERATORS: Final = {
     "invite", "erase", "erasures", "receipt", "stranded", "reclaim", "move_facts", "hand_over",
     "release", "load", "record", "erasure_sources", "shard_records",
 }  # fmt: skip
-_OF_TEAM: Final = (("team", "notes"), ("team", "tasks"))
+_OF_TEAM: Final = (("team", "notes"), ("team", "tasks"), ("team", "threads", "t", "-"))
 
 
 def _is_allowed(case: Case, role: str, space: str) -> bool:

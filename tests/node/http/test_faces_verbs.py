@@ -64,7 +64,7 @@ def test_every_verb_gives_equal_answers_through_every_interface(tmp_path: Path) 
         wrong = []
         for case in cases:
             outcomes = {
-                "handler": await outcome(by_handler(handlers[case.verb], case), case),
+                "handler": await outcome(by_handler(handlers, case), case),
                 "socket": await outcome(by_client(socket, case), case),
                 "websocket": await outcome(by_client(websocket, case), case),
             }
@@ -100,7 +100,7 @@ def test_node_can_be_stopped_through_every_interface(
     async def scene(served: Served) -> None:
         replica = served.node.readiness()["replica"]
         if way == "handler":
-            answer = await by_handler(served.face.handlers[verb], case)
+            answer = await by_handler(served.face.handlers, case)
         elif way == "http":
             http = await HttpMemory.connect(served.base)
             answer = await case.over_http(http)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.wire.framing import SelfEncoded, decode_body, encode_body
@@ -39,7 +39,8 @@ class _Recorder:
 
     grant = None
 
-    def __init__(self, endless: bool) -> None:
+    def __init__(self, handlers: Mapping[str, Handler], endless: bool) -> None:
+        self.handler_of = handlers.__getitem__
         self.parts: list[Any] = []
         self.result: Any = None
         self.error: BaseException | None = None
@@ -75,10 +76,10 @@ class _Recorder:
 _ENDLESS: Final = ("subscribe", "member_changes")
 
 
-async def by_handler(handler: Handler, case: Case) -> Answer:
-    request = _Recorder(case.verb in _ENDLESS)
+async def by_handler(handlers: Mapping[str, Handler], case: Case) -> Answer:
+    request = _Recorder(handlers, case.verb in _ENDLESS)
     # As it would come over a wire: arrays are tuples.
-    handler(request, decode_body(encode_body(case.body)))
+    handlers[case.verb](request, decode_body(encode_body(case.body)))
     if request.work is None:
         return request.parts, await request.future
     with contextlib.suppress(EOFError):

@@ -218,6 +218,10 @@ async def _misses_no_member(http: HttpMemory) -> Answer:
     return [], [[]]
 
 
+def _is_empty_thread(answer: Answer) -> bool:
+    return answer[1][0][3:] == (None, (), None)
+
+
 async def _tells_upgrade(http: HttpMemory) -> Answer:
     await http.joined()
     return [], True
@@ -573,6 +577,7 @@ def _cases_of_tasks() -> list[Case]:
         Case("task_counts", (_TASKS,), _by_registers("counts"), _without_context),
         Case("turn", (_TEAM, ({"user": b"alice"}, None, False, (), ("k",), ()), None), None,
              _without_context),
+        Case("thread", (("team", "threads", "t", "-"), ""), None, _is_empty_thread),
         Case("task_home", (_TASKS,), _tells_its_replica, _without_context),
         Case("await_task", (_TASKS, "task/1", 10), _by_registers("settled", "task/1", 10),
              _without_context),

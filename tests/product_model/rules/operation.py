@@ -118,6 +118,8 @@ def inspect_node(step: Step) -> None:
         assert {one.memory.replica_id for one in cluster.nodes.values()} <= set(ids), ids
         asked = MEMORY.call("is_upgraded", (step.labels,))
         assert step.product.door(Socket, step.region).perform(asked) is True
+        asked = MEMORY.call("thread", (("checkpoints", "threads", "unknown", "-"), ""))
+        assert step.product.door(Socket, step.region).perform(asked)[0][-1] is None
         asked = MEMORY.call("founding", (step.labels,))
         founder, *_ = step.product.door(Socket, step.region).perform(asked)
         assert founder == node.memory.engine.cluster_id
