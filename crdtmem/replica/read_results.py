@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Container, Generator, Iterator, Mapping
 from dataclasses import dataclass
+from operator import itemgetter
 from reprlib import Repr
 from typing import Any, Final
 
@@ -441,8 +442,4 @@ def live_in_slices(slots: list[Any], reader: SpaceReader) -> Generator[None, Non
             found += live_entries(part, reader)
         yield
     # Fields lie in the order of their arrival, which differs between replicas; dots do not.
-    return (yield from sorted_in_slices(found, _dot))
-
-
-def _dot(entry: Entry) -> int:
-    return entry[0]
+    return (yield from sorted_in_slices(found, itemgetter(0)))

@@ -59,7 +59,7 @@ from crdtmem.crdt.subjects import (
     with_persons,
 )
 from crdtmem.crdt.user_spaces import main_space_of
-from crdtmem.crdt.version_vector import Context
+from crdtmem.crdt.version_vector import Context, is_folded
 from crdtmem.errors import InvalidValue, LimitExceeded, UnknownName
 
 OVERWRITTEN: Final = "overwritten"
@@ -228,6 +228,18 @@ def _ttl_error(ttl_ms: object) -> InvalidValue:
         f"ttl_ms must be a whole number above 0, not {ttl_ms!r:.40}",
         hint="pass a whole number of milliseconds above 0, and below 100,000 years",
     )
+
+
+_recent_context: Final = lru_cache(maxsize=256)(Context.parse)
+
+
+def read_at(token: Any) -> Context:
+    """Return the context in ``MADE_FROM``, which must not be changed; raises ``InvalidToken``.
+
+    All writes of a turn name the same. A folded one is not reused: more folds may be known by now.
+    """
+    context = _recent_context(token) if type(token) is str else None
+    return Context.parse(token) if context is None or is_folded(context) else context
 
 
 def with_added_subjects(operation: Operation, persons: Collection[str]) -> Operation:
@@ -696,7 +708,7 @@ class Transaction:
         if self.metadata:
             self.metadata = _finalized_metadata(self.metadata, limits)
             if MADE_FROM in self.metadata:
-                Context.parse(self.metadata[MADE_FROM])
+                read_at(self.metadata[MADE_FROM])
             if SUBJECTS in self.metadata:
                 self._keep_subjects_off_lasting_steps()
 

@@ -45,7 +45,7 @@ from crdtmem.api.checkpoints.threads import (
     seeded,
 )
 from crdtmem.api.checkpoints.transcript_parts import PARTS, Transcripts
-from crdtmem.crdt.codec import freeze, pack
+from crdtmem.crdt.codec import Frozen, pack
 from crdtmem.crdt.own_records import CHANNELS, GENERATION, LEAVES, THREADS
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.version_vector import Observed
@@ -335,8 +335,10 @@ class Writing:
         """
         threads, checkpoint_id = self._threads, self._new.id
         pieces[f"/{checkpoint_id}"] = self._new.data
-        if len(pack(freeze(record))) > threads.memory.limits.value_bytes // 2:
+        stored = Frozen(record)
+        if len(pack(stored.value)) > threads.memory.limits.value_bytes // 2:
             record, pieces[metadata_key(checkpoint_id)] = _shortened(record)
+            stored = Frozen(record)
         expected = head.observed if relies else None
         if apart := threads.apart(pieces):
             if relies or TRANSCRIPTS in record:
@@ -361,7 +363,7 @@ class Writing:
                 held.register(old_forms.wrapped_head_key(head.key)).delete()
             threads.set_all(transaction, self._held.name, pieces)
             records = threads.name(THREADS, self._namespace)
-            threads.set_all(transaction, records, {checkpoint_id: record})
+            threads.set_all(transaction, records, {checkpoint_id: stored})
         first = transaction.committed.first
         self._written = dict(enumerate(leaves, first + 1)), replaced
         return Head(head.key, moved, Observed([first]), self._about)

@@ -19,11 +19,11 @@ from crdtmem.crdt.findings import with_finder
 from crdtmem.crdt.fold_index import marks_in
 from crdtmem.crdt.folds import Folds
 from crdtmem.crdt.subjects import MADE_FROM
-from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import ConditionFailed
 from crdtmem.replica.dependencies import add_folded
 from crdtmem.replica.group_commit import Pending
 from crdtmem.replica.subjects.erased import ErasedSubjects
+from crdtmem.replica.transaction import read_at
 
 
 def detach_context(pending: Pending, folds: Folds) -> None:
@@ -33,7 +33,7 @@ def detach_context(pending: Pending, folds: Folds) -> None:
     """
     pending.transaction = transaction = copy.copy(pending.transaction)
     metadata = dict(transaction.metadata)
-    pending.made_from = read = Context.parse(metadata.pop(MADE_FROM)).vector.copy()
+    pending.made_from = read = read_at(metadata.pop(MADE_FROM)).vector.copy()
     if marks_in(read):
         # The fold has not arrived here, but it includes the earlier ones.
         add_folded(read, folds)
