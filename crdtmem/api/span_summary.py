@@ -54,7 +54,7 @@ def summary_of(transaction: Transaction) -> tuple[str, SpaceName, str | None, in
 
     With several spaces the space is empty; with several keys the key is ``None``.
     """
-    steps = transaction.steps
+    steps = transaction.writes
     keys = [
         key for step in steps for key in (step.keys if isinstance(step, PutRun) else [step.key])
     ]

@@ -49,6 +49,7 @@ from crdtmem.crdt.entries import (
 )
 from crdtmem.crdt.id_records import IdKeeping
 from crdtmem.crdt.limits import Limits
+from crdtmem.crdt.own_records import REQUIRE_RUN
 from crdtmem.crdt.prolonging import MOST_LIFETIMES, PROLONGS
 from crdtmem.crdt.streams.fields import STREAM
 from crdtmem.crdt.streams.summary import is_unmarked_summary
@@ -570,6 +571,11 @@ class Transaction:
             self._renew(operation, options.ttl_ms)
         elif self._prolonged:
             self._prolonged.pop(_exact_place(operation), None)
+
+    @property
+    def writes(self) -> list[PutRun | Operation]:
+        """The steps, without one that is only a condition."""
+        return [one for one in self.steps if type(one) is not Operation or one.name != REQUIRE_RUN]
 
     def note_read(self, context: Context) -> None:
         """Note a context at which data of this transaction was read: see ``Session.made_from``."""

@@ -82,7 +82,7 @@ def answer_text(request: Any, task: Any) -> str:
 
 def places_written(transaction: Transaction) -> Iterator[tuple[SpaceName, str]]:
     """Yield the space and key of each write."""
-    for step in transaction.steps:
+    for step in transaction.writes:
         for key in step.keys if isinstance(step, PutRun) else [step.key]:
             yield step.space, key
 

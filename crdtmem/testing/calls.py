@@ -21,6 +21,7 @@ from cachetools import FIFOCache
 from crdtmem.api.places import space_name
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
+from crdtmem.crdt.own_records import CHANNELS, THREADS
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.transaction import Committed, Transaction
 from crdtmem.simulated.event_heap import EventHeap
@@ -146,10 +147,12 @@ class CallLog:
         backend.erase = partial(self._erase, backend, backend.erase)
         backend.export = partial(self._export, backend, backend.export)
         backend._commit = partial(self._commit, backend, backend._commit)
+        backend._first_spaces = partial(self._read, backend, "keys", backend._first_spaces)
         if backend._peek is not None:
             backend._peek = partial(self._peek, backend, backend._peek)
         else:
             backend._send_step = partial(self._send_step, backend, backend._send_step)
+            backend._read_thread = partial(self._read_thread, backend, backend._read_thread)
             backend._answer = partial(self._answer, backend, backend._answer)
 
     def note_handler(self, running: Any) -> None:
@@ -279,6 +282,14 @@ class CallLog:
                     call.is_change = True
                     self._note_write(call, backend, write[0], outcome.committed)
             return outcome
+
+    async def _read_thread(self, backend: Any, read: Any, space: SpaceName, wanted: str) -> Any:
+        with self._request(backend, partial(read_text, "keys", space, None)) as call:
+            reads = await read(space, wanted)
+            if call is not None and reads is not None:
+                for kind in THREADS, CHANNELS:
+                    self._note_read(call, backend, ((space[0], kind, *space[2:]), None))
+            return reads
 
     async def _method(
         self, backend: Any, name: str, method: Any, /, *given: Any, **options: Any

@@ -6,11 +6,10 @@ such as other branches and large values, and also whenever it reads a place agai
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from crdtmem.api.wire.values import checked, decode_context, decode_reading
-from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.version_vector import Context
 from crdtmem.replica.read_results import Reading
 
@@ -31,19 +30,16 @@ class ReadAhead:
     pending: dict[_Key, Any] = field(default_factory=dict)
     pieces: dict[_Namespace, dict[str, bytes | None]] = field(default_factory=dict)
 
-
-@checked
-def decode_read_ahead(body: Any) -> ReadAhead:
-    """Rebuild the reads in an answer to ``thread``, which is given behind its namespace."""
-    namespace, context, digest, leaves, of_graph, greatest, checkpoint = body
-    ahead = ReadAhead(decode_context(context), int(digest))
-    ahead.leaves[namespace], ahead.greatest[namespace] = decode_reading(leaves), [*greatest]
-    if of_graph is not None:
-        ahead.leaves[namespace[0], ""] = decode_reading(of_graph)
-    if checkpoint is not None:
-        key, record, persons, pending, pieces = checkpoint
-        ahead.records[namespace, key] = thaw(record), frozenset(persons)
-        ahead.pieces[namespace] = dict(pieces)
-        if pending is not None:
-            ahead.pending[namespace, key] = pending
-    return ahead
+    @classmethod
+    def of(cls, namespace: _Namespace, reads: Sequence[Any]) -> ReadAhead:
+        """Return the reads that a node has made of a namespace."""
+        context, digest, leaves, of_graph, greatest, checkpoint = reads
+        ahead = cls(context, digest, {namespace: leaves}, {namespace: greatest})
+        if of_graph is not None:
+            ahead.leaves[namespace[0], ""] = of_graph
+        if checkpoint is not None:
+            key, record, persons, pending, ahead.pieces[namespace] = checkpoint
+            ahead.records[namespace, key] = record, persons
+            if pending is not None:
+                ahead.pending[namespace, key] = pending
+        return ahead

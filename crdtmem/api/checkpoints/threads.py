@@ -31,7 +31,7 @@ from crdtmem.api.blob import write_expiring
 from crdtmem.api.checkpoints import old_forms
 from crdtmem.api.checkpoints.chains import Tip, tips_of, value_of
 from crdtmem.api.checkpoints.leaves import Leaves, is_dead
-from crdtmem.api.checkpoints.read_ahead import ReadAhead, decode_read_ahead
+from crdtmem.api.checkpoints.read_ahead import ReadAhead
 from crdtmem.api.checkpoints.transcript_parts import PARTS, TranscriptPart, Transcripts, entries_of
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import backend_of, joined_at
@@ -267,7 +267,7 @@ class Threads:
         if (
             reads := await self.writer._backend._read_thread(space, checkpoint_id or "")
         ) is not None:
-            self._ahead = decode_read_ahead((namespace, *reads))
+            self._ahead = ReadAhead.of(namespace, reads)
         return self._ahead
 
     def forget_ahead(self) -> None:

@@ -327,12 +327,14 @@ class VerbReads(InternalBackend):
         return list(missed)
 
     async def _read_thread(self, space: SpaceName, checkpoint_id: str) -> Any:
+        from crdtmem.api.wire.threads import decode_thread
+
         try:
             reads, context = await self._answer("thread", space, checkpoint_id)
         except UnknownName:
             return None  # The node runs the previous release, which lacks the verb.
         self._saw(context)
-        return reads
+        return decode_thread(reads)
 
     async def _held_spaces(self, names: Sequence[SpaceName]) -> list[SpaceName]:
         return [*map(tuple, await self._answer("spaces", tuple(names)))]

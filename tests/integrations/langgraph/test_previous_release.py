@@ -5,18 +5,20 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from crdtmem import Shared
-from crdtmem.integrations.langgraph import CrdtSaver
+from crdtmem import ConditionFailed, Shared
+from crdtmem.integrations.langgraph import CrdtSaver, CrdtStore
 from crdtmem.version import PREVIOUS_RELEASE
-from tests.compatibility.released_node import unpacked
+from tests.compatibility.released_node import node_of, unpacked
 from tests.integrations.langgraph.chats import chat_graph, ids, say, text
 from tests.integrations.langgraph.scenes import config_of, joined, with_regions
 from tests.support.capabilities import needs
+from tests.support.keyed import make_key
 from tests.support.processes import NodeProcess
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.parametrize("once", [True, False])]
@@ -107,3 +109,25 @@ def test_prune_spares_the_checkpoint_of_the_other_release_in_a_region_that_is_ap
             assert (state["files"], state["notes"], len(state["messages"])) == (files, ["first"], 1)
 
     with_regions(tmp_path, scene)
+
+
+def test_saver_and_store_work_at_a_node_of_the_previous_release(tmp_path: Path, once: bool) -> None:
+    async def erase(held: Any) -> None:
+        await held.erase("bob", reason="asked", places=await held.mentions("word1x"))
+
+    with node_of(PREVIOUS_RELEASE, tmp_path) as node, ExitStack() as stack:
+        node.start()
+        owner = stack.enter_context(Shared(node.url))
+        made = owner.run(lambda held: make_key(held, "write"))
+        memory = stack.enter_context(Shared(node.url, key=made["key"]))
+        saver, store = CrdtSaver(memory, store_once=once), CrdtStore(memory)
+        graph = chat_graph(saver)
+        say(graph, 0, notes=["new"]), say(graph, 1)
+        assert ids(graph) == [0, 1]
+        read = saver.get_tuple(config_of("a"))
+        owner.run(erase)
+        with pytest.raises(ConditionFailed, match="erased"):
+            saver.put(read.config, {**read.checkpoint, "id": "z"}, read.metadata, {})
+        for name in "abc":
+            store.put((name,), "key", {})
+        assert store.list_namespaces(offset=1, limit=1) == [("b",)]
