@@ -29,9 +29,12 @@ _REFERENCE_FIELDS: Final = frozenset({"id", "parts", "size"})
 
 def item_value(entries: Sequence[Entry]) -> dict[str, Any] | None:
     """Return the frozen dict that the live versions of an item make; ``None`` without one."""
-    if len(entries) != 1 and (not entries or not are_marked(entries)):
-        return merge_dicts(entries)
-    value = entries[0][1] if len(entries) == 1 else merged_value(entries)
+    if len(entries) == 1:
+        value = entries[0][1]
+    elif entries and are_marked(entries):
+        value = merged_value(entries)
+    else:
+        value = merge_dicts(entries)
     return value if type(value) is dict else None
 
 

@@ -116,7 +116,6 @@ def test_saver_and_store_work_at_a_node_of_the_previous_release(tmp_path: Path, 
         await held.erase("bob", reason="asked", places=await held.mentions("word1x"))
 
     with node_of(PREVIOUS_RELEASE, tmp_path) as node, ExitStack() as stack:
-        node.start()
         owner = stack.enter_context(Shared(node.url))
         made = owner.run(lambda held: make_key(held, "write"))
         memory = stack.enter_context(Shared(node.url, key=made["key"]))

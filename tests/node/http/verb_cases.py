@@ -219,7 +219,7 @@ async def _misses_no_member(http: HttpMemory) -> Answer:
 
 
 def _is_empty_thread(answer: Answer) -> bool:
-    return answer[1][0][3:] == (None, (), None)
+    return not any(answer[1][0][3:])
 
 
 async def _tells_upgrade(http: HttpMemory) -> Answer:
