@@ -23,6 +23,7 @@ from crdtmem.replica.read_results import Conflict, Reading
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
 
 if TYPE_CHECKING:
+    from crdtmem.api.facts.briefing import Briefing, BriefingRequest, Review, ReviewRequest
     from crdtmem.api.facts.prompts.candidates import LocalPrompts
     from crdtmem.api.facts.search_query import RecallPage, RecallQuery
     from crdtmem.api.facts.turn_step import Step, StepOutcome
@@ -537,6 +538,14 @@ class InternalBackend(Backend, Protocol):
 
     async def _read_thread(self, space: SpaceName, checkpoint_id: str) -> Any:
         """Return the first reads of a LangGraph thread; ``None`` if the caller has to make them."""
+        return None
+
+    async def _send_briefing(self, space: SpaceName, wanted: BriefingRequest) -> Briefing | None:
+        """Let a node read a learner's briefing; ``None`` if the caller has to do so itself."""
+        return None
+
+    async def _send_review(self, space: SpaceName, wanted: ReviewRequest) -> Review | None:
+        """Let a node read a learner's review; ``None`` if the caller has to do so itself."""
         return None
 
     @property

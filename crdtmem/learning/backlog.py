@@ -59,7 +59,11 @@ class QueuedTurn(NamedTuple):
 
 def user_of(task: Task) -> str:
     """Return the user of a task; for a turn without a user, a text of its other scopes."""
-    owner = QueuedTurn.of(task.value).owner
+    return user_of_owner(QueuedTurn.of(task.value).owner)
+
+
+def user_of_owner(owner: Mapping[str, str]) -> str:
+    """Return ``user_of`` the tasks whose turns have an ``owner``."""
     return owner.get("user") or repr(owner)
 
 

@@ -49,7 +49,7 @@ from crdtmem.learning.failed_turns import set_aside
 from crdtmem.learning.feed_lease import following_in_turn
 from crdtmem.learning.jobs import job_of
 from crdtmem.learning.old_turns import FurtherFacts, OldTurnFacts, ShareUsedUp
-from crdtmem.learning.own_turns import ClocksDiffer, FreeSlot
+from crdtmem.learning.own_turns import ClocksDiffer, FreeSlot, NotAlone
 from crdtmem.learning.own_writes import OwnWrites
 from crdtmem.learning.pacing import Pacing
 from crdtmem.learning.turn_comparer import TurnComparer
@@ -179,13 +179,14 @@ class Learner:
                 comparing(self._session, comparers, self.own_writes) as finding,
                 following_in_turn(self._session, spaces, finding),
             ):
-                ended, _ = await asyncio.wait(workers, return_when=asyncio.FIRST_EXCEPTION)
+                try:
+                    ended, _ = await asyncio.wait(workers, return_when=asyncio.FIRST_EXCEPTION)
+                finally:
+                    _cancel(workers)  # The release of the lease may wait for a node that is away.
             for worker in ended:
                 worker.result()
         finally:
-            for worker in workers:
-                if not worker.cancelling():
-                    worker.cancel()
+            _cancel(workers)
             await asyncio.gather(*workers, return_exceptions=True)
 
     async def keep_running(self, stop: StopFlag, groups: Sequence[SpaceName] = ()) -> None:
@@ -257,7 +258,7 @@ class Learner:
         try:
             with self._under_way(attempt, lane_of(task)):
                 facts = await reader.learn(turn.id, turn.owner, [*later])
-        except ShareUsedUp, ClocksDiffer:
+        except ShareUsedUp, ClocksDiffer, NotAlone:
             if was_tried:
                 self._trials[task.id] = trial
             return {task.id: Postponed()}
@@ -415,6 +416,12 @@ class Learner:
     def _report(self, failure: str) -> None:
         self.counts.failure = failure
         self._progress(self.counts)
+
+
+def _cancel(workers: Sequence[asyncio.Task[None]]) -> None:
+    for worker in workers:
+        if not worker.cancelling():
+            worker.cancel()
 
 
 def _reason(error: Exception) -> str:

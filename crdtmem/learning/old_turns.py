@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.briefing import Known, Review
 from crdtmem.api.facts.fact import began_us
 from crdtmem.api.facts.nearest import BY_LIKENESS
 from crdtmem.api.facts.orphans import versions_of
@@ -20,11 +21,14 @@ from crdtmem.crdt.fact_ids import normalised
 from crdtmem.crdt.turns import LEARNED, NO_TURNS, text_digest
 from crdtmem.crdt.verdicts import REPLACED_BY, REPLACES
 from crdtmem.errors import UnknownName
+from crdtmem.learning.briefings import erasures_in, turns_before
 from crdtmem.learning.corrections import OwnFacts, has_end, intact_facts, is_corrected, turn_of
 from crdtmem.learning.extractor import NEAREST_FIRST, Answers, NewFact
+from crdtmem.learning.known_facts import FactSearch
 from crdtmem.learning.marks import Mark
 from crdtmem.learning.old_forms import with_all_digests
-from crdtmem.learning.turn_facts import Known, TurnFacts
+from crdtmem.learning.read_fence import ReadFence
+from crdtmem.learning.turn_facts import Extracted, TurnFacts
 from crdtmem.learning.turn_writes import verdicts_of
 
 _NEAR_FACTS: Final = 20
@@ -48,7 +52,7 @@ class OldTurnFacts(TurnFacts):
 
     async def _extract(
         self, facts: Facts, said: Sequence[Fact], before: Sequence[Fact], known: Known
-    ) -> tuple[Answers, list[Fact]]:
+    ) -> Extracted:
         ended: list[Fact] = []
         for turn in [one for one in said if one.source == said[0].source]:
             near = await _near(facts, turn, str(turn))
@@ -65,6 +69,7 @@ class OldTurnFacts(TurnFacts):
         turns: Sequence[Fact],
         answers: Answers,
         known: Sequence[Fact],
+        _outdated_by_these_reads: Review | None = None,
     ) -> dict[str, list[str]]:
         facts, current = self._facts(self._session, owner), []
         for turn, found in zip(turns, answers, strict=False):
@@ -108,12 +113,14 @@ class FurtherFacts(OldTurnFacts):
         self, facts: Facts, turn_id: str, owner: Mapping[str, str], _later_ids: Sequence[str], /
     ) -> dict[str, list[str]]:
         """Store the further facts of a turn and their verdicts; return the ids of all its facts."""
+        self._fence = ReadFence(facts, await erasures_in(facts))
         if (intact := await self._intact(facts, turn_id)) is None:
             return {turn_id: []}
         turn, own = intact
-        near = await self._known(facts, turn)
+        near = await FactSearch(facts, turn.user, turn.context).known(turn)
         near = near._replace(facts=[*own.facts, *near.facts])
-        (found,), known = await self._extract(facts, [turn], await self._before(turn), near)
+        before = await turns_before(facts, turn)
+        (found,), known, _ = await self._extract(facts, [turn], before, near)
         await self._end_added(owner, turn, found, known)
         further = [new for new in found if _is_further(new, own.facts, known)]
         # A model that finds a doubtful fact in the turn shows that it is not a correction.

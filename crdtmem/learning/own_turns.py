@@ -28,6 +28,10 @@ class ClocksDiffer(Exception):
     """Leaves a turn to an ordinary claim, since its home may judge the written lease otherwise."""
 
 
+class NotAlone(Exception):
+    """Ends the first attempt at a slot's turn, since other tasks may have to go first."""
+
+
 class FreeSlot:
     """A slot of a ``TurnWorker`` that has no work, and can be kept free for one turn."""
 
@@ -38,6 +42,8 @@ class FreeSlot:
         """The task of the latest attempt to store the turn."""
         self.is_stored = False
         """Whether that attempt is known to have succeeded."""
+        self.is_alone: bool | None = None
+        """Whether the queue had no waiting task and no other claim of the user, once it is read."""
         self.is_unsafe = False
         """Whether the lease has ended at once, or its home's clock differs from this process's."""
         self.is_ending = False
@@ -57,6 +63,18 @@ class FreeSlot:
         """Add the turn's task to a transaction, as claimed by this slot."""
         self.task = await tasks._add_claimed(value, MOST_CLAIMS, self._worker, LEASE_MS)
         return self.task
+
+    @property
+    def unchecked_claim(self) -> str:
+        """The claim for which the turn's briefing has to read the queue; empty if that is done."""
+        return str(self.task) if self.is_alone is None else ""
+
+    def check_queue(self, *, is_alone: bool) -> None:
+        """Note what a briefing has found in the queue; raises ``NotAlone``."""
+        if self.is_alone is None:
+            self.is_alone = is_alone
+        if not is_alone:
+            raise NotAlone
 
     def check_clock(self, stored_us: int) -> None:
         """Raise ``ClocksDiffer`` unless the node has stored the turn about when the lease began."""

@@ -21,10 +21,11 @@ from crdtmem.api.facts.linked import highest_trust, is_learned
 from crdtmem.crdt.fact_ids import is_id_of_statement, normalised
 from crdtmem.crdt.turns import NO_TURNS, ORIGINS, OWN_TABLE, TENTATIVE, TOLD, origins_in
 from crdtmem.crdt.verdicts import SAME
-from crdtmem.errors import ConditionFailed, LimitExceeded, UnknownName
+from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, UnknownName
 from crdtmem.learning.echoes import tells
 from crdtmem.learning.holding import lift_holds
 from crdtmem.learning.turn_writes import linked_repetitions
+from crdtmem.replica.facts.rows import SENTENCE
 
 _log = logging.getLogger("crdtmem.agent")
 
@@ -41,9 +42,14 @@ async def with_text(facts: Facts, text: str) -> list[Fact]:
             f"a fact has {len(text):,} characters; the limit is {most:,} bytes",
             hint="remember a summary",
         )
-    found = facts.every(where={"text": {"icontains": text.strip().rstrip(".!?")}, **NO_TURNS})
-    wanted = normalised(text)
-    return [one async for one in found if normalised(str(one)) == wanted and not one.replaced_by]
+    where = {"text": {"icontains": text.strip().rstrip(".!?")}, **NO_TURNS}
+    try:
+        found = [one async for one in facts.every(where={**where, SENTENCE: text})]
+    except InvalidValue:
+        # The node runs the previous release, which lacks that condition; any other cause recurs.
+        wanted = normalised(text)
+        found = [one async for one in facts.every(where=where) if normalised(str(one)) == wanted]
+    return [one for one in found if not one.replaced_by]
 
 
 async def remember(

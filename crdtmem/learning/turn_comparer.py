@@ -21,6 +21,7 @@ from crdtmem.crdt.fact_ids import cited_facts, normalised
 from crdtmem.crdt.turns import USER_TURN, text_digest
 from crdtmem.crdt.verdicts import CONFLICTS, REPLACES, SAME
 from crdtmem.errors import HistoryGap, NotCovered, UnknownName
+from crdtmem.learning.briefings import turns_before
 from crdtmem.learning.concurrent_facts import Lesson
 from crdtmem.learning.extractor import NewFact
 from crdtmem.learning.marks import Mark, keep_one_answer
@@ -114,7 +115,7 @@ class TurnComparer(TurnFacts):
             if not (known := await self._unjudged(lesson, fact_ids)):
                 return
             # A filter that refuses an earlier turn also refuses the questions that quote it.
-            before = await self._before(turn) if attempt % 2 else []
+            before = await turns_before(self._all, turn) if attempt % 2 else []
             if not self._budget.wait_s():
                 break
         self._count_call()

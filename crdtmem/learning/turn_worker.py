@@ -286,16 +286,14 @@ class TurnWorker(TaskWorker):
         user, clock = user_of(claim), asyncio.get_running_loop().time
         outcomes: Outcomes = {}
         if (slot := self._slot_of(claim)) is not None:
-            # These lists bypass the backlog, which would later read each task of other learners.
-            waiting, claimed = await asyncio.gather(
-                self._queue.list("waiting", limit=1), claimed_tasks(self._queue)
-            )
-            own = [one for one in claimed if user_of(one) == user]
-            if not any(map(slot.holds, own)):
+            # The briefing reads the queue, and mostly finds nothing else there.
+            learned = await self._learn([claim], slot)
+            if slot.is_alone is not False:
+                return learned
+            # This list bypasses the backlog, which would later read each task of other learners.
+            if not any(map(slot.holds, await claimed_tasks(self._queue))):
                 slot.is_unsafe = True
                 return outcomes
-            if len(own) == 1 and not waiting:
-                return await self._learn([claim], slot)
         if not (self._pacing.allows(Lane(user)) and await self._is_only_claim(claim)):
             await asyncio.sleep(_FIRST_LOOK_S)
             return outcomes

@@ -7,9 +7,8 @@ possible: it replaces no fact that was stated after its turn, but contradicts th
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import date
 from typing import Any, Final
@@ -57,7 +56,14 @@ A fact of the same commit has no dot yet, so the digest of its text stands there
 class TurnWrites:
     """The operations of one commit, for turns with equal scopes, trust and persons."""
 
-    def __init__(self, facts: Facts, judge: Extractor, known: Sequence[Fact]) -> None:
+    def __init__(
+        self,
+        facts: Facts,
+        judge: Extractor,
+        known: Sequence[Fact],
+        reviewed: Mapping[str, Fact | None],
+    ) -> None:
+        """``reviewed`` has the turns and the ``ids_concerned``, as they are after the call."""
         self.steps: list[Operation] = []
         """The writes of the facts and marks."""
         self.verdicts: list[list[Operation]] = []
@@ -70,15 +76,16 @@ class TurnWrites:
         self._facts = facts
         self._judge = judge
         self._known = {fact.id: fact for fact in known}
+        self._reviewed = reviewed
         self._present: dict[str, Fact | None] = {}
 
-    async def plan(self, turns: Sequence[Fact], answers: Answers) -> None:
+    def plan(self, turns: Sequence[Fact], answers: Answers) -> None:
         """Add the writes for some turns, up to the first that was deleted or learned meanwhile.
 
         The answers for later turns may repeat the deleted turn's words, so they are dropped too.
         """
         turns = turns[: len(answers)]
-        await self._read(turns)
+        self._renew(turns)
         for turn, found in zip(turns, answers, strict=False):
             # ``relearning`` adds facts to a turn that has a mark already.
             now, earlier = self._present[turn.id], turn.metadata.get(LEARNED, {})
@@ -89,7 +96,7 @@ class TurnWrites:
             known = [fact for fact in self._known.values() if not fact.replaced_by]
             for new in _without_ended_repeats([*map(self._with_ids, found[:_MOST_FACTS])], known):
                 verdicts = verdicts_of("", new, turn, known) or self._sharing_ending(new, turn)
-                kind = await self._kind_of(new, known, verdicts)
+                kind = self._kind_of(new, known, verdicts)
                 fact = self._add(turn, learned_key(turn.id, len(mark["facts"])), new, kind)
                 mark["facts"].append(fact.id)
                 mark["digests"].append(text_digest(new.text))
@@ -113,11 +120,10 @@ class TurnWrites:
             and began_us(turn) <= began_us(old)
         ][:_LINKS]
 
-    async def _read(self, facts: Sequence[Fact]) -> None:
-        """Read some facts again, since a person may have changed them during the model's call."""
-        names = sorted({fact.id for fact in facts} - self._present.keys())
-        read = await asyncio.gather(*map(self._facts._without_verdicts, names))
-        self._present.update(zip(names, read, strict=True))
+    def _renew(self, facts: Sequence[Fact]) -> None:
+        """Take some facts as they are now: a person may have changed them during the call."""
+        names = {fact.id for fact in facts} - self._present.keys()
+        self._present.update({name: self._reviewed[name] for name in sorted(names)})
 
     def _with_ids(self, new: NewFact) -> NewFact:
         """Return a fact whose relations also have the ids of the added facts, named by text."""
@@ -128,7 +134,7 @@ class TurnWrites:
         relations = ids(new.replaces), ids(new.contradicts), ids(new.repeats)
         return NewFact(new.text, *relations, new.kind, _until(new), getattr(new, "is_over", False))
 
-    async def _kind_of(
+    def _kind_of(
         self, new: NewFact, known: Sequence[Fact], verdicts: Sequence[ListedVerdict]
     ) -> str | None:
         """Return the kind to store with a new fact, ``None`` for no mark.
@@ -140,7 +146,7 @@ class TurnWrites:
         """
         text, relations = normalised(new.text), {one[2]: one[1] for one in verdicts}
         equal = [old for old in known if old.id in new.repeats or _normalised(old) == text]
-        await self._read([*linked_repetitions(equal), *[self._known[name] for name in relations]])
+        self._renew([*linked_repetitions(equal), *[self._known[name] for name in relations]])
         equal_ids, trust = {old.id for old in equal}, self._facts._trust
         present = [now for old in known if (now := self._present.get(old.id, old))]
         trusted = [old for old in present if old.trust >= trust]
@@ -213,6 +219,23 @@ class TurnWrites:
 
     def _write(self, fact_id: str, changes: dict[str, Any], options: Options) -> Operation:
         return self._facts._operation(fact_id, "write", changes, options=options)
+
+
+def ids_concerned(answers: Answers, known: Sequence[Fact]) -> set[str]:
+    """Return the ids of all known facts to which the new facts of some answers may get a verdict.
+
+    These are the named and the equal facts. A replacement also ends the repetitions of a fact, and
+    the answers' own verdicts may join those of several.
+    """
+    found = [new for some in answers for new in some[:_MOST_FACTS]]
+    named = {name for new in found for name in (*new.replaces, *new.contradicts, *new.repeats)}
+    texts = {normalised(new.text) for new in found}
+    ids = {old.id for old in known if old.id in named or _normalised(old) in texts}
+    if any(new.replaces for new in found):
+        groups = same_groups(known)
+        touched = {groups[name] for name in ids}
+        ids.update([name for name, group in groups.items() if group in touched])
+    return ids
 
 
 @once_per_fact

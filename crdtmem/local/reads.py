@@ -15,6 +15,7 @@ from collections.abc import (
 )
 from contextlib import nullcontext
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from crdtmem.crdt.batch import SpaceName
@@ -194,10 +195,12 @@ class LocalReads:
         """Return the hits for a question. The caller must not change the values of their facts."""
         space = await self._space_to_search(space, query, timeout_ms)
         if query.as_of is not None:
+            from crdtmem.api.facts.folding import with_room_to_fold
             from crdtmem.recall.search_past import recall_past
 
             query = replace(query, as_of=await self.unfolded(query.as_of, timeout_ms))
-            return await recall_past(self._memory, self._memory.recall_indexer, space, query)
+            search = partial(recall_past, self._memory, self._memory.recall_indexer, space)
+            return await with_room_to_fold(search, query)
         return await self._memory.search_service.search(space, query)
 
     async def recall_plain(

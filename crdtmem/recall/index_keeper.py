@@ -51,7 +51,7 @@ from crdtmem.recall.lexical import LexicalIndex
 from crdtmem.recall.model_health import ModelHealth
 from crdtmem.recall.query_terms import question_words
 from crdtmem.recall.scoring import Weights
-from crdtmem.recall.space_index import Filter, Hit, Matches, SpaceIndex
+from crdtmem.recall.space_index import Filter, Hit, Matches, Scored, SpaceIndex, seeds_for
 from crdtmem.recall.text_columns import TextColumns
 from crdtmem.recall.vector_files import load_vectors, save_vectors
 from crdtmem.recall.vector_index import VectorIndex
@@ -74,12 +74,22 @@ _SCRUB_STEPS_AT_CLOSE: Final = 50
 _Embedded = tuple[Rows | None, Traits, bool]
 
 
+class KeptScores:
+    """The scores of a question's last search, for a further one that only wants more hits."""
+
+    def __init__(self) -> None:
+        self.state: tuple[SpaceIndex, int] | None = None
+        """The index that was searched, and its ``edition``."""
+        self.scored: Scored | None = None
+        self.degraded = ""
+
+
 class Search(NamedTuple):
     """A question to an index, for up to ``wanted`` hits with a score of ``least`` or more.
 
     ``only`` are the dots of the documents to search, ``None`` for all but ``without``. With
     ``facts``, the hits are the best document of each of so many facts among the candidates. With
-    ``no_turns``, turns and expired documents are not searched. ``SpaceIndex.ranked`` explains
+    ``no_turns``, turns and expired documents are not searched. ``SpaceIndex.best_of`` explains
     ``shown``.
     """
 
@@ -92,6 +102,7 @@ class Search(NamedTuple):
     facts: int = 0
     no_turns: bool = False
     shown: int = 0
+    kept: KeptScores | None = None
 
 
 def model_name(embedder: Embedder) -> str:
@@ -439,16 +450,21 @@ class IndexKeeper:
     def search(
         self, search: Search, scopes: Mapping[str, str] | None, now_us: int, *, guesses: bool = True
     ) -> list[Hit]:
-        """Return the best documents of some scopes; see ``SpaceIndex.ranked``."""
-        question, count, least, weights, only, without, facts, no_turns, shown = search
-        catalogue = self.index.catalogue
-        live = catalogue.live & filter_of(scopes, only, without)(catalogue)
-        if no_turns:
-            live &= (catalogue.marks & TURN == 0) & catalogue.unexpired(now_us)
-        (matches,) = self.matches((question,), live, now_us, are_kept=False)
-        return self.index.ranked(
-            matches, live, count, least, weights, guesses=guesses, facts=facts, shown=shown
-        )
+        """Return the best documents of some scopes; see ``SpaceIndex.best_of``."""
+        question, count, least, weights, only, without, facts, no_turns, shown, kept = search
+        index, kept = self.index, kept or KeptScores()
+        scored = kept.scored if kept.state == (index, index.edition) else None
+        if scored is None:
+            catalogue = index.catalogue
+            live = catalogue.live & filter_of(scopes, only, without)(catalogue)
+            if no_turns:
+                live &= (catalogue.marks & TURN == 0) & catalogue.unexpired(now_us)
+            (matches,) = self.matches((question,), live, now_us, are_kept=False)
+            scored, kept.degraded = index.scored_for(matches, live, count, weights), self.degraded
+        elif seeds_for(count) != scored.seeds:
+            scored = index.scored_for(scored.matches, scored.live, count, weights)
+        kept.state, kept.scored, self.degraded = (index, index.edition), scored, kept.degraded
+        return index.best_of(scored, count, least, guesses=guesses, facts=facts, shown=shown)
 
     def matches(
         self,

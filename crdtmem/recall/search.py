@@ -13,7 +13,7 @@ space.
 
 Equal questions that arrive during a computation share its result. Answers with at least two uses
 that a change dropped are computed again once the index is up to date, before the next question. A
-question to the open columns of a user's space is answered at once: without task, thread or cache.
+question about one user to an index of open columns is answered without task, thread or cache.
 
 Invariants: a cached answer equals the one that would be computed now. A question after a published
 write never gets an answer whose computation began before that write. Answers are cached as bytes,
@@ -75,6 +75,8 @@ _user_space: Final = kept_for_questions(user_space)
 _MAX_REFRESHED: Final = 16
 """At most so many answers of a space are computed again after a change."""
 _REFRESHED_SPACES: Final = 1_024
+
+_Plan = Callable[..., Callable[[], list["Hit"]]]
 
 
 class _Validity:
@@ -211,11 +213,12 @@ class SearchService:
         return _decoded(await self._compute_once(name, query))
 
     def _is_worth_caching(self, space: SpaceName, query: RecallQuery) -> bool:
-        """Return false for a learner's question, and for a question that is answered at once."""
+        """Return false for a learner's question, and for one about a user in a quick index."""
         if _is_for_learner(query):
             return False
-        own = self._own_space(space, query)
-        return own is None or bool(query.where) or not self._indexer.is_quick(own)
+        if query.where or "user" not in (query.scopes or ()):
+            return True
+        return not self._indexer.is_quick(self._own_space(space, query) or space, may_lag=True)
 
     async def best_facts(
         self, space: SpaceName, query: RecallQuery, further_claims: int
@@ -341,12 +344,27 @@ class SearchService:
         return _Computed(page, validity, is_settled)
 
     async def _find(self, space: SpaceName, query: RecallQuery, validity: _Validity) -> RecallPage:
+        from crdtmem.api.facts.folding import with_room_to_fold
+
         searched = await self.searched_space(space, query)
         if searched is None:
-            return await self._find_in_several(space, query, validity)
+            several = partial(self._find_in_several, space, validity=validity)
+            return await with_room_to_fold(several, query)
         if not self._indexer.has_facts(searched):
             return await self._find_nothing(searched, query, validity)
-        plan, whole = await self._plan(space, searched, query, validity), query.at_least is not None
+        plan = await self._plan(space, searched, query, validity)
+        find = partial(self._find_in_one, space, searched, plan, validity)
+        return await with_room_to_fold(find, query)
+
+    async def _find_in_one(
+        self,
+        space: SpaceName,
+        searched: SpaceName,
+        plan: _Plan,
+        validity: _Validity,
+        query: RecallQuery,
+    ) -> RecallPage:
+        whole = query.at_least is not None
         # A learner's search is exact at once, since it masks expired facts, and it needs no hints.
         is_lean = _is_for_learner(query) and query.weights.get("update") == 0
         for wanted, shown in _attempts(query.count, is_lean=is_lean):
@@ -396,8 +414,14 @@ class SearchService:
 
     async def _plan(
         self, space: SpaceName, searched: SpaceName, query: RecallQuery, validity: _Validity
-    ) -> Callable[..., Callable[[], list[Hit]]]:
-        """Return the plan of a search in one index. A filter that masks answer looks at no fact."""
+    ) -> _Plan:
+        """Return the plan of a search in one index. A filter that masks answer looks at no fact.
+
+        If the plan runs again for more hits, it mostly takes them from the scores that it has.
+        """
+        from crdtmem.recall.index_keeper import KeptScores, Search
+
+        kept = KeptScores()
         no_turns, excluded = _is_for_learner(query), _excluded_ids(query)
         is_masked = not query.where or no_turns or excluded
         keys = None if is_masked else await self._matching(searched, query, validity)
@@ -405,12 +429,10 @@ class SearchService:
         def plan(
             index: FollowedIndex, wanted: int, facts: int = 0, shown: int = 0, *, guesses: bool
         ) -> Callable[[], list[Hit]]:
-            from crdtmem.recall.index_keeper import Search
-
             only = None if keys is None else index.dots_of(keys)
             without = tuple(index.dots_of(excluded)) if excluded else ()
             asked = query.question, wanted, query.least, self._weights(space, query, validity)
-            search = Search(*asked, only, without, facts, no_turns, shown)
+            search = Search(*asked, only, without, facts, no_turns, shown, kept)
             return partial(
                 index.keeper.search, search, query.scopes, self.now_us(), guesses=guesses
             )

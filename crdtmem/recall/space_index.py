@@ -233,6 +233,18 @@ class Matches:
         return Pool(live, found, self.nearness(weights))
 
 
+class Scored(NamedTuple):
+    """The candidates of a search with their scores, and a row for each of ``PARTS``."""
+
+    matches: Matches
+    live: NDArray[np.bool_]
+    seeds: int
+    """The ``seeds_for`` its count. A search with the same number has the same candidates."""
+    candidates: Slots
+    rows: NDArray[np.int64]
+    scores: NDArray[np.int64]
+
+
 def seeds_for(count: int) -> int:
     """Return the number of documents that each index names for ``count`` hits."""
     return max(CANDIDATES, 2 * count)
@@ -254,6 +266,8 @@ class SpaceIndex:
         texts: TextColumns | None = None,
     ) -> None:
         self._path = path
+        self.edition = 0
+        """Grows with each change of documents, labels or vectors."""
         if texts is None and is_small:
             texts = TextColumns()
         self.texts: Texts = LexicalIndex(path) if texts is None else texts
@@ -272,6 +286,7 @@ class SpaceIndex:
 
     def add(self, documents: Iterable[SearchDocument], *, digest: bytes = b"") -> None:
         """Add documents; those already present are skipped."""
+        self.edition += 1
         owners: dict[Any, Any] = {}
         new = {
             each.dot: each.as_indexed(
@@ -303,6 +318,7 @@ class SpaceIndex:
                 if (marks & LABELS, expires_us) != (each.marks, each.expires_us):
                     changed[slot] = replace(each, marks=marks & ~LABELS | each.marks)
         if changed:
+            self.edition += 1
             self.texts.relabel(changed)
             catalogue.marks[[*changed]] = [each.marks for each in changed.values()]
             catalogue.expires_us[[*changed]] = [each.expires_us for each in changed.values()]
@@ -319,6 +335,7 @@ class SpaceIndex:
 
     def add_vectors(self, dots: Sequence[int], rows: Rows) -> None:
         """Add the vectors of documents; vectors of unknown documents are skipped."""
+        self.edition += 1
         slots = [*map(self.catalogue.slot, dots)]
         if NONE in slots:
             held = [at for at, slot in enumerate(slots) if slot != NONE]
@@ -339,6 +356,7 @@ class SpaceIndex:
 
     def remove(self, dots: Iterable[int], *, digest: bytes = b"") -> None:
         """Remove documents and their vectors; unknown dots are skipped."""
+        self.edition += 1
         removed = [dot for dot in dict.fromkeys(dots) if dot in self.catalogue]
         slots = [self.catalogue.remove(dot) for dot in removed]
         self.vectors.remove(slots)
@@ -373,28 +391,33 @@ class SpaceIndex:
         catalogue = self.catalogue
         live = catalogue.live if where is None else catalogue.live & where(catalogue)
         matches = Matches(self, question, vector, traits, live, now_us, statistics)
-        return self.ranked(matches, live, count, least, weights)
+        return self.best_of(self.scored_for(matches, live, count, weights), count, least)
 
-    def ranked(
+    def scored_for(
+        self, matches: Matches, live: NDArray[np.bool_], count: int, weights: Weights
+    ) -> Scored:
+        """Score the candidates for ``count`` hits among the ``live`` slots."""
+        pool = matches.pool(live, count, weights)
+        scores = self.scored(matches, pool, weights)
+        return Scored(matches, live, seeds_for(count), pool.found.slots, *scores)
+
+    def best_of(
         self,
-        matches: Matches,
-        live: NDArray[np.bool_],
+        scored: Scored,
         count: int,
         least: int,
-        weights: Weights,
         *,
         guesses: bool = True,
         facts: int = 0,
         shown: int = 0,
     ) -> list[Hit]:
-        """Do as ``search`` among the ``live`` slots; only with ``guesses``, set ``instead_of``.
+        """Return the hits of ``search`` by their scores; only ``guesses`` sets ``instead_of``.
 
         With ``facts``, return the best document of so many facts among the candidates. With
         ``shown``, return the hits of so many facts, and of the others only those that must outlast
         a cut: see ``Hit``.
         """
-        catalogue, pool = self.catalogue, matches.pool(live, count, weights)
-        candidates, (rows, scores) = pool.found.slots, self.scored(matches, pool, weights)
+        catalogue, (matches, _, _, candidates, rows, scores) = self.catalogue, scored
         if facts:
             order = ranked(candidates, scores, catalogue.dots, len(candidates))[::-1]
             keys = catalogue.keys_in(candidates[order].tolist())

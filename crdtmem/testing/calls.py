@@ -62,6 +62,7 @@ _READS: Final[Mapping[str, int | None]] = {
     "read": 2, "read_member": 2, "read_updates": 1, "read_log": 1, "history": 2, "get_many": None,
     "read_events": None, "keys": None, "conflicts": None, "find_facts": None, "recall": None,
     "count_facts": None, "_team_survey": None, "_select": None, "_count": None, "changes": None,
+    "_send_briefing": None, "_send_review": None,
 }  # fmt: skip
 """The methods of a backend that read, each with the position of its key; the space comes first."""
 

@@ -12,7 +12,7 @@ from crdtmem import Memory, ModelExtractor, NewFact, Policy, Unreachable
 from crdtmem.api.facts.long_messages import PART_CHARACTERS
 from crdtmem.api.facts.messages import Message
 from crdtmem.crdt.turns import NO_TURNS
-from crdtmem.learning import learner, turn_facts
+from crdtmem.learning import known_facts, learner
 from crdtmem.learning.learner import Learner
 from crdtmem.learning.turn_facts import TurnFacts
 from crdtmem.learning.turns import parts_of, store_turn
@@ -329,7 +329,7 @@ def test_parts_of_a_message_have_all_its_letters(text):
     [("far", 2, 1), ("shown", 1, 1), ("no budget", 1, 0), ("invalid", 2, 0), ("empty", 2, 0)],
 )
 def test_extractor_is_asked_again_if_a_close_fact_was_not_shown(monkeypatch, case, calls, verdicts):
-    monkeypatch.setattr(turn_facts, "_KNOWN_FACTS", 60 if case == "shown" else 3)
+    monkeypatch.setattr(known_facts, "_KNOWN_FACTS", 60 if case == "shown" else 3)
 
     def model(_, question):
         old = [number for number, text in json.loads(question)["known"].items() if "Leeds" in text]

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
+from itertools import chain, repeat
 from typing import TYPE_CHECKING, Any, Final, cast, overload
 
 from crdtmem.api.facts.fact import Fact, listing
@@ -11,8 +12,6 @@ from crdtmem.api.facts.shared_fact import own_fact
 from crdtmem.common.html_tables import Row, Tabular, table
 from crdtmem.common.thawed import thawed
 from crdtmem.crdt.entries import dot_text
-from crdtmem.crdt.fact_ids import citation
-from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.crdt.version_vector import Context
 
 if TYPE_CHECKING:
@@ -106,36 +105,6 @@ class Recollection(_Unread):
         }
 
 
-def turn_groups(facts: Sequence[Fact]) -> dict[int, list[int]]:
-    """Return the indexes of each fact and of the turns that it was learned from, in order.
-
-    A turn goes with the first such fact. The key of a group is its lowest index.
-    """
-    turns = {citation(fact.id): at for at, fact in enumerate(facts) if fact.source in SPEAKERS}
-    groups: dict[int, list[int]] = {}
-    for at, fact in enumerate(facts):
-        if fact.source not in SPEAKERS:
-            # A replaced fact must not gain the rank of its turn, and pass its replacement.
-            evidence = () if fact.verdicts and fact.replaced_by else fact.evidence
-            group = [at, *[turns.pop(name) for name in evidence if name in turns]]
-            groups[min(group)] = group
-    return dict(sorted([*groups.items(), *[(at, [at]) for at in turns.values()]]))
-
-
-def folded(hits: Sequence[Recollection]) -> list[Recollection]:
-    """Return the hits with each turn within the best fact that was learned from it.
-
-    The two stand in the place of the better one, and have its score.
-    """
-    merged = []
-    for first, (at, *turns) in turn_groups([hit.fact for hit in hits]).items():
-        hit, best, found = hits[at], hits[first], tuple([hits[one].fact for one in turns])
-        merged.append(
-            replace(hit, score=best.score, parts=best.parts, turns=found) if turns else hit
-        )
-    return merged
-
-
 def unfolded(hits: Iterable[Recollection]) -> list[Recollection]:
     """Return the hits with each turn as a hit of its own, after its fact."""
     single = []
@@ -205,18 +174,22 @@ class Recalled:
 _THAWED: Final = thawed(Recollection)
 
 
-def recalled_from(page: RecallPage) -> Recalled:
-    """Return the result of a page. Each hit makes its fact when that is first used."""
-    hits = [_unread(hit, page.context) for hit in page.hits]
+def recalled_from(page: RecallPage, turns: Iterable[tuple[Fact, ...]] = ()) -> Recalled:
+    """Return the result of a page. Each hit makes its fact when that is first used.
+
+    ``turns`` are those of the first hits.
+    """
+    pairs = zip(page.hits, chain(turns, repeat(())), strict=False)
+    hits = [_unread(hit, page.context, own) for hit, own in pairs]
     trusted = tuple([hit.id for hit in page.hits if hit.is_trusted_answer])
     degraded = page.degraded or note_on_backlog(page.behind)
     return Recalled(hits, page.context, page.behind, page.model, degraded, page.filtered, trusted)
 
 
-def _unread(hit: RecallHit, context: Context | None) -> Recollection:
+def _unread(hit: RecallHit, context: Context | None, turns: tuple[Fact, ...]) -> Recollection:
     value = hit.fact
     dot = dot_text(hit.dot) if "claims" in value else value.get("dot", "")
-    made = _THAWED(None, hit.score / MILLION, None, dot, hit.instead_of)
+    made = _THAWED(None, hit.score / MILLION, None, dot, hit.instead_of, turns)
     del made.fact, made.parts
     made._stored, made.__class__ = (hit, context), Recollection
     return cast("Recollection", made)

@@ -31,7 +31,8 @@ from numbers import Real
 from typing import Any, Final, cast
 
 from crdtmem.api.facts.fact import Fact, one_line
-from crdtmem.api.facts.hits import Recalled, turn_groups
+from crdtmem.api.facts.folding import turn_groups
+from crdtmem.api.facts.hits import Recalled
 from crdtmem.api.facts.lines import (
     BRIEF,
     FULL,

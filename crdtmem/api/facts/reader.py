@@ -19,14 +19,14 @@ from typing import TYPE_CHECKING, Any, Final, Self, overload
 from crdtmem.api.facts.claim_input import CheckedStatement
 from crdtmem.api.facts.conflicts import Disagreements
 from crdtmem.api.facts.fact import Fact, Verdict, listing
-from crdtmem.api.facts.hits import Recalled, folded, recalled_from, unfolded
+from crdtmem.api.facts.folding import folded
+from crdtmem.api.facts.hits import Recalled, recalled_from
 from crdtmem.api.facts.instructions import Instructions
 from crdtmem.api.facts.nearest import BY_LIKENESS, hits_for, nearest_among, question_for
 from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS, Assembled, assembled
 from crdtmem.api.facts.reranking import CANDIDATES, Reranker, check_reranker, reranked
-from crdtmem.api.facts.search_query import ANY_SCORE, HITS_AT_MOST, WITHOUT_FLOOR, RecallQuery
+from crdtmem.api.facts.search_query import ANY_SCORE, WITHOUT_FLOOR, RecallQuery
 from crdtmem.api.facts.tokens import about_tokens
-from crdtmem.api.facts.trusted_answers import kept_hits
 from crdtmem.api.facts.verdicts import StoredFacts
 from crdtmem.api.holders import missing_versions_note
 from crdtmem.api.policies import find_policy
@@ -372,7 +372,7 @@ class FactsRead:
         - ``include_drifted=False`` leaves out the facts that ``drift`` returns.
         - ``everybody=True`` searches the facts of all users, as in ``get_all``.
         - ``fold_turns=False`` makes a turn a hit of its own beside the fact that was learned from
-          it, which may spare a second search.
+          it.
         - ``rerank`` orders the best 30 hits again, or ``count`` if that is more, in this process.
           It is the name or folder of a cross-encoder, or a function ``(question, texts)`` that
           returns a score for each text: a coroutine function, or any other, which runs in a thread.
@@ -405,12 +405,12 @@ class FactsRead:
             _weights(weights),
             None if at_least is None else Context.of(at_least),
             None if as_of is None else Context.of(as_of),
+            bool(fold_turns),
         )
-        search = self._folded if fold_turns else self._recalled
         if rerank is None:
-            return await search(query)
+            return await self._recalled(query)
         check_reranker(rerank)
-        candidates = await search(replace(query, count=max(query.count, CANDIDATES)))
+        candidates = await self._recalled(replace(query, count=max(query.count, CANDIDATES)))
         before = partial(self._turn_before, where=wanted)
         return await reranked(candidates, query.question, rerank, query.count, before)
 
@@ -435,27 +435,9 @@ class FactsRead:
         positions = map(first_position, reading.entries)
         return next((one for one in positions if one[1] == fact.order[1]), fact.order)
 
-    async def _folded(self, query: RecallQuery) -> Recalled:
-        """Return the hits with each turn within its fact; search again if too few remain."""
-        page, count = await self._backend.recall(self._space, query), query.count
-        found = recalled_from(page)
-        if SPEAKERS.keys().isdisjoint([hit.fact.get("source") for hit in page.hits]):
-            return found
-        hits = folded(found.hits)
-        if len(hits) < len(found.hits) == count < HITS_AT_MOST:
-            found = await self._recalled(replace(query, count=min(2 * count, HITS_AT_MOST)))
-            hits = folded(found.hits)
-            kept = kept_hits(
-                [hit.fact.trust for hit in hits],
-                [hit.fact.id in found.trusted for hit in hits],
-                count,
-            )
-            hits = [hits[at] for at in kept]
-        shown = {hit.fact.id for hit in unfolded(hits)}
-        return replace(found, hits=hits, trusted=tuple([n for n in found.trusted if n in shown]))
-
     async def _recalled(self, query: RecallQuery) -> Recalled:
-        return recalled_from(await self._backend.recall(self._space, query))
+        page = await self._backend.recall(self._space, query)
+        return folded(page, query.count) if query.to_fold else recalled_from(page)
 
     async def assemble(
         self,

@@ -64,7 +64,8 @@ class RecallQuery:
     ``scopes`` and ``where`` filter before anything is scored, as in ``FactQuery``. ``least`` is the
     lowest score of a hit, in millionths; ``weights`` are in thousandths: see
     ``recall.scoring.Weights``. With ``at_least`` the search waits until the index covers that
-    context; with ``as_of`` it searches the facts of a past moment.
+    context; with ``as_of`` it searches the facts of a past moment. With ``to_fold`` the caller
+    folds turns into facts, and may get more than ``count`` hits: see ``folding``.
 
     The request and the cache's name of a question follow from these fields (``api.wire.queries``).
     Add a new field at the end, with a default that keeps the present answers.
@@ -78,6 +79,7 @@ class RecallQuery:
     weights: Mapping[str, int] = field(default_factory=dict)
     at_least: Context | None = None
     as_of: Context | None = None
+    to_fold: bool = False
 
     @property
     def has_floor(self) -> bool:
@@ -108,6 +110,8 @@ class RecallQuery:
                 f"count must be a whole number from 1 to {HITS_AT_MOST}",
                 hint=f"ask for 1 to {HITS_AT_MOST}",
             )
+        if type(self.to_fold) is not bool:
+            raise InvalidValue("to_fold of a question must be a bool", hint="pass True or False")
         if type(self.least) is not int:
             raise InvalidValue(
                 f"the least score must be a whole number of millionths, not {self.least!r:.20}",

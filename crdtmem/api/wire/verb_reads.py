@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from abc import abstractmethod
 from collections.abc import Collection, Iterable, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.api.backend import Founding, InternalBackend, NodeTime, TaskReads
@@ -26,11 +27,12 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.text.timestamps import Moment
 from crdtmem.crdt.version_vector import AnyContext, Context
-from crdtmem.errors import UnknownName, Unreachable
+from crdtmem.errors import ConditionFailed, UnknownName, Unreachable
 from crdtmem.replica.read_results import Conflict, Reading
 
 # Imported by the methods that need them, so that programs which only read and write start faster.
 if TYPE_CHECKING:
+    from crdtmem.api.facts.briefing import Briefing, BriefingRequest, Review, ReviewRequest
     from crdtmem.api.facts.search_query import RecallPage, RecallQuery
     from crdtmem.api.team_survey import RecordRow, Survey
     from crdtmem.api.versions import KeyHistory
@@ -305,15 +307,25 @@ class VerbReads(InternalBackend):
     async def recall(
         self, space: SpaceName, query: RecallQuery, *, timeout_ms: int | None = None
     ) -> RecallPage:
+        from crdtmem.api.facts.folding import with_room_to_fold
         from crdtmem.api.facts.search_query import RecallQuery
         from crdtmem.api.wire.queries import decode_page, encode_recall_query
 
         require_query(query, RecallQuery, "recall", "recall(question)")
         space = space_name(space)
         wait_ms = self._default_wait_ms() if timeout_ms is None else timeout_ms
-        return decode_page(
-            *await self._items("recall", *encode_recall_query(space, query, wait_ms))
-        )
+
+        async def search(asked: RecallQuery) -> RecallPage:
+            body = encode_recall_query(space, asked, wait_ms)
+            return decode_page(*await self._items("recall", *body))
+
+        try:
+            return await search(query)
+        except ConditionFailed:
+            if not query.to_fold:
+                raise
+        # The node runs the previous release, which lacks that option.
+        return await with_room_to_fold(lambda one: search(replace(one, to_fold=False)), query)
 
     async def _member_ids(self, space: SpaceName) -> frozenset[int]:
         return frozenset(await self._answer("member_ids", space))
@@ -358,6 +370,26 @@ class VerbReads(InternalBackend):
         except UnknownName:
             # The node runs the previous release, which lacks the verb.
             return NodeTime(self.now_us(), self.now_us())
+
+    async def _send_briefing(self, space: SpaceName, wanted: BriefingRequest) -> Briefing | None:
+        from crdtmem.api.wire.briefings import decode_briefing, encode_briefing_request
+
+        try:
+            facts, (end, _) = await self._items("briefing", space, encode_briefing_request(wanted))
+        except UnknownName:
+            return None  # The node runs the previous release, which lacks the verb.
+        return decode_briefing((facts, end))
+
+    async def _send_review(self, space: SpaceName, wanted: ReviewRequest) -> Review | None:
+        from crdtmem.api.wire.briefings import decode_review, encode_review_request, fits_review
+
+        if not fits_review(wanted):
+            return None
+        try:
+            facts, (end, _) = await self._items("review", space, encode_review_request(wanted))
+        except UnknownName:
+            return None  # The node runs the previous release, which lacks the verb.
+        return decode_review((facts, end))
 
     async def _team_survey(self, space: SpaceName, question: str) -> Survey:
         from crdtmem.api.wire.surveys import decode_survey

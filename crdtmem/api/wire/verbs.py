@@ -563,6 +563,14 @@ _DECLARED: Final = (
          "hold or nil], "
          "outcome or nil, context]; `commit` is nil or the body of that "
          "verb, and needs its rights", no_route="it only saves a client round trips"),
+    Verb("briefing", Access.SPACE, Routing.SPACE, _SPACE, Arg("request"), context_at=1,
+         answer="events [packed fact, …], then [[erasures' digest, the numbers of turns to learn, "
+         "of earlier turns, of known and of ended facts, whether no other fact holds, whether the "
+         "claim is alone], context]", no_route="it only saves a learner round trips"),
+    Verb("review", Access.SPACE, Routing.SPACE, _SPACE, Arg("request"), context_at=1,
+         answer="events [packed fact, …], then [[erasures' digest, the numbers of close and of "
+         "requested facts, the ids that are gone], context]",
+         no_route="it only saves a learner round trips"),
     Verb("team_survey", Access.SPACE, Routing.SPACE, _SPACE, Arg("question", TEXT), context_at=1,
          answer="[[standing rules, related topics, other topics, the number of further rules, "
          "resolver, degraded, a map from silent regions to milliseconds, "

@@ -156,6 +156,30 @@ class _FactVerbs:
             self._note_question(request, space, as_question(asked[-1]))
         return await self._while_indexing(request, self._prompts.run(answer))
 
+    async def briefing(self, request: VerbRequest, space: SpaceName, sent: Any) -> tuple[Any, ...]:
+        from crdtmem.api.wire.briefings import decode_briefing_request, encode_briefing
+        from crdtmem.learning.briefings import read_briefing
+
+        reading = read_briefing(self._memory, space, decode_briefing_request(sent))
+        briefing = await self._while_indexing(request, reading)
+        return await self._with_facts(request, *encode_briefing(briefing))
+
+    async def review(self, request: VerbRequest, space: SpaceName, sent: Any) -> tuple[Any, ...]:
+        from crdtmem.api.wire.briefings import decode_review_request, encode_review
+        from crdtmem.learning.briefings import read_review
+
+        wanted = decode_review_request(sent)._replace(at_least=self._memory.engine.replica.context)
+        review = await self._while_indexing(request, read_review(self._memory, space, wanted))
+        return await self._with_facts(request, *encode_review(review))
+
+    async def _with_facts(
+        self, request: VerbRequest, packed: list[bytes], end: tuple[Any, ...]
+    ) -> tuple[Any, ...]:
+        """Send some packed facts, and return the end of their answer."""
+        for part in in_parts(packed, _FACTS_PER_EVENT, len):
+            await request.emit(part)
+        return end, encode_context(self._memory.engine.replica.context)
+
     async def team_survey(
         self, request: VerbRequest, space: SpaceName, question: str
     ) -> tuple[Any, ...]:
@@ -191,9 +215,10 @@ class _FactVerbs:
     async def _while_indexing[T](self, request: VerbRequest, search: Coroutine[Any, Any, T]) -> T:
         """Await a search; while recall makes progress, empty parts keep the client waiting."""
         indexer = self._memory.recall_indexer
-        steps, work = indexer.steps, asyncio.ensure_future(search)
+        # Most searches end without a wait.
+        steps, work = indexer.steps, asyncio.create_task(search, eager_start=True)
         try:
-            while not (await asyncio.wait({work}, timeout=_KEEP_ALIVE_S))[0]:
+            while not (work.done() or (await asyncio.wait({work}, timeout=_KEEP_ALIVE_S))[0]):
                 before, steps = steps, indexer.steps
                 if steps != before or indexer.is_loading:
                     await request.emit([])

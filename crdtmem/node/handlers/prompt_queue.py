@@ -1,7 +1,7 @@
 """Starts the prompts of many clients one after another, so that short requests stay short.
 
 Sixteen prompts that are built at once end no sooner, but each other request then waits for a part
-of all sixteen. A learner sends some twenty requests in a row, and would fall ever further behind.
+of all sixteen. A learner sends its requests one after another, and would fall ever further behind.
 The node's admission of requests bounds the queue.
 """
 

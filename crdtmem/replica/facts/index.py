@@ -32,6 +32,7 @@ from collections.abc import (
     Sized,
 )
 from dataclasses import dataclass, field, replace
+from functools import partial
 from heapq import merge
 from itertools import chain, islice
 from typing import Any, Final
@@ -43,6 +44,7 @@ from crdtmem.crdt.codec import freeze, make_fields_plain, pack, thaw
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM, SCOPES
 from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, Siblings, Slot, is_moved
+from crdtmem.crdt.fact_ids import normalised
 from crdtmem.crdt.findings import is_team_space
 from crdtmem.crdt.moves import MOVING, without_pending
 from crdtmem.crdt.scopes import lacks_user
@@ -59,6 +61,7 @@ from crdtmem.replica.facts.rows import (
     EARLIEST,
     EXPIRING,
     NO_USER,
+    SENTENCE,
     SEVERAL,
     UNCERTAIN,
     FactRows,
@@ -210,6 +213,10 @@ class FactQuery:
             names.add(name)
             return _is_known(name)
 
+        if type(sentence := self.where.get(SENTENCE)) is str:
+            rest = {name: wanted for name, wanted in self.where.items() if name != SENTENCE}
+            others, by_source = replace(self, where=rest)._compiled()
+            return partial(_says, normalised(sentence), others), by_source
         test = compile_filter(thaw(dict(self.where)), is_known, _NAMES)
         if not names.isdisjoint(STAMPED):
             by_source = "source" in names
@@ -236,6 +243,10 @@ class FactQuery:
     def needs_siblings(self) -> bool:
         """Whether only facts with siblings can match, of claims or of verdicts."""
         return self.where.get("contested") is True or self.where.get("conflict") is True
+
+
+def _says(sentence: str, others: Filter, look: Lookup) -> bool:
+    return type(text := look("text")) is str and normalised(text) == sentence and others(look)
 
 
 def look_up(fact: Mapping[str, Any]) -> Lookup:
@@ -893,6 +904,10 @@ class FactIndex:
                     waited = True
                     yield
                 held = self._rows(one)
+                if SENTENCE in query.where and (user := (query.scopes or {}).get("user")):
+                    for _ in held.index_sentences(user):
+                        waited = True
+                        yield
                 rows = self._rows_of(one, held, query)
                 if len(rows) != 1 and held.size(rows) > min(query.limit, _SLICE):
                     rows = held.fewest(_rows_of_scopes(query.scopes), {})

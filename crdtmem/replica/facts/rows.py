@@ -12,6 +12,9 @@ looks for its earlier turns, so turns have a row for the mark of their message.
 A deletion looks for the memories that name an origin, so each origin has a row. It also looks for
 the turns that follow a turn. So a row can also be read by ``created_at_us``,
 in an order that the first such query builds.
+
+``remember`` looks for the facts of a user with one sentence. Their rows, by a checksum of user and
+text, would enlarge the index by a third, so only the users of such a query get them.
 """
 
 from __future__ import annotations
@@ -21,12 +24,14 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final
 from weakref import proxy
+from zlib import crc32
 
 from cachetools import FIFOCache
 
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.fact import CLAIM, KIND, KIND_FIELD, MESSAGE_FIELD, SCOPES
-from crdtmem.crdt.entries import EVIDENCE, Slot, as_siblings
+from crdtmem.crdt.entries import EVIDENCE, Entry, Slot, as_siblings
+from crdtmem.crdt.fact_ids import normalised
 from crdtmem.crdt.moves import MOVING, first_position
 from crdtmem.crdt.slices import sliced, sorted_in_slices
 from crdtmem.crdt.table import Table
@@ -66,6 +71,9 @@ EXPIRING: Final[Row] = ("", "expiring")
 """The users' other facts whose claim expires."""
 EARLIEST: Final = "$earliest"
 """Lets a listing with ``created_at_us: {"gte": …}`` end after about so many earliest matches."""
+SENTENCE: Final = "$sentence"
+"""The name of a filter's condition that a fact's text equals another once ``normalised``."""
+_SAYING: Final = "saying"
 _NO_TURN_OF: Final = "no turn of"
 _OF_KIND: Final = "kind:"
 _CITING: Final = "citing"
@@ -74,6 +82,7 @@ _KIND_NAME: Final = f"metadata.{KIND}"
 _MESSAGE_NAME: Final = f"metadata.{MESSAGE}"
 _SORTED_AT_EACH_READ: Final = 48
 _CREATION_ORDERS: Final = 8
+_SLICE: Final = 500
 _NONE: Final[frozenset[str]] = frozenset()
 
 
@@ -123,6 +132,15 @@ def _naming_rows(place: Mapping[Any, Slot]) -> list[Row]:
     return [(_NAMING, one) for one in ids if type(one) is str and CLAIM in place]
 
 
+def _saying_row(user: str, text: str) -> Row:
+    return _SAYING, f"{crc32(f'{user} {normalised(text)}'.encode(errors='surrogatepass')):x}"
+
+
+def _saying_rows(user: str, claims: Iterable[Entry]) -> list[Row]:
+    texts = [claim.get("text") for _, claim, _ in claims]
+    return [_saying_row(user, text) for text in texts if type(text) is str]
+
+
 def _named_origin(where: Mapping[str, Any]) -> str | None:
     """Return the id that a filter demands among the origins of a memory."""
     match where.get(f"metadata.{ASKED}"), where.get(f"metadata.{ORIGINS}"):
@@ -165,13 +183,25 @@ class FactRows:
     ``stale`` holds the ids of changed facts, for which the reader must call ``look_again``.
     """
 
-    __slots__ = ("__weakref__", "_created", "_notes", "_orders", "_table", "rows", "sets", "stale")
+    __slots__ = (
+        "__weakref__",
+        "_created",
+        "_notes",
+        "_orders",
+        "_sayers",
+        "_table",
+        "rows",
+        "sets",
+        "stale",
+    )
 
     def __init__(self, table: Table) -> None:
         self._table = table
         self._orders: dict[Row, LazyOrder[str, Listed]] = {}
         self._notes: dict[Row, int] = {}
         self._created = FIFOCache[Row, LazyOrder[str, tuple[int, str]]](_CREATION_ORDERS)
+        # The users with rows by sentence, and those of their facts that still lack them.
+        self._sayers: dict[str, list[str]] = {}
         # Ids keep their order of arrival, so that recall looks up only the new ones.
         self.sets: dict[Row, dict[str, None]] = {}
         self.rows: dict[str, tuple[Row, ...]] = {}
@@ -192,6 +222,9 @@ class FactRows:
             (_OBJECT, one) for _, claim, _ in claims if type(one := claim.get(_OBJECT)) is str
         ]
         now = frozenset([(name, composed(value)) for name, value in named + further])
+        for name, user in now if self._sayers else ():
+            if name == _NO_TURN_OF and user in self._sayers:
+                now = now.union(_saying_rows(user, claims))
         if accented := [(AS_WRITTEN + name, value) for name, value in named if not value.isascii()]:
             now |= frozenset(accented)
         if len(claims) > 1 or (place is not None and len(place) > 1 and may_conflict(place)):
@@ -204,6 +237,8 @@ class FactRows:
             del found[key]
             if not found:
                 del self.sets[row]
+                if row[0] == _NO_TURN_OF:
+                    self._sayers.pop(row[1], None)
         for row in now - before:
             self.sets.setdefault(row, {})[key] = None
         if claims:
@@ -217,6 +252,24 @@ class FactRows:
         for row in (ALL, *(before | now)) if self._created else ():
             if row in self._created and not self._created[row].note((key,)):
                 del self._created[row]
+
+    def index_sentences(self, user: str) -> Iterator[None]:
+        """Give a user's facts their rows by sentence, a slice at a time."""
+        user = composed(user)
+        if user not in self._sayers and (ids := self.ids((_NO_TURN_OF, user))):
+            self._sayers[user] = [*ids]
+        lacking = self._sayers.get(user)
+        while lacking:
+            part, lacking[-_SLICE:] = lacking[-_SLICE:], []
+            for key in filter(self.rows.__contains__, part):
+                claims = as_siblings((self._table.slots.get(key) or {}).get(CLAIM))
+                for row in _saying_rows(user, claims):
+                    if row not in self.rows[key]:
+                        self.sets.setdefault(row, {})[key] = None
+                        self.rows[key] += (row,)
+                        self._orders.pop(row, None)
+            if lacking:
+                yield
 
     def _note(self, row: Row, key: str) -> None:
         """Note a change in a row's order; drop a short order before former positions fill it."""
@@ -253,6 +306,8 @@ class FactRows:
         users = [value for [(name, value)] in options if name == "user"]
         if users and _excludes_turns(where):
             options.append([_row_of_user(users[0], where.get(_KIND_NAME) if has_labels else None)])
+            if type(sentence := where.get(SENTENCE)) is str and self._sayers.get(users[0]) == []:
+                options.append([_saying_row(users[0], sentence)])
             if "OR" in where and (citing := _citing_rows(where["OR"])):
                 options.append(citing)
         if has_labels and type(mark := where.get(_MESSAGE_NAME)) is str:

@@ -578,6 +578,8 @@ def _cases_of_tasks() -> list[Case]:
         Case("turn", (_TEAM, ({"user": b"alice"}, None, False, (), ("k",), ()), None), None,
              _without_context),
         Case("thread", (("team", "threads", "t", "-"), ""), None, _is_empty_thread),
+        Case("briefing", (_TEAM, ({"user": b"alice"}, "k", (), "")), None, _without_context),
+        Case("review", (_TEAM, ({"user": b"alice"}, "alice", (), ("k",))), None, _without_context),
         Case("task_home", (_TASKS,), _tells_its_replica, _without_context),
         Case("await_task", (_TASKS, "task/1", 10), _by_registers("settled", "task/1", 10),
              _without_context),
