@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
+from itertools import filterfalse
 from typing import Final, NamedTuple, Self
 
 from crdtmem.crdt.text.sentences import sentences_of
@@ -27,6 +28,7 @@ _NAME: Final = re.compile(r"(?<=[\w,] )[A-Z]\w{2,}")
 _DATE: Final = re.compile(r"(?:19|20)\d\d|\d\d?(?:st|nd|rd|th|am|pm)")
 _WITHIN_NUMBER: Final = re.compile(r"(?<=\d)[ ,.'\u2019-](?=\d{3,4}\b)")
 _ENDING: Final = re.compile(r"(?<=[a-z]{3})(?:ing|ed|es|e|s)$")
+_ENDINGS: Final = ("ing", "ed", "e", "s")
 _CLAUSE: Final = re.compile(r"[^,;:()\u2013\u2014\uff0c]+")
 _USER: Final = re.compile(
     r"\b(?:user|(?:be)?nutzer(?:in)?|utilisat(?:eur|rice)|usuari[oa])s?\b|用户|ユーザー",
@@ -58,7 +60,9 @@ _QUESTION_WORDS: Final = 16
 
 
 def _stem(word: str) -> str:
-    return _ENDING.sub("", word)[:_STEM_LETTERS] if word.isalpha() else word
+    if not word.isalpha():
+        return word
+    return (_ENDING.sub("", word) if word.endswith(_ENDINGS) else word)[:_STEM_LETTERS]
 
 
 def _meaningful(text: str) -> list[str]:
@@ -71,7 +75,8 @@ def stems_of(text: str) -> set[str]:
 
 
 def _numbers(stems: set[str] | frozenset[str]) -> set[str]:
-    return {one for one in stems if any(map(str.isdigit, one)) and not _DATE.fullmatch(one)}
+    mixed = filterfalse(str.isalpha, stems)
+    return {one for one in mixed if any(map(str.isdigit, one)) and not _DATE.fullmatch(one)}
 
 
 def _led_to(following: list[str], meaningful: set[str], *, is_owner: bool) -> Iterator[str]:
@@ -107,7 +112,8 @@ class Sentence(NamedTuple):
         meaningful, you, led = {*_meaningful(text)}, _YOU.union(words(user)), set[str]()
         clauses = [*map(words, _CLAUSE.findall(_WITHIN_NUMBER.sub("", text)))]
         has_you = any(not _YOU.isdisjoint(one) for one in clauses)
-        for spoken in clauses:
+        leading = you | _YOUR | _GIVEN
+        for spoken in [one for one in clauses if not leading.isdisjoint(one)]:
             for at, word in enumerate(spoken):
                 is_given = word in _GIVEN and (has_you or (at == 0 and spoken is clauses[0]))
                 if (is_owner := is_given or word in _YOUR) or word in you:

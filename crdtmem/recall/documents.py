@@ -146,6 +146,8 @@ def latest(
 
     With ``first``, a column by slot, its highest values come before all others.
     """
+    if len(slots) < 2:
+        return slots[:count]
     times_us = catalogue.recorded_us[slots]
     if first is None and len(slots) > max(count, _SORTED_AT_ONCE):
         is_kept = times_us >= np.partition(times_us, -count)[-count]

@@ -846,7 +846,7 @@ class SyncFactsRead(Shell):
         - ``include_drifted=False`` leaves out the facts that ``drift`` returns.
         - ``everybody=True`` searches the facts of all users, as in ``get_all``.
         - ``fold_turns=False`` makes a turn a hit of its own beside the fact that was learned from
-          it, which may spare a second search.
+          it.
         - ``rerank`` orders the best 30 hits again, or ``count`` if that is more, in this process.
           It is the name or folder of a cross-encoder, or a function ``(question, texts)`` that
           returns a score for each text: a coroutine function, or any other, which runs in a thread.

@@ -162,6 +162,14 @@ def test_turns_are_stored_once_and_edited_at_the_previous_node(tmp_path):
         assert "Oslo" not in found.text
 
 
+def test_sentence_is_remembered_once_at_the_previous_node(tmp_path):
+    with ReleasedNode(tmp_path) as old, connect_sync(old.url, timeout_ms=60_000) as client:
+        with AgentMemory(client, timeout_ms=60_000) as memory:
+            memory.of("alice", "may").remember("Alice is vegan.")
+            memory.of("alice", "june").remember("alice is vegan")
+        assert client.space("memories").facts.of(user="alice").count() == 1
+
+
 OLD, NEW = "My budget is 3,000 euros.", "My budget is now 4,200 euros."
 _RECALLING = """
 import json, sys, crdtmem

@@ -190,6 +190,8 @@ class Going:
         self._deletions |= {name: [] for name in new}
         absent = new - await self._existing(new)
         self._deletions |= {name: await deletions_of(facts, name) for name in sorted(absent)}
+        if not any(self._deletions.values()):
+            return False
         has_cuts = any(one.marker.has(CUTS) for name in absent for one in self._deletions[name])
         is_new = has_cuts and any(self._cut_of(one) for one in own.values())
         self._cutting |= has_cuts

@@ -897,9 +897,10 @@ class FactIndex:
         while True:
             of_all = self._is_about_all_users(space, query.scopes)
             spaces = [space] if of_all else self.users.spaces_for(space, query.scopes)
-            _pinned = [self._state.table(one, FACT).slots for one in spaces]
+            pinned = {one: self._state.table(one, FACT).slots for one in spaces}
             ready, waited = [], False
-            for one in spaces:
+            # A main space is mostly empty if its users have spaces.
+            for one in [one for one in spaces if pinned[one] or one in self._held]:
                 for _ in self._catch_up(one):
                     waited = True
                     yield
@@ -954,7 +955,7 @@ def _values(
         if view is not None and wanted(view.look):
             facts.append((key, view.value()))
             # Encoding a small value is quicker than a walk through it.
-            held_bytes += len(pack(facts[-1][1]))
+            held_bytes += len(pack(facts[-1][1])) if looked_at < len(views) else 0
     return facts, looked_at
 
 

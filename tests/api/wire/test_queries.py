@@ -83,7 +83,7 @@ def test_every_field_but_the_awaited_context_changes_the_name_of_a_cached_answer
         def name(query: RecallQuery) -> Any:
             return memory.search_service._answer_name(SPACE, query)
 
-        usual, other = LaterQuery("Why?", None), LaterQuery(*FULL, language="de")
+        usual, other = LaterQuery("Why?", None), LaterQuery(*FULL, True, language="de")
         same = [
             one.name
             for one in fields(usual)
