@@ -158,7 +158,7 @@ class TurnFacts:
         texts: Sequence[str] = (),
     ) -> Review:
         """Read again all that the writes of some answers depend on, and search for some texts."""
-        ids = {one.id for one in said} | ids_concerned(answers, known)
+        ids = {one.id for one in said} | ids_concerned(of_user(said), answers, known)
         wanted = ReviewRequest(owner, said[0].user, texts, sorted(ids), said[0].context)
         return await review_of(self._session, self._space, wanted)
 
@@ -201,8 +201,13 @@ class TurnFacts:
         """
         review = review or await self._review(owner, turns, answers, known)
         writer, facts = self._writer(turns[0]), self._facts(self._session, owner)
-        writes = TurnWrites(self._facts(writer, owner), self._extractor, known, review.present)
-        writes.plan(turns, answers)
+        while True:
+            writes = TurnWrites(self._facts(writer, owner), self._extractor, known, review.present)
+            writes.plan(turns, answers)
+            if not writes.unreviewed:
+                break
+            wanted = ReviewRequest(owner, turns[0].user, (), [*review.present, *writes.unreviewed])
+            review = await review_of(self._session, self._space, wanted)
         await self._fence.check(review.erasures)
         unfinished = [turns[0].id]
         with suppress(UnknownName):  # A turn has just been deleted or erased.

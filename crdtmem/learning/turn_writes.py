@@ -63,7 +63,7 @@ class TurnWrites:
         known: Sequence[Fact],
         reviewed: Mapping[str, Fact | None],
     ) -> None:
-        """``reviewed`` has the turns and the ``ids_concerned``, as they are after the call."""
+        """``reviewed`` has some turns and known facts as they are after the model's call."""
         self.steps: list[Operation] = []
         """The writes of the facts and marks."""
         self.verdicts: list[list[Operation]] = []
@@ -73,6 +73,8 @@ class TurnWrites:
         self.added: list[Fact] = []
         self.lacks_verdicts = False
         """Whether a mark lists a verdict whose known fact has changed or gone."""
+        self.unreviewed: list[str] = []
+        """The facts that ``reviewed`` should have had. With any, the writes must not be used."""
         self._facts = facts
         self._judge = judge
         self._known = {fact.id: fact for fact in known}
@@ -122,8 +124,10 @@ class TurnWrites:
 
     def _renew(self, facts: Sequence[Fact]) -> None:
         """Take some facts as they are now: a person may have changed them during the call."""
-        names = {fact.id for fact in facts} - self._present.keys()
-        self._present.update({name: self._reviewed[name] for name in sorted(names)})
+        for fact in facts:
+            if fact.id not in self._present:
+                self._present[fact.id] = self._reviewed.get(fact.id, fact)
+                self.unreviewed += () if fact.id in self._reviewed else (fact.id,)
 
     def _with_ids(self, new: NewFact) -> NewFact:
         """Return a fact whose relations also have the ids of the added facts, named by text."""
@@ -144,8 +148,7 @@ class TurnWrites:
         a recovery inherits nothing. A replaced fact of lower trust passes its kind on only if the
         new fact would have none.
         """
-        text, relations = normalised(new.text), {one[2]: one[1] for one in verdicts}
-        equal = [old for old in known if old.id in new.repeats or _normalised(old) == text]
+        equal, relations = _equal_to(new, known), {one[2]: one[1] for one in verdicts}
         self._renew([*linked_repetitions(equal), *[self._known[name] for name in relations]])
         equal_ids, trust = {old.id for old in equal}, self._facts._trust
         present = [now for old in known if (now := self._present.get(old.id, old))]
@@ -221,21 +224,20 @@ class TurnWrites:
         return self._facts._operation(fact_id, "write", changes, options=options)
 
 
-def ids_concerned(answers: Answers, known: Sequence[Fact]) -> set[str]:
-    """Return the ids of all known facts to which the new facts of some answers may get a verdict.
-
-    These are the named and the equal facts. A replacement also ends the repetitions of a fact, and
-    the answers' own verdicts may join those of several.
-    """
-    found = [new for some in answers for new in some[:_MOST_FACTS]]
-    named = {name for new in found for name in (*new.replaces, *new.contradicts, *new.repeats)}
-    texts = {normalised(new.text) for new in found}
-    ids = {old.id for old in known if old.id in named or _normalised(old) in texts}
-    if any(new.replaces for new in found):
-        groups = same_groups(known)
-        touched = {groups[name] for name in ids}
-        ids.update([name for name, group in groups.items() if group in touched])
+def ids_concerned(turns: Sequence[Fact], answers: Answers, known: Sequence[Fact]) -> set[str]:
+    """Return the known facts that the writes of some answers depend on, each fact taken alone."""
+    holding, ids = [fact for fact in known if not fact.replaced_by], set[str]()
+    for turn, found in zip(turns, answers, strict=False):
+        for new in found[:_MOST_FACTS]:
+            ids.update([fact.id for fact in linked_repetitions(_equal_to(new, holding))])
+            if new.replaces or new.contradicts or new.repeats:
+                ids.update([one[2] for one in verdicts_of("", new, turn, holding)])
     return ids
+
+
+def _equal_to(new: NewFact, known: Sequence[Fact]) -> list[Fact]:
+    text = normalised(new.text)
+    return [old for old in known if old.id in new.repeats or _normalised(old) == text]
 
 
 @once_per_fact

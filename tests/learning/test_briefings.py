@@ -14,6 +14,7 @@ from crdtmem.api.facts.briefing import BriefingRequest, ReviewRequest
 from crdtmem.api.wire.briefings import FIELDS, MOST_TEXTS
 from crdtmem.crdt.turns import NO_TURNS, USER_TURN
 from crdtmem.errors import Forbidden, MalformedFrame
+from crdtmem.learning import turn_facts
 from crdtmem.learning.briefings import briefing_of, review_of
 from tests.support.inside import run, settings_of, started
 from tests.support.keyed import make_key
@@ -159,6 +160,29 @@ def test_facts_of_both_reads_arrive_whole(tmp_path):
                 assert await read(client, SPACE, wanted) == own
             assert (len(own.close), own.present["gone"]) == (3, None)
             assert any(one.claims and one.verdicts and one.metadata for one in own.close)
+
+    run(scene)
+
+
+@pytest.mark.slow
+def test_fact_that_only_the_plan_reaches_is_read_again_too(tmp_path, monkeypatch):
+    monkeypatch.setattr(turn_facts, "ids_concerned", lambda *_: set())
+
+    async def scene():
+        async with served(tmp_path) as (_, client):
+            old = await facts_at(client).add("The user lives in Oslo.")
+
+            async def model(_instructions, _question):
+                await facts_at(elsewhere).update(old.id, text="The user lives in Bergen.")
+                return json.dumps({"facts": [{"quote": "Rome", "text": "Rome.", "replaces": [1]}]})
+
+            async with (
+                connect(f"unix://{tmp_path}/n/sock") as elsewhere,
+                AgentMemory(client, ModelExtractor.using(model, "model")) as agent,
+            ):
+                await agent.of("alice", "may").abefore("I moved to Rome.")
+                assert await agent.await_learning()
+            assert (agent.learned.facts, (await facts_at(client).get(old.id)).verdicts) == (1, ())
 
     run(scene)
 
