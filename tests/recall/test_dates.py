@@ -193,7 +193,7 @@ def test_cached_answer_for_yesterday_ends_at_midnight():
         await _diary(memory.space("diary"))
         times = [us("2025-05-13")]
         service = SearchService(memory.runtime, memory.recall_indexer, clock=lambda: times[-1])
-        query = RecallQuery("What happened yesterday?", {"user": "ann"})
+        query = RecallQuery("What happened yesterday?", None)
         for _ in range(2):
             assert (await service.search(("diary",), query)).hits[0].fact["text"].endswith("fence.")
         assert service.usage().hits == 1
