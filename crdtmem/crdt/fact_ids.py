@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import hashlib
 import unicodedata
+from base64 import b32encode
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
@@ -29,7 +30,6 @@ _TRIPLE: Final = ("subject", "predicate", "object")
 _STATED: Final = ("text", *_TRIPLE, "valid_at_us")
 _ID_BYTES: Final = 16
 _LETTERS: Final = "abcdefghijklmnopqrstuvwxyz234567"
-_LETTER_PAIRS: Final = [one + other for one in _LETTERS for other in _LETTERS]
 _LATER_LETTERS: Final = {_LETTERS[at]: _LETTERS[at + 1 : at + 4] for at in range(0, 32, 4)}
 
 
@@ -37,9 +37,7 @@ def fact_id(scopes: Mapping[str, str], *identity: Any) -> str:
     """Return the id of a fact: 26 letters and digits, a hash of its scopes and identity."""
     named = sorted(scopes.items())
     digest = hashlib.blake2b(pack((named, freeze(list(identity)))), digest_size=_ID_BYTES)
-    # Base 32 without padding, in half the time that ``b32encode`` takes.
-    number = int.from_bytes(digest.digest()) << 2
-    return "".join([_LETTER_PAIRS[number >> shift & 1023] for shift in range(120, -1, -10)])
+    return b32encode(digest.digest()).decode().rstrip("=").lower()
 
 
 def successors(identity: str) -> list[str]:
