@@ -18,10 +18,10 @@ _MOST_HEARD: Final = 16
 """An answer is compared with so many of the last turns of the user in its history."""
 
 
-def turns_of(speaker: Participant, session: Session, said: Sequence[Message]) -> list[Fact]:
+async def turns_of(speaker: Participant, session: Session, said: Sequence[Message]) -> list[Fact]:
     """Return the last turns that the user's messages with ids have, stored or not."""
     asked = [one for one in said if one.role == USER and one.id][-_MOST_HEARD:]
-    parts = [part for one in speaker.as_stored(asked) for part in parts_of(one, 0)]
+    parts = [part for one in await speaker.as_stored(asked) for part in parts_of(one, 0)]
     return turns_of_parts(speaker, session, parts[-_MOST_HEARD:])
 
 

@@ -154,7 +154,8 @@ class BlockedMessages:
         blocked = set[int]()
         for at in found:
             # The message stays if only its regeneration was blocked, or it has passed since.
-            if not await is_held(speaker.own_facts(session), *speaker.as_stored([self._said[at]])):
+            (kept,) = await speaker.as_stored([self._said[at]])
+            if not await is_held(speaker.own_facts(session), kept):
                 following = range(at + 1, len(self._said))
                 blocked |= {at, *takewhile(lambda n: self._said[n].role != USER, following)}
         vague = {without_anchor(one.place) for one in rejections}
@@ -172,7 +173,7 @@ class BlockedMessages:
         before = [one.message for index, one in asked.items() if index < at][-1:]
         if asked[at].message.id or asked[at].rank or not before:
             return False
-        text = self._speaker.as_stored(before)[0].text.strip()
+        text = (await self._speaker.as_stored(before))[0].text.strip()
         equal = self._speaker.own_facts(session).every(where={"text": {"eq": text}})
         return min([place_of(one)[0] async for one in equal], default=0) > rejection.at_us
 

@@ -224,7 +224,7 @@ class Conversation:
         speaker = self._speaker
         if not speaker.user:
             raise InvalidValue(NO_USER, hint="name a user, or share a finding with the team")
-        kept = speaker.filtered(FACT, text)
+        kept = await speaker.filtered(FACT, text)
         if text and not kept:
             return
         write = partial(remember, text=kept, kind=kind, conversation=speaker.conversation)

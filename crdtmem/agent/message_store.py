@@ -78,7 +78,7 @@ class MessageStore:
         """Return those of a turn's pending messages that are to be stored, and plan their edits."""
         speaker = self._speaker
         passed = await BlockedMessages(speaker, course.said).passed(session, pending)
-        new = speaker.as_stored([*(one.message for one in passed), *pending[-1:]])
+        new = await speaker.as_stored([*(one.message for one in passed), *pending[-1:]])
         self._carried = {kept: one.spot for kept, one in zip(new, passed, strict=False)}
         unknown = [one for one in new if one not in course.known_new]
         gone = [unknown[at] for at in await deleted_among(speaker.own_facts(session), unknown)]
@@ -115,7 +115,7 @@ class MessageStore:
         guarded = {one.id: one for one in questions}
         history = [
             guarded.get(one.id, one) if one.role == USER else one
-            for one in self._speaker.as_stored(spoken)
+            for one in await self._speaker.as_stored(spoken)
         ]
         history += [one for one in questions if one not in history]
         edits = Edits(self._speaker.own_facts(session), [*history, *answer])
@@ -184,7 +184,7 @@ class MessageStore:
         With ``steps`` only a new message is stored, by one request.
         """
         speaker, agent = self._speaker, self._speaker.parts
-        given, message = message, speaker.in_zone(message, session._backend.now_us())
+        given, message = message, await speaker.in_zone(message, session._backend.now_us())
         if not (parts := [*parts_of(message, session._backend.draw_number())]):
             return
         metadata = {MESSAGE: mark} if mark and speaker.conversation else {}
@@ -253,7 +253,7 @@ class MessageStore:
         speaker = self._speaker
         own, number = (range(0), -1) if turn is None else (turn.span_in(said), turn.number)
         running = range(0) if self._turns.is_answered(number) else own
-        blocked, said = BlockedMessages(speaker, said), speaker.storable(said)
+        blocked, said = BlockedMessages(speaker, said), await speaker.storable(said)
         is_begun = turn is not None
 
         async def prepare(session: Session) -> list[Message]:

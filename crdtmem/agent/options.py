@@ -53,6 +53,16 @@ class AgentOptions:
         if self.rerank is not None:
             check_reranker(self.rerank)
 
+    def filtered(self, role: str, text: str) -> str:
+        """Return a text as ``store_filter`` leaves it; empty to store nothing."""
+        kept = self.store_filter(role, text) if self.store_filter and text else text
+        if not isinstance(kept, str | None):
+            raise InvalidValue(
+                f"store_filter must return a str or None, not {type(kept).__name__}",
+                hint="pass a plain function that returns the text to store, or None",
+            )
+        return kept or ""
+
     def offset_minutes(self, user: str, at_us: int) -> int | None:
         """Return how far a user's zone is east of UTC at a time; ``None`` if it is not known."""
         zone = _zone_of(self.timezone(user) if callable(self.timezone) else self.timezone)

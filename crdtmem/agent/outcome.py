@@ -50,7 +50,8 @@ class Outcome:
     async def store(self, answer: Message, basis: Assembled | None) -> None:
         """Confirm the tools' writes, and store the pending messages and an answer."""
         course, speaker, turns = self._course, self._speaker, self._turns
-        has_text = any(one.text.strip() for one in speaker.storable([*course.pending, answer]))
+        kept = await speaker.storable([*course.pending, answer])
+        has_text = any(one.text.strip() for one in kept)
         blocked, is_first = BlockedMessages(speaker, course.said), not course.has_stored
         is_judged = is_first and course.is_users and speaker.user and unanswered(course.said)
         changed = blocked.changed_by_guards(course.pending) if is_judged else []
@@ -63,12 +64,12 @@ class Outcome:
             if course.opened and course.pending:
                 turns.note_wording(speaker.scopes, course.pending[-1], course.opened)
             await self.carry_out_left_over(session)
-            (spoken,) = speaker.as_stored([answer])
+            (spoken,) = await speaker.as_stored([answer])
             said = [*await messages.prepare(session, course, course.pending, spoken), spoken]
             writer = speaker.in_turn(session, course.opened)
             if turns.forgetting(speaker.scopes, number).matters:
                 said = await messages.without_requests(writer, said, number, range(len(said)))
-            self._note_origins(session, messages.origins, basis)
+            await self._note_origins(session, messages.origins, basis)
             await messages.store(writer, said, basis, mark)
             await messages.finish_edits(session)
             if course.rewound:
@@ -95,17 +96,17 @@ class Outcome:
             self._note_blocked(changed)
             await course.writes.try_to_end()
 
-    def _note_origins(
+    async def _note_origins(
         self, session: Session, origins: AnswerOrigins, basis: Assembled | None
     ) -> None:
         course = self._course
         asked = course.history[-1:]
         origins.known = self._turns.calls_of(course.opened).basis(basis)
-        origins.heard = turns_of(self._speaker, session, course.history)
+        origins.heard = await turns_of(self._speaker, session, course.history)
         origins.question = asked[0].text if asked else ""
         if not (origins.asked or course.pending) and asked and asked[0].id:
             # The turn has begun in another process.
-            origins.asked = [one.id for one in turns_of(self._speaker, session, asked)[-1:]]
+            origins.asked = [one.id for one in (await turns_of(self._speaker, session, asked))[-1:]]
 
     async def carry_out_left_over(self, session: Session) -> None:
         """Delete what crashed turns have left on hold, and the messages of late rejections."""

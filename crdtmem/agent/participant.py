@@ -21,9 +21,9 @@ from crdtmem.api.facts import Facts
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, dated
 from crdtmem.api.facts.prompts.dialogue import as_question
 from crdtmem.api.session import Session
+from crdtmem.common.callbacks import call_off_memory_loop
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import InvalidValue
 from crdtmem.learning.authors import PreferredAuthor
 from crdtmem.learning.message_steps import OutdatedLayout
 from crdtmem.learning.turns import check_length
@@ -127,32 +127,32 @@ class Participant:
         """Return a session that is ``fenced`` by a turn, if that has begun."""
         return self.fenced(session, None if turn is None else turn.began)
 
-    def filtered(self, role: str, text: str) -> str:
+    async def filtered(self, role: str, text: str) -> str:
         """Return a text as the program's ``store_filter`` leaves it; empty to store nothing."""
-        keep = self.parts.options.store_filter
-        kept = keep(role, text) if keep and text else text
-        if keep and not isinstance(kept, str | None):
-            raise InvalidValue(
-                f"store_filter must return a str or None, not {type(kept).__name__}",
-                hint="pass a plain function that returns the text to store, or None",
-            )
-        return kept or ""
+        return (await self._filtered([Message(role, text)]))[0].text
 
-    def in_zone(self, message: Message, now_us: int) -> Message:
+    async def _filtered(self, said: list[Message]) -> list[Message]:
+        options = self.parts.options
+        if options.store_filter is None or not any(one.text for one in said):
+            return said
+        return await call_off_memory_loop(
+            lambda: [one._replace(text=options.filtered(one.role, one.text)) for one in said]
+        )
+
+    async def in_zone(self, message: Message, now_us: int) -> Message:
         """Return a message in the user's time zone, if the program has named that."""
-        at_us = dated(message.at_us, now_us).get("valid_at", now_us)
-        offset = self.parts.options.offset_minutes(self.user, at_us)
+        options, at_us = self.parts.options, dated(message.at_us, now_us).get("valid_at", now_us)
+        find = partial(options.offset_minutes, self.user, at_us)
+        offset = await call_off_memory_loop(find) if callable(options.timezone) else find()
         return message if offset is None else message._replace(offset_minutes=offset)
 
-    def as_stored(self, said: Iterable[Message]) -> list[Message]:
+    async def as_stored(self, said: Iterable[Message]) -> list[Message]:
         """Return some messages with the texts that their turns have."""
-        return [
-            one._replace(text=self.filtered(one.role, one.text)) for one in self._untagged(said)
-        ]
+        return await self._filtered(self._untagged(said))
 
-    def storable(self, said: Iterable[Message]) -> list[Message]:
+    async def storable(self, said: Iterable[Message]) -> list[Message]:
         """Return the messages to store, none without a user. Raises ``LimitExceeded``."""
-        kept = self.as_stored(said) if self.user else []
+        kept = await self.as_stored(said) if self.user else []
         for message in kept:
             check_length(message)
         return kept
@@ -162,21 +162,22 @@ class Participant:
         sent = self._untagged(said)
         if self.parts.options.store_filter is None:
             return sent
-        asked = [at for at, one in enumerate(sent) if one.role == USER and one.text.strip()]
-        for at, one in enumerate(sent):
-            if at in asked[-1:]:
-                text = await self.as_searched(session, one.text)
-            else:
-                text = self.filtered(one.role, one.text) if one.role in (USER, ASSISTANT) else ""
-            sent[at] = one._replace(text=text)
-        return sent
+        last = [at for at, one in enumerate(sent) if one.role == USER and one.text.strip()][-1:]
+        others = [
+            one if one.role in (USER, ASSISTANT) and at not in last else one._replace(text="")
+            for at, one in enumerate(sent)
+        ]
+        kept = await self._filtered(others)
+        for at in last:
+            kept[at] = sent[at]._replace(text=await self.as_searched(session, sent[at].text))
+        return kept
 
     async def as_searched(self, session: Session, question: str) -> str:
         """Return a question as ``store_filter`` leaves it; empty if it may not be searched for.
 
         A question that the filter drops still finds memories, if no service can receive it.
         """
-        kept = self.filtered(USER, question)
+        kept = await self.filtered(USER, question)
         if kept or not question or callable(self.parts.options.rerank):
             return kept
         for space in self.spaces:

@@ -53,7 +53,7 @@ async def resumed_context(speaker: Participant, session: Session, question: Mess
     if (stored := await _pause(speaker, session, question).get()) is not None:
         with suppress(InvalidToken):  # Any client may have written the register.
             return Context.of(stored)
-    (kept,) = speaker.as_stored([question])
+    (kept,) = await speaker.as_stored([question])
     if await is_held(speaker.own_facts(session), kept):
         return now
     last = await ForgetRequests(session, speaker.space, speaker.scopes).last_question()

@@ -56,7 +56,7 @@ class Recall:
         With a user, the course has its first context afterwards, even after an error.
         """
         speaker, course, said = self._speaker, self._course, self._said
-        new = speaker.storable(asked)
+        new = await speaker.storable(asked)
 
         async def of_user(session: Session) -> Memories:
             if not speaker.user:
@@ -142,7 +142,7 @@ class Recall:
             await self._find_left_over(session)
         prompt = self._kept if built is None else self._checked(built, course.opened)
         assert prompt is not None
-        text = user_paragraph(prompt.text, self._day(session))
+        text = user_paragraph(prompt.text, await self._day(session))
         return Memories(text, prompt, place=speaker.parts.options.place, withdrawn=self._withdrawn)
 
     async def _store(
@@ -171,12 +171,12 @@ class Recall:
         if course.is_accepted:
             await Outcome(speaker, course).carry_out_left_over(session)
 
-    def _day(self, session: Session) -> str:
+    async def _day(self, session: Session) -> str:
         """Return the day of the user's last message."""
         now_us = session._backend.now_us()
         last = next((one for one in self._said[::-1] if one.role == USER), Message(USER, ""))
         at_us = dated(last.at_us, now_us).get("valid_at", now_us)
-        offset_us = self._speaker.in_zone(last, now_us).offset_minutes * 60_000_000
+        offset_us = (await self._speaker.in_zone(last, now_us)).offset_minutes * 60_000_000
         return day_of(at_us, offset_us)
 
     def _request(self) -> PromptRequest:

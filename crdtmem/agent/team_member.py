@@ -137,14 +137,14 @@ class TeamMember:
             if not is_refused_as_erased(error):
                 raise
 
-    def _kept(self, text: str) -> str:
+    async def _kept(self, text: str) -> str:
         """Return a text as it may enter the team. Raises ``InvalidValue`` if none may."""
         if not self._may_write:
             raise InvalidValue(
                 "nothing of a user's conversation is shared with the team",
                 hint="allow it by Team(name, from_users=True), or work without a user",
             )
-        return self._speaker.filtered(_FINDING, text)
+        return await self._speaker.filtered(_FINDING, text)
 
     async def share(
         self,
@@ -156,11 +156,11 @@ class TeamMember:
         is_of_run: bool = False,
     ) -> str | None:
         """Store a finding; return its id, or an empty text if ``store_filter`` has dropped it."""
-        kept, topic = self._kept(text), self._kept(topic)
+        kept, topic = await self._kept(text), await self._kept(topic)
         if text and not kept:
             return ""
         given = [evidence] if isinstance(evidence, str) else evidence
-        cited = [*filter(None, map(self._kept, given))]
+        cited = [*filter(None, [await self._kept(one) for one in given])]
         seen = self._state.own_findings(self._key, self._speaker)
         shared = await self._write(
             lambda by: self._findings(by).add(kept, topic, cited, ttl_ms, seen, is_of_run=is_of_run)
@@ -177,7 +177,8 @@ class TeamMember:
         if not self._may_write:
             self._state.warn_of_private_result(tool)
             return
-        call, text = self._kept(call_text(tool, arguments)), self._kept(value_text(result))
+        call = await self._kept(call_text(tool, arguments))
+        text = await self._kept(value_text(result))
         if call.strip() and text.strip():
             await self._write_unless_erased(
                 lambda by: self._findings(by).share_result(tool, call, text)
@@ -190,7 +191,7 @@ class TeamMember:
                 f"the agent {self._agent!r:.60} may not settle findings",
                 hint="name it in Team(name, settlers=[…])",
             )
-        kept, seen = self._kept(text), self._state.seen_by(self._key)
+        kept, seen = await self._kept(text), self._state.seen_by(self._key)
         return await self._write(lambda by: self._findings(by).settle(topic, kept, seen=seen))
 
     async def search(self, question: str) -> TeamPrompt | None:

@@ -175,7 +175,8 @@ class Turn:
         is_spoken = self._course.is_users
         await self._store(answer if is_spoken else Message(ASSISTANT, ""))
         if speaker.parts.team is not None and (answer.text.strip() or not is_spoken):
-            text = speaker.filtered(ASSISTANT, answer.text) if is_spoken and not self.user else ""
+            recorded = answer.text if is_spoken and not self.user else ""
+            text = await speaker.filtered(ASSISTANT, recorded)
             with speaker.parts.link.unless_read_only():
                 await TeamMember(speaker, self.began).note_answer(text, self.memories.findings)
         self._course.state = "finished"

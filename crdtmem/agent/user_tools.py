@@ -74,7 +74,7 @@ class UserTools:
             request, argument = str(argument.get("request") or ""), argument.get(first)
         if not (isinstance(argument, str) and argument.strip()):
             return f"That failed: pass a text as {first}."
-        text = self._speaker.filtered(FACT, argument) if name == "remember" else argument
+        text = await self._speaker.filtered(FACT, argument) if name == "remember" else argument
         if not text:
             return FILTERED
         forget = partial(self._forget, request=request)
@@ -131,7 +131,7 @@ class UserTools:
     async def _heard(self, session: Session) -> Heard:
         """Return the turns of the user's message, if their ids are known yet."""
         speaker, last = self._speaker, [one for one in self._said if one.role == USER][-1:]
-        if not (turns := turns_of(speaker, session, last)):
+        if not (turns := await turns_of(speaker, session, last)):
             asked = speaker.parts.turns.asked(speaker.scopes, self._turn)
             turns = await held(speaker.facts(session), asked[-1:])
         return [(one.id, str(one)) for one in turns]

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, cast
 from weakref import WeakKeyDictionary
 
-from crdtmem.common.event_loops import OwnLoop, cancel_and_wait
+from crdtmem.common.event_loops import OwnLoop, cancel_and_wait, is_own_loop, running_loop
 
 
 class _SideLoop:
@@ -67,6 +67,13 @@ async def run_callback(function: Callable[..., Any], *arguments: Any) -> Any:
         raise RuntimeError("a function of the program raised CancelledError") from error
     note(function, None)
     return answer
+
+
+async def call_off_memory_loop[T](function: Callable[..., T], *arguments: Any) -> T:
+    """Call a plain function at once in the program's threads, and in a thread from a memory's."""
+    if is_own_loop(running_loop()):
+        return cast("T", await run_callback(function, *arguments))
+    return function(*arguments)
 
 
 async def call_in_thread[T](function: Callable[..., T], *arguments: Any) -> T:

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from crdtmem import AgentMemory, Client, Closed, Memory, ModelExtractor, SyncMemory, attach_sync
-from crdtmem.errors import StoreFailed
+from crdtmem.errors import StoreFailed, Unreachable
 from crdtmem.hosting.candidate import CANDIDATES
 from crdtmem.hosting.host import Host
 from crdtmem.synchronous.hosted import identity_of
@@ -168,3 +168,37 @@ def test_calls_go_on_after_a_defect_of_the_host(store):
         assert lease._run_directly(lambda memory: memory.space("a").get("k")) == 1
         assert lease._run_directly(identity_of) == identity
         wait_until(lambda: lease._run_directly(type) is Memory, "the next host")
+
+
+@pytest.mark.parametrize("option", ["store_filter", "timezone"])
+@pytest.mark.parametrize("is_host", [True, False])
+def test_filter_and_time_zone_may_block_on_the_memory(store, option, is_host):
+    def read_from_memory(*given):
+        # This call would be refused on the loop of a memory, and wait for ever on that of the host.
+        setting = memory.space("settings").get(option)
+        return given[1].replace("bees", setting) if option == "store_filter" else setting
+
+    with attach_sync(store, timeout_ms=None if is_host else PATIENCE_S * 1_000) as memory:
+        memory.space("settings").put_many({"store_filter": "goats", "timezone": "Asia/Tokyo"})
+        with AgentMemory(memory, **{option: read_from_memory}) as agent:
+            chat = agent.of("alice", "chat")
+            chat.after("Noted.", chat.before("I keep bees."))
+            kept = "I keep goats." if option == "store_filter" else "I keep bees."
+            assert kept in [one.text for one in chat.find("What do I keep?")]
+
+
+def test_slow_filter_ends_in_the_time_out_of_the_agent(store):
+    freed = threading.Event()
+
+    def wait_on_memory_loop(_role, text):
+        if threading.current_thread() is not threading.main_thread():
+            freed.wait(PATIENCE_S)
+        return text
+
+    with attach_sync(store) as memory:
+        with AgentMemory(memory, store_filter=wait_on_memory_loop, timeout_ms=200) as agent:
+            with pytest.raises(Unreachable):
+                agent.of("alice").before("I keep bees.")
+            memory.space("a").put("k", 1)
+            assert not freed.is_set()
+            freed.set()
