@@ -84,7 +84,9 @@ class ExpiryQueue:
     weeks away. So whenever the queue has doubled it is swept, a few entries for each new one.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, batch_deltas: int) -> None:
+        # A larger transaction would be refused, and nothing would queue its removals again.
+        self._most_removals = min(_BATCH, batch_deltas)
         self._heap: list[Item] = []
         # A second heap, with the entries that the running sweep has not looked at yet.
         self._unswept: list[Item] = []
@@ -237,7 +239,7 @@ class ExpiryQueue:
         policy_of: Callable[[SpaceName], Policy],
         proof_of: Callable[[SpaceName, int, Entry], Proof | None],
     ) -> tuple[Transaction | None, bool]:
-        """Take entries that have expired by the believed time ``now_us``, at most ``_BATCH``.
+        """Take entries that have expired by the believed time ``now_us``, for one batch.
 
         Returns the transaction that removes them, if any is still live, and whether the next entry
         needs a later proof. ``proof_of`` takes space, datatype and entry, and returns ``None`` for
@@ -249,8 +251,9 @@ class ExpiryQueue:
         # An entry may be queued twice: by itself, and through its table.
         seen: set[int] = set()
         decoded, needs_proof = 0, False
-        while len(seen) < _BATCH and not needs_proof and (heap := self._heap_expiring_first()):
-            if heap[0][0] > now_us:
+        while len(seen) < self._most_removals and not needs_proof:
+            heap = self._heap_expiring_first()
+            if not heap or heap[0][0] > now_us:
                 break
             at_us, dot, space, datatype, key, field = item = heap[0]
             table = state.find(space, datatype)

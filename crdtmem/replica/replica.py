@@ -145,7 +145,7 @@ class Replica(ReadSide):
         # A flight that is not staged to its end yet, and the transaction that is being staged.
         self._staging: Generator[None, None, list[Effect]] | None = None
         self._large_transaction: Pending | None = None
-        self.expiry = ExpiryQueue()
+        self.expiry = ExpiryQueue(limits.batch_deltas)
         self.remover = Remover(identity.replica, self.expiry, self.policy)
         self.collectible: Collectible = {}
         self._queue = TransactionQueue()

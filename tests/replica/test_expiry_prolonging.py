@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.errors import ConditionFailed, InvalidValue, UnknownName
 from crdtmem.replica.expiry import GRACE_US
 from tests.replica.exchanges import at, change, exchange, expire, fleet
@@ -216,3 +218,13 @@ def test_prolonged_entry_is_removed_before_longer_lived_sibling(
         expire(*nodes)
     for node in nodes:
         assert [entry[2].replica for *_, entry in node.replica.state.entries()] == [2]
+
+
+def test_more_expired_entries_than_a_batch_takes_are_all_removed() -> None:
+    node = KernelNode(limits=replace(DEFAULT_LIMITS, batch_deltas=20))
+    for number in range(50):
+        node.commit(operation("register", f"k{number}", "set", 1, expires_at_us=NOW_US + 10))
+    at(10, node)
+    for _ in range(3):
+        expire(node)
+    assert node.digest == (0, 0)
