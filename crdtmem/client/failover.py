@@ -119,7 +119,8 @@ class Nodes:
         tls: ClientTls | None = None,
         losses: Losses | None = None,
     ) -> None:
-        self.bound_ms = timeout_ms
+        # The protocol has whole milliseconds, and a program may compute 1.5 * 1_000.
+        self.bound_ms = timeout_ms = None if timeout_ms is None else round(timeout_ms)
         """The caller's bound of every call; ``None`` if only silence counts."""
         timeout_ms = SILENCE_MS if timeout_ms is None else timeout_ms
         if timeout_ms < 1:

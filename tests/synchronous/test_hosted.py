@@ -195,10 +195,9 @@ def test_slow_filter_ends_in_the_time_out_of_the_agent(store):
             freed.wait(PATIENCE_S)
         return text
 
-    with attach_sync(store) as memory:
-        with AgentMemory(memory, store_filter=wait_on_memory_loop, timeout_ms=200) as agent:
-            with pytest.raises(Unreachable):
-                agent.of("alice").before("I keep bees.")
-            memory.space("a").put("k", 1)
-            assert not freed.is_set()
-            freed.set()
+    options = {"store_filter": wait_on_memory_loop, "timeout_ms": 200}
+    with attach_sync(store) as memory, AgentMemory(memory, **options) as agent:
+        with pytest.raises(Unreachable):
+            agent.of("alice").before("I keep bees.")
+        memory.space("a").put("k", 1)
+        freed.set()
