@@ -208,10 +208,14 @@ class LazyEventsRead(EventsRead):
     packed: list[PackedEvent]
     erased: Mapping[tuple[int, int], int] | None
 
-    def __init__(self, page: EventPage, moved: VersionVector | None = None) -> None:
-        self.packed = [(row.replica, row.sequence, row.data) for row in page.rows]
-        self.cursor = Context(moved or page.cursor)
-        self.ended, self.lacking, self.erased = page.ended, page.stuck, page.erased
+    @classmethod
+    def of(cls, page: EventPage, moved: VersionVector | None = None) -> LazyEventsRead:
+        """Return the read of a page. ``dataclasses.replace`` needs the inherited constructor."""
+        read = cls.__new__(cls)
+        read.packed = [(row.replica, row.sequence, row.data) for row in page.rows]
+        read.cursor = Context(moved or page.cursor)
+        read.ended, read.lacking, read.erased = page.ended, page.stuck, page.erased
+        return read
 
     def __getattr__(self, name: str) -> Any:
         if name != "events":

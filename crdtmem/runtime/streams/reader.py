@@ -165,9 +165,9 @@ class EventReader:
     ) -> LazyEventsRead:
         if order == ORIGINALS:
             # Views and Kafka take the entries of a cursor for events.
-            return LazyEventsRead(page)
+            return LazyEventsRead.of(page)
         moved = await past_former_members(self._runtime, space, stream, page.cursor)
-        return LazyEventsRead(page, moved)
+        return LazyEventsRead.of(page, moved)
 
     def _version(self, space: SpaceName, stream: str) -> object:
         """Return ``stream_version``, and have the pages that are read ahead dropped at the end."""
