@@ -24,7 +24,7 @@ from crdtmem.api.shards.tenants import backend_of
 from crdtmem.common.backoff import Backoff
 from crdtmem.common.html_tables import Results
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.codec import freeze, pack, plain
+from crdtmem.crdt.codec import detached, freeze, pack, plain
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.bounded import rights_request
 from crdtmem.crdt.datatypes.codes import REGISTER
@@ -201,7 +201,7 @@ class Handle[R]:
                 expires_at_us=kept_us,
                 keeps_expiry=kept_us is not None,
                 ttl_ms=ttl_ms,
-                metadata=metadata or {},
+                metadata=detached(metadata) if metadata else {},
                 whole_key=whole_key and ttl_ms is not None,
                 made_from=read,
             )

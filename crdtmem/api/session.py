@@ -42,7 +42,7 @@ from crdtmem.api.space import Space
 from crdtmem.api.transaction_calls import DEFERRED_STEPS, TransactionCalls, add_step
 from crdtmem.common.telemetry import trace_read, tracer
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.codec import plain
+from crdtmem.crdt.codec import SCALARS, detached, plain
 from crdtmem.crdt.datatypes.codes import COUNTER, REGISTER
 from crdtmem.crdt.entries import SUBJECTS
 from crdtmem.crdt.id_records import IdKeeping
@@ -94,7 +94,7 @@ class OpenTransaction:
 
     It commits when the block ends, and raises the errors of its steps there: then nothing is
     written. An exception inside the block discards it. Reads in the block show committed values,
-    not these steps.
+    not these steps. A step has its value as it was at the call.
 
     Writes of handles need not be awaited. Calls of ``facts`` that were not awaited run before the
     commit; if one of them fails, nothing is committed. Files and blobs cannot be written in a
@@ -178,6 +178,7 @@ class OpenTransaction:
 
         def add(operation: Operation) -> Any:
             calls.check_open()
+            operation.arguments = detached(operation.arguments)
             if persons or (shared and _has_subjects(operation)):
                 # An operation's metadata comes before the transaction's.
                 operation = with_added_subjects(operation, (*shared, *persons))
@@ -189,6 +190,7 @@ class OpenTransaction:
             if persons:
                 return add(Operation(space, REGISTER, key, "set", (value,)))
             # The way of most writes in large transactions, without further calls.
+            value = value if type(value) in SCALARS else detached(value)
             if calls.ended or kept_steps() is not None:
                 calls.check_open()
                 add_step(add_put, space, REGISTER, key, value)
@@ -219,14 +221,14 @@ class OpenTransaction:
     def put(self, space: SpaceName, key: str, value: Any) -> None:
         """Set a register without a handle, which is faster. ``space`` is a tuple of labels."""
         self._calls.check_open()
-        self.transaction.put(space, REGISTER, key, value)
+        self.transaction.put(space, REGISTER, key, detached(value))
 
     def put_many(self, space: SpaceName, items: Mapping[str, Any]) -> None:
         """Set many registers, by key. ``space`` is a tuple of labels."""
         self._calls.check_open()
         run = self.transaction.run(space, REGISTER)
         run.keys += items.keys()
-        run.values += items.values()
+        run.values += detached([*items.values()])
 
     def count_many(self, space: SpaceName, items: dict[str, int]) -> None:
         """Increment many counters, each by its amount. ``space`` is a tuple of labels."""

@@ -20,6 +20,7 @@ from itertools import groupby
 from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.codec import detached
 from crdtmem.crdt.slices import sliced
 from crdtmem.errors import LocalError
 
@@ -104,7 +105,8 @@ class TransactionCalls:
 
         def call(*args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
             self.check_open()
-            coroutine = method(*args, **kwargs)
+            # The call may run only at the end of the block.
+            coroutine = method(*detached(args), **detached(kwargs))
             self._calls.append(coroutine)
             self.any = True
             if serial or kwargs.get("extract") is not None:

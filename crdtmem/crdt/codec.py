@@ -99,6 +99,25 @@ def _exceeds(value: Value, left: list[int]) -> bool:
     return False
 
 
+def detached(value: Any, depth: int = 0) -> Any:
+    """Return a copy that later changes of a caller's lists and dicts do not reach.
+
+    It checks nothing: ``freeze`` refuses the copy if it would refuse the value.
+    """
+    kind = type(value)
+    if kind in SCALARS or depth > MAX_DEPTH + 2:
+        return value
+    if isinstance(value, dict):
+        if SCALARS.issuperset(map(type, value.values())):
+            return dict(value)
+        return {name: detached(member, depth + 1) for name, member in value.items()}
+    if kind is tuple or isinstance(value, list):
+        is_flat = SCALARS.issuperset(map(type, value))
+        members = value if is_flat else [detached(member, depth + 1) for member in value]
+        return tuple(members) if kind is tuple else list(members)
+    return bytes(value) if kind is bytearray else value
+
+
 class Canonical(bytes):
     """The encoding of a list of frozen values, made in this process, with the values themselves.
 
