@@ -35,6 +35,7 @@ SUITES = (
     "kafka",
     "bridges",
     "tasks",
+    "regions",
     "agent",
     "turns",
     "tenants",
@@ -96,7 +97,9 @@ def main() -> int:
     parser.add_argument("--show", action="store_true", help="the suite prompts prints each prompt")
     parser.add_argument("--users", type=int, help="users, for agent, tenants and turns")
     parser.add_argument("--turns", type=int, help="turns of a user or chat, for agent and turns")
-    parser.add_argument("--earlier", type=int, help="turns before the measured ones, for turns")
+    parser.add_argument(
+        "--earlier", type=int, help="turns before the measured ones, for turns and regions"
+    )
     parser.add_argument("--idle-ms", type=int, help="time until a user is absent, for turns")
     given = parser.parse_args()
     run, began_s = conditions() if given.save else {}, time.monotonic()

@@ -5,18 +5,20 @@
 - ``postgres``: the chat through a node, beside LangGraph's PostgresSaver; both on Unix sockets.
 - ``instances``: the same with the store on that server, in its host and in a guest.
 - ``turn``: what ``AgentMemory`` adds to a turn of a user with 500 earlier turns, through a node.
-- ``mem0``: adding and searching one user's facts, beside mem0's embedded store. Both use crdtmem's
-  default embeddings, and no language model.
+- ``mem0``: adding and searching one user's facts with ``attach_sync``, beside mem0 on a local
+  PostgreSQL with pgvector. Both use crdtmem's default embeddings, and no language model. mem0 runs
+  with and without an HNSW index, and the faster of the two counts.
 
-The sides take turns in one run, on one disk, and each checkpoint is durable before the next step.
-Times are medians. A part whose peer is not installed is
-left out, and the caption names what it needs.
+The sides take turns in one run, on one disk. Savers use a ``Shared``, and all options are the
+defaults, so a turn ends when its checkpoints are durable. Times are medians. A part whose peer is
+not installed is left out, and the caption names what it needs.
 
 ``--only`` selects parts. To install all peers::
 
     pip install langgraph langgraph-checkpoint-sqlite langgraph-checkpoint-postgres orjson mem0ai
+    pip install 'psycopg[binary,pool]'
 
-A turn has messages of 50 and 150 words, and takes five transactions. It should be as fast as with
+A turn has messages of 50 and 150 words. It should be as fast as with
 the peer, and late in the chat 1.3 times as fast as with SqliteSaver. Traffic between regions is all
 that two nodes send each other over TCP, on a link too fast for compression to be used.
 """
@@ -29,7 +31,7 @@ import random
 import sqlite3
 import tempfile
 from collections.abc import Callable, Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from functools import partial
 from importlib.metadata import PackageNotFoundError, version
@@ -37,9 +39,10 @@ from pathlib import Path
 from statistics import median, quantiles
 from typing import Any, Final
 
-from crdtmem import AgentMemory, Shared, SyncMemory
+from crdtmem import AgentMemory, Shared, attach_sync
+from tests.bench import mem0_peer
 from tests.bench.clocks import timed
-from tests.bench.mem0_peer import embedded_mem0
+from tests.bench.postgres_peer import PeerPostgres
 from tests.bench.report import Row, show_progress
 from tests.support.linked import linked_nodes
 from tests.support.processes import NodeProcess
@@ -95,9 +98,7 @@ def _chat(savers: Sequence[Any], turns: int) -> list[list[float]]:
     for _ in range(turns):
         said += _words(draw, 50), _words(draw, 150)
         asked = {"messages": [("user", said[-2])]}
-        _by_turns(
-            [partial(one.invoke, asked, _THREAD, durability="sync") for one in graphs], times_ms
-        )
+        _by_turns([partial(one.invoke, asked, _THREAD) for one in graphs], times_ms)
     for graph in graphs:
         if [one.content for one in graph.get_state(_THREAD).values["messages"]] != said:
             raise AssertionError(f"{type(graph.checkpointer).__name__} returns another chat")
@@ -139,10 +140,10 @@ def _beside_sqlite(folder: Path, savers: Sequence[Any], turns: int) -> tuple[lis
 def _saver(folder: Path, plan: Plan) -> list[Row]:
     from crdtmem.integrations.langgraph import CrdtSaver
 
-    with CrdtSaver(folder / "once.db") as saver:
-        times_ms, theirs = _beside_sqlite(folder, [saver], plan.turns)
-    with CrdtSaver(folder / "whole.db", store_once=False) as saver:
-        _chat([saver], plan.turns)
+    with Shared(f"sqlite:///{folder}/once.db") as memory:
+        times_ms, theirs = _beside_sqlite(folder, [CrdtSaver(memory)], plan.turns)
+    with Shared(f"sqlite:///{folder}/whole.db") as memory:
+        _chat([CrdtSaver(memory, store_once=False)], plan.turns)
     return [
         *_turn_rows("in a file", "SqliteSaver", times_ms, 1.3),
         Row("that chat on disk", megabytes(folder / "once.db"), "MB", "SqliteSaver", theirs, 15),
@@ -180,16 +181,15 @@ def _postgres(folder: Path, plan: Plan) -> list[Row]:
     from langgraph.checkpoint.postgres import PostgresSaver
 
     from crdtmem.integrations.langgraph import CrdtSaver
-    from tests.support.postgres_server import Postgres
 
     with (
-        Postgres("fsync=on") as server,
+        PeerPostgres() as server,
         PostgresSaver.from_conn_string(server.url) as theirs,
         NodeProcess(folder) as node,
-        CrdtSaver(node.url) as ours,
+        Shared(node.url) as memory,
     ):
         theirs.setup()
-        times_ms = _chat([ours, theirs], plan.turns)
+        times_ms = _chat([CrdtSaver(memory), theirs], plan.turns)
     return _turn_rows("through a node", "PostgresSaver", times_ms, 1.0)
 
 
@@ -198,17 +198,18 @@ def _instances(_: Path, plan: Plan) -> list[Row]:
 
     from crdtmem.integrations.langgraph import CrdtSaver
     from tests.hosting.postgres.instance import Instance
-    from tests.support.postgres_server import Postgres
 
     with (
-        Postgres("fsync=on") as server,
+        PeerPostgres() as server,
         PostgresSaver.from_conn_string(server.url) as theirs,
-        CrdtSaver(f"{server.url}&schema=own") as host,
+        Shared(f"{server.url}&schema=own") as host,
         Instance(server.url, "host"),
-        CrdtSaver(server.url) as guest,
+        Shared(server.url) as guest,
     ):
         theirs.setup()
-        host_ms, guest_ms, theirs_ms = _chat([host, guest, theirs], plan.turns)
+        host_ms, guest_ms, theirs_ms = _chat(
+            [CrdtSaver(host), CrdtSaver(guest), theirs], plan.turns
+        )
     return [
         *_turn_rows("on PostgreSQL as the host", "PostgresSaver", [host_ms, theirs_ms], 1.0),
         *_turn_rows("on PostgreSQL as a guest", "PostgresSaver", [guest_ms, theirs_ms], 1.0),
@@ -235,30 +236,31 @@ def _turn(folder: Path, plan: Plan) -> list[Row]:
 
 
 def _mem0(folder: Path, plan: Plan) -> list[Row]:
-    peer, draw = embedded_mem0(folder), random.Random(1)
-    adds, searches = ([], []), ([], [])
-    with (
-        closing(peer.vector_store.client),
-        SyncMemory.open(f"sqlite:///{folder}/ours.db") as memory,
-    ):
+    draw, adds, searches = random.Random(1), ([], [], []), ([], [], [])
+    with PeerPostgres() as server, ExitStack() as stack:
+        memory = stack.enter_context(attach_sync(f"sqlite:///{folder}/ours.db"))
+        peers = [
+            stack.enter_context(mem0_peer.mem0_on(server.url, folder, index))
+            for index in mem0_peer.INDEXES
+        ]
         facts = {
             f"u{number}": memory.space("app").facts.of(user=f"u{number}")
             for number in range(plan.users)
         }
         for user in [*facts] * plan.facts:
             said = _words(draw, 10)
-            theirs = partial(peer.add, said, user_id=user, infer=False)
-            _by_turns([partial(facts[user].add, said), theirs], adds)
+            theirs = [partial(peer.add, said, user_id=user, infer=False) for peer in peers]
+            _by_turns([partial(facts[user].add, said), *theirs], adds)
         for user in draw.choices([*facts], k=plan.searches):
             asked = _words(draw, 5)
-            theirs = partial(peer.search, asked, filters={"user_id": user})
-            _by_turns([partial(facts[user].recall, asked), theirs], searches)
-        if not (facts[user].recall(asked) and theirs()["results"]):
+            theirs = [partial(peer.search, asked, filters={"user_id": user}) for peer in peers]
+            _by_turns([partial(facts[user].recall, asked), *theirs], searches)
+        if not (facts[user].recall(asked) and all(one()["results"] for one in theirs)):
             raise AssertionError("a search finds nothing")
     searched = f"search one user's facts among {plan.users * plan.facts:,}"
     return [
-        Row(name, median(times[0]), "ms", "mem0, embedded", median(times[1]), target)
-        for name, times, target in (("add a fact", adds, 3), (searched, searches, 6.4))
+        Row(name, median(times[0]), "ms", "mem0", min(map(median, times[1:])))
+        for name, times in (("add a fact", adds), (searched, searches))
     ]
 
 
@@ -268,7 +270,7 @@ _PARTS: Final[dict[str, tuple[Callable[[Path, Plan], list[Row]], tuple[str, ...]
     "postgres": (_postgres, ("langgraph", "langgraph-checkpoint-postgres")),
     "instances": (_instances, ("langgraph", "langgraph-checkpoint-postgres")),
     "turn": (_turn, ()),
-    "mem0": (_mem0, ("mem0ai",)),
+    "mem0": (_mem0, mem0_peer.PACKAGES),
 }
 """Each part with the packages that it needs."""
 

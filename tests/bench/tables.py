@@ -68,7 +68,7 @@ def _chosen(table: str) -> Lines:
 
 
 def _suites() -> Lines:
-    yield "suite", "version", "minutes", "loop time", "all results"
+    yield "suite", "version", "Python", "minutes", "loop time", "all results"
     for path in sorted(RESULTS.glob("*.json")):
         run = saved(path.stem)
         suite, about = run["options"]["suite"], run["about"]
@@ -77,6 +77,7 @@ def _suites() -> Lines:
         yield (
             f"[`{suite}`](../tests/bench/{suite}.py){part}",
             about["run"]["version"],
+            about["interpreter"].split()[1].rstrip(","),
             f"{about['run']['seconds'] / 60:.1f}",
             about["a million steps of a loop"],
             f"[{path.name}](../tests/bench/results/{path.name})",

@@ -43,6 +43,14 @@ def test_disagreements_show_the_share_of_right_answers(monkeypatch):
     ]
 
 
+def test_speed_table_begins_with_second_region_and_has_local_peers():
+    _, *lines = tables.FIGURES["speed"]()
+    assert "second region" in lines[0][0]
+    peers = {line[2].partition(":")[0] for line in lines}
+    assert peers >= {"SQLite", "SqliteSaver", "PostgresSaver", "mem0", "mem0's search"}
+    assert all(ratio for *_, ratio in lines)
+
+
 def test_renamed_row_is_an_error_instead_of_a_gap():
     with pytest.raises(LookupError, match=r"writes\.json has no row 'gone'"):
         tables.row_of("writes", "gone")

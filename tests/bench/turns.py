@@ -5,13 +5,13 @@ The suite needs Linux, the packages of the suite ``agent``, ``redis-server`` and
 ``--rounds``, ``--users`` and ``--turns`` change the sizes.
 
 A turn is a message and its answer, made of LoCoMo's sentences. A stub model in the agent's process
-extracts one fact from each. A user's statements repeat after 2,700 turns. The agent has
-``facts_per_user=True``. mem0 has the same model and embeddings, its embedded Qdrant and no
-telemetry.
+extracts one fact from each. A user's statements repeat after 2,700 turns. mem0 has the same model
+and embeddings, and no telemetry. It runs on a local PostgreSQL with pgvector, with and without an
+HNSW index, and the faster of the two counts.
 
 Each system has its own processes, and the systems alternate in ten slices of 20 turns. Each turn
 waits until it is learned, so the learner cannot batch. Processor time covers all threads of agent
-and node, including that wait and the time between slices.
+and node or database, including that wait and the time between slices.
 
 Earlier turns are bulk-loaded (see ``turns_fill``). Each user then takes a real turn; in ``crowd``,
 every tenth user does. Users arrive far faster than in production, so ``absent`` (200 users) and
@@ -20,7 +20,6 @@ every tenth user does. Users arrive far faster than in production, so ``absent``
 
 from __future__ import annotations
 
-import asyncio
 import os
 import tempfile
 import time
@@ -32,15 +31,11 @@ from pathlib import Path
 from statistics import mean, median, quantiles
 from typing import Any, Final, NamedTuple
 
-from tests.bench import agent, writes
+from tests.bench import agent, mem0_peer, writes
 from tests.bench.clocks import timed
 from tests.bench.report import Row, show_progress
 from tests.bench.turns_data import turn_of
-from tests.bench.turns_sides import Kind, Side, side_in
-from tests.support.waiting import every
-
-_SPIN_S: Final = 0.15
-"""The pause after a slice, in which a side's BLAS threads stop spinning."""
+from tests.bench.turns_sides import SPIN_S, Kind, Side, by_slices, rest, side_in
 
 _USERS_PER_STEP: Final = 50
 _VISITING: Final = 10
@@ -70,7 +65,10 @@ class Plan:
 
 
 class _Costs(NamedTuple):
-    """A side's mean processor time of a turn, and each turn's time until stored and learned."""
+    """A side's mean processor time of a turn, and each turn's time until stored and learned.
+
+    For mem0, ``stored_ms`` is the time of its search.
+    """
 
     cpu_ms: float
     stored_ms: Sequence[float]
@@ -81,12 +79,6 @@ class _Costs(NamedTuple):
         return quantiles(self.stored_ms, n=100, method="inclusive")[-1]
 
 
-async def _rest(seconds: float) -> None:
-    async for elapsed_s in every(seconds / 4):
-        if elapsed_s >= seconds:
-            return
-
-
 def _by_turns(folder: Path, plan: Plan, *wanted: tuple[Kind, int]) -> list[_Costs]:
     """Let one user talk at each kind of side, after a number of earlier turns."""
     with ExitStack() as stack:
@@ -95,13 +87,10 @@ def _by_turns(folder: Path, plan: Plan, *wanted: tuple[Kind, int]) -> list[_Cost
             sides.append(side := stack.enter_context(side_in(folder / f"{len(sides)}", kind)))
             side.ask("fill", [0], earlier)
             side.ask("talk", [0] * 5)
-        asyncio.run(_rest(_SPIN_S))
+        rest(SPIN_S)
         # The time between its slices counts too, so a side gains nothing by postponing work.
-        trials = [(side, side.used_s(), []) for side in sides]
-        for number in range(plan.rounds):
-            for side, _, times_s in trials[:: -1 if number % 2 else 1]:
-                times_s += side.ask("talk", [0] * plan.slice_turns)
-                asyncio.run(_rest(_SPIN_S))
+        began_s = [side.used_s() for side in sides]
+        trials = zip(sides, began_s, by_slices(sides, plan.rounds, plan.slice_turns), strict=True)
         costs = [
             _Costs(
                 (side.used_s() - used_s) * 1_000 / len(times_s),
@@ -129,13 +118,20 @@ def _turn(folder: Path, plan: Plan) -> list[Row]:
 def _mem0(folder: Path, plan: Plan) -> list[Row]:
     if not find_spec("mem0"):
         return []
-    ours, theirs = _by_turns(folder, plan, ("file", plan.earlier), ("mem0", plan.earlier))
-    loop_ms = median(theirs.learned_ms)
-    return [
-        Row("the whole loop, until learned", median(ours.learned_ms), "ms", "mem0", loop_ms, 3),
-        Row("its processor time", ours.cpu_ms, "ms of cpu", "mem0", theirs.cpu_ms, 3),
-        Row("the part that the agent waits for", median(ours.stored_ms), "ms", "mem0", loop_ms),
-    ]
+    kinds = "file", "node", *mem0_peer.INDEXES
+    file, node, *peers = _by_turns(folder, plan, *[(kind, plan.earlier) for kind in kinds])
+    loop_ms = min(median(one.learned_ms) for one in peers)
+    search_ms = min(median(one.stored_ms) for one in peers)
+    cpu_ms, rows = min(one.cpu_ms for one in peers), []
+    for where, ours in (("embedded", file), ("through a node", node)):
+        wait_ms = median(ours.stored_ms)
+        rows += [
+            Row(f"until learned, {where}", median(ours.learned_ms), "ms", "mem0", loop_ms),
+            Row(f"its processor time, {where}", ours.cpu_ms, "ms of cpu", "mem0", cpu_ms),
+            Row(f"the agent's wait, {where}", wait_ms, "ms", "mem0", loop_ms),
+            Row(f"the agent's wait, {where}", wait_ms, "ms", "mem0's search", search_ms),
+        ]
+    return rows
 
 
 def _saturated(folder: Path, plan: Plan) -> list[Row]:
@@ -177,7 +173,7 @@ def _arrive(side: Side, users: range, plan: Plan, visiting: int) -> None:
         now, peak = side.resident_bytes() >> 20, side.resident_bytes(peak=True) >> 20
         elapsed_s = time.monotonic() - began_s
         show_progress(f"{step[-1] + 1:,} users, {elapsed_s:.0f} s: {now} MiB, at most {peak}")
-    asyncio.run(_rest(2 * plan.idle_ms / 1_000))
+    rest(2 * plan.idle_ms / 1_000)
 
 
 def _absent(folder: Path, plan: Plan) -> list[Row]:

@@ -1,26 +1,21 @@
-"""The process of one side of the suite ``turns``: an agent with crdtmem or with mem0.
-
-Each line of the input names a method and its arguments in JSON, and gets a line with the result.
-``PYTHONPATH`` decides whether crdtmem is this tree or a release.
-"""
+"""A side of the suites ``turns`` and ``regions``: an agent with crdtmem or with mem0."""
 
 from __future__ import annotations
 
 import asyncio
-import json
-import sys
 import time
 from collections import Counter
-from contextlib import closing
+from contextlib import ExitStack
 from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
-import crdtmem
 from crdtmem import AgentMemory, Memory, ModelExtractor, connect
-from tests.bench.mem0_peer import embedded_mem0
+from tests.bench.mem0_peer import mem0_on
 from tests.bench.turns_data import Turn, answer_extractor, answer_mem0, fact_in, turn_of
 from tests.bench.turns_fill import SPACE, fill, save_cursors
+from tests.bench.turns_sides import serve
+from tests.support.waiting import eventually_answered
 
 _FILLED_AT_ONCE: Final = 3
 _PATIENCE_MS: Final = 120_000
@@ -44,7 +39,7 @@ class Agent:
     def _memory(self) -> AgentMemory:
         extractor = ModelExtractor.using(answer_extractor, "instant")
         limits = {"calls_per_hour": 10**8, "timeout_ms": _PATIENCE_MS}
-        return AgentMemory(self._url, extractor, facts_per_user=True, **limits)
+        return AgentMemory(self._url, extractor, **limits)
 
     async def _open(self) -> Any:
         return await (connect if self._url.startswith("unix:") else Memory.open)(self._url)
@@ -106,13 +101,23 @@ class Agent:
     async def _missing(self, memory: Any) -> int:
         return 3 * self._turns.total() - await memory.space(SPACE).facts.count(everybody=True)
 
-    def check(self) -> None:
-        """Fail unless the memory has three texts for each turn: two messages and a fact."""
+    def check(self, other_node: str = "") -> None:
+        """Fail unless the memory has three texts for each turn: two messages and a fact.
+
+        Another node must have them soon.
+        """
 
         async def count() -> int:
             async with await self._open() as memory:
                 return await self._missing(memory)
 
+        async def have_arrived() -> bool:
+            async with await connect(other_node) as memory:
+                return not await self._missing(memory)
+
+        if other_node:
+            asyncio.run(eventually_answered(have_arrived, f"copy of all texts at {other_node}"))
+            return
         self.close()
         missing = asyncio.run(count())
         assert not missing, f"{missing} texts are missing"
@@ -126,8 +131,9 @@ class Agent:
 class Mem0Agent:
     """The loop of mem0's README, ``search`` and ``add``, with the methods of ``Agent``."""
 
-    def __init__(self, folder: str) -> None:
-        self._memory = embedded_mem0(Path(folder))
+    def __init__(self, url: str, index: str = "hnsw") -> None:
+        self._url, self._stack = url, ExitStack()
+        self._memory = self._stack.enter_context(mem0_on(url, Path.cwd(), index))
         self._memory.llm.generate_response = answer_mem0
         self._turns: Counter[int] = Counter()
 
@@ -140,37 +146,36 @@ class Mem0Agent:
                 self._turns[user] += 1
 
     def talk(self, users: list[int]) -> list[tuple[float, float]]:
-        """Take a turn of each user; it is learned when ``add`` returns."""
+        """Take a turn of each user; return the seconds of its search, and until it is learned."""
         times_s = []
         for user in users:
             turn = turn_of(user, number := self._turns[user])
             self._turns[user] += 1
             began_s = time.perf_counter()
             found = self._memory.search(turn.asked, filters={"user_id": f"u{user}"})
+            searched_s = time.perf_counter() - began_s
             self._memory.add(_messages(turn, number), user_id=f"u{user}")
-            times_s.append((time.perf_counter() - began_s,) * 2)
+            times_s.append((searched_s, time.perf_counter() - began_s))
             assert found["results"] or number < 50, "a search finds nothing"
         return times_s
 
-    def check(self) -> None:
-        """Fail unless mem0 has a fact for each turn."""
-        store = self._memory.vector_store
-        missing = self._turns.total() - store.client.count(store.collection_name).count
-        assert not missing, f"{missing} facts are missing"
+    def check(self, url: str = "") -> None:
+        """Fail unless mem0's database, which another URL may reach, has a fact for each turn."""
+        import psycopg
+
+        with psycopg.connect(url or self._url) as session:
+            table = self._memory.vector_store.collection_name
+            (count,) = session.execute(f"SELECT count(*) FROM {table}").fetchone()
+        assert count == self._turns.total(), f"{self._turns.total() - count} facts are missing"
 
     def close(self) -> None:
-        """Close mem0's store."""
-        self._memory.vector_store.client.close()
+        """Close mem0's connections."""
+        self._stack.close()
 
 
-def main(place: str) -> None:
-    """Serve the suite with crdtmem at a URL, or with mem0 in a folder."""
-    answers, sys.stdout = sys.stdout, sys.stderr
-    with closing(Agent(place) if "://" in place else Mem0Agent(place)) as agent:
-        print(json.dumps(crdtmem.__version__), file=answers, flush=True)
-        for method, *arguments in map(json.loads, sys.stdin):
-            print(json.dumps(getattr(agent, method)(*arguments)), file=answers, flush=True)
+def _agent_at(url: str, *options: str) -> Agent | Mem0Agent:
+    return Mem0Agent(url, *options) if url.startswith("postgresql:") else Agent(url)
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    serve(_agent_at)

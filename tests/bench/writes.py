@@ -1,28 +1,30 @@
 """Measures durable writes, one at a time and by 50 writers, beside SQLite and Redis.
 
-Each write is awaited, and synced to the same disk: SQLite with a write-ahead log and
-``synchronous=FULL``, Redis with ``appendfsync always``. All systems write by turns, a slice each,
-and the figure is the median of the slices. Processor time is that of the system: the client's part
-counts where both are one process.
+crdtmem's writers are threads that share the memory of ``attach_sync``, with default options. Each
+write is synced to the same disk: SQLite with a write-ahead log and ``synchronous=FULL``, Redis with
+``appendfsync always``. SQLite's writers share a connection, and commit one by one. All systems
+write by turns, a slice each, and the figure is the median of the slices. Processor time is that of
+the system: the client's part counts where both are one process.
 """
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import os
 import shutil
+import socket
 import sqlite3
 import statistics
 import tempfile
+import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Callable, Iterator
+from concurrent.futures import Executor, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from crdtmem.client.client import connect
-from crdtmem.memory import Memory
+from crdtmem import attach_sync
 from tests.bench.clocks import unpin
 from tests.bench.report import Row, show_progress
 from tests.bench.service_peers import Service, a_node, a_redis
@@ -37,7 +39,7 @@ _TARGETS: Final = {
 }
 """The least share of the peer's speed, by system and number of writers."""
 
-Write = Callable[[int, str], Awaitable[None]]
+Write = Callable[[int, str], object]
 """Makes one write, given the number of its writer and a key."""
 
 
@@ -64,16 +66,16 @@ class _System:
     wall_us: dict[int, list[float]] = field(default_factory=dict)
     cpu_us: dict[int, list[float]] = field(default_factory=dict)
 
-    async def measure(self, writers: int, writes: int, first: int) -> None:
+    def measure(self, threads: Executor, writers: int, writes: int, first: int) -> None:
         """Make a slice of writes."""
         each = max(1, writes // writers)
 
-        async def work(writer: int) -> None:
+        def work(writer: int) -> None:
             for number in range(first, first + each):
-                await self.write(writer, f"k{writer}-{number}")
+                self.write(writer, f"k{writer}-{number}")
 
         began_s, used_s = time.perf_counter(), self.used_s()
-        await asyncio.gather(*map(work, range(writers)))
+        list(threads.map(work, range(writers)))
         per_us = 1e6 / (each * writers)
         self.wall_us.setdefault(writers, []).append((time.perf_counter() - began_s) * per_us)
         self.cpu_us.setdefault(writers, []).append((self.used_s() - used_s) * per_us)
@@ -95,7 +97,7 @@ def run(plan: Plan) -> tuple[list[Row], dict[str, Any]]:
             about["without redis"] = "redis-server is not installed"
         node = stack.enter_context(a_node(folder, _CORE))
         unpin()
-        systems = asyncio.run(_measured(plan, folder, node, redis))
+        systems = _measured(plan, folder, node, redis)
     pairs = [("embedded", "sqlite")] + [("node", "redis")] * (redis is not None)
     return [_row(systems, pair, writers) for pair in pairs for writers in _WRITERS], about
 
@@ -117,39 +119,25 @@ def _row(systems: dict[str, _System], pair: tuple[str, str], writers: int) -> Ro
     )
 
 
-async def _measured(
-    plan: Plan, folder: Path, node: Service, redis: Service | None
-) -> dict[str, _System]:
+def _measured(plan: Plan, folder: Path, node: Service, redis: Service | None) -> dict[str, _System]:
     """Write with all systems, by turns."""
-    async with contextlib.AsyncExitStack() as stack:
-        memory = await stack.enter_async_context(await Memory.open(f"sqlite:///{folder}/own.db"))
-        space = memory.space("bench")
-
-        async def embedded(_: int, key: str) -> None:
-            await space.put(key, "value")
-
-        clients = [
-            await stack.enter_async_context(await connect(f"unix://{node.address}"))
-            for _ in range(max(_WRITERS))
-        ]
-        spaces = [client.space("bench") for client in clients]
-
-        async def served(writer: int, key: str) -> None:
-            await spaces[writer].put(key, "value")
-
+    with contextlib.ExitStack() as stack:
+        embedded = stack.enter_context(_attached(f"sqlite:///{folder}/own.db"))
+        served = stack.enter_context(_attached(f"unix://{node.address}"))
         systems = {
             "embedded": _System(embedded, time.process_time),
-            "sqlite": _System(_sqlite(folder / "peer.db"), time.process_time),
+            "sqlite": _System(stack.enter_context(_sqlite(folder / "peer.db")), time.process_time),
             "node": _System(served, lambda: node.used().total_s),
         }
         if redis is not None:
-            write = await stack.enter_async_context(_redis(redis.address))
+            write = stack.enter_context(_redis(redis.address))
             systems["redis"] = _System(write, lambda: redis.used().total_s)
+        threads = stack.enter_context(ThreadPoolExecutor(max(_WRITERS)))
         for number in range(plan.rounds + 1):
             for writers in _WRITERS:
                 show_progress(f"round {number} of {plan.rounds}, {writers} at a time")
                 for system in systems.values():
-                    await system.measure(writers, plan.writes, number * plan.writes)
+                    system.measure(threads, writers, plan.writes, number * plan.writes)
         for system in systems.values():
             for figures in (*system.wall_us.values(), *system.cpu_us.values()):
                 # The first slice warms up.
@@ -157,32 +145,45 @@ async def _measured(
         return systems
 
 
-def _sqlite(path: Path) -> Write:
-    """Return a write of a table with keys and values; each is a transaction."""
-    connection = sqlite3.connect(path, isolation_level=None)
-    connection.execute("PRAGMA journal_mode = WAL")
-    connection.execute("PRAGMA synchronous = FULL")
-    connection.execute("CREATE TABLE pair(key TEXT PRIMARY KEY, value TEXT) WITHOUT ROWID")
-
-    async def write(_: int, key: str) -> None:
-        connection.execute("INSERT OR REPLACE INTO pair VALUES (?, ?)", (key, "value"))
-
-    return write
+@contextlib.contextmanager
+def _attached(url: str) -> Iterator[Write]:
+    """Yield a ``put``."""
+    with attach_sync(url) as memory:
+        space = memory.space("bench")
+        yield lambda _, key: space.put(key, "value")
 
 
-@contextlib.asynccontextmanager
-async def _redis(address: str) -> AsyncIterator[Write]:
-    """Return a ``SET``, on a connection for each writer."""
-    streams = [await asyncio.open_unix_connection(address) for _ in range(max(_WRITERS))]
+@contextlib.contextmanager
+def _sqlite(path: Path) -> Iterator[Write]:
+    """Yield a write of a table with keys and values; each is a transaction."""
+    connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
+    lock = threading.Lock()
 
-    async def write(writer: int, key: str) -> None:
-        reader, sender = streams[writer]
-        sender.write(f"*3\r\n$3\r\nSET\r\n${len(key)}\r\n{key}\r\n$5\r\nvalue\r\n".encode())
-        answer = await reader.readline()
+    def write(_: int, key: str) -> None:
+        with lock:
+            connection.execute("INSERT OR REPLACE INTO pair VALUES (?, ?)", (key, "value"))
+
+    with contextlib.closing(connection):
+        connection.execute("PRAGMA journal_mode = WAL")
+        connection.execute("PRAGMA synchronous = FULL")
+        connection.execute("CREATE TABLE pair(key TEXT PRIMARY KEY, value TEXT) WITHOUT ROWID")
+        yield write
+
+
+@contextlib.contextmanager
+def _redis(address: str) -> Iterator[Write]:
+    """Yield a ``SET``, on a connection for each writer."""
+
+    def write(writer: int, key: str) -> None:
+        command = f"*3\r\n$3\r\nSET\r\n${len(key)}\r\n{key}\r\n$5\r\nvalue\r\n"
+        connections[writer].sendall(command.encode())
+        answer = connections[writer].recv(64)
         assert answer == b"+OK\r\n", answer
 
-    try:
+    with contextlib.ExitStack() as stack:
+        connections = [
+            stack.enter_context(socket.socket(socket.AF_UNIX)) for _ in range(max(_WRITERS))
+        ]
+        for connection in connections:
+            connection.connect(address)
         yield write
-    finally:
-        for _, sender in streams:
-            sender.close()
