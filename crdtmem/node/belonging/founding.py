@@ -11,6 +11,7 @@ import logging
 from collections.abc import Iterable
 from typing import Final
 
+from crdtmem.engine import Engine
 from crdtmem.node.belonging.probe import probe
 from crdtmem.node.parts import NodeParts
 from crdtmem.node.settings import Settings
@@ -18,8 +19,7 @@ from gossip.messages import State
 from gossip.wire.keyring import Keyring
 
 RETURN_S: Final = 10.0
-"""How long members get to answer if the key ring shows that there were some: all may be starting.
-"""
+"""How long members get to answer if a ring or a backup shows some: all may be starting."""
 
 _PAUSE_S: Final = 0.5
 _WATCH_S: Final = 2.0
@@ -48,6 +48,12 @@ async def is_cluster_gone(
     return True
 
 
+def own_members(engine: Engine) -> list[int]:
+    """Return the members, without those that a founder has inherited from a backup."""
+    epoch = engine.epoch
+    return [one for one in epoch.members if epoch.records[one].cluster_id == engine.cluster_id]
+
+
 async def watch_for_earlier_cluster(node: NodeParts) -> None:
     """Keep a node's ``earlier_cluster_at`` up to date."""
     while True:
@@ -58,7 +64,7 @@ async def watch_for_earlier_cluster(node: NodeParts) -> None:
 async def _find_earlier_cluster(node: NodeParts) -> str:
     """Return the address of a larger cluster that calls a lone founder; empty if none does."""
     engine, meshing = node.memory.engine, node.meshing
-    if engine.epoch.members != {engine.replica_id}:
+    if own_members(engine) != [engine.replica_id]:
         return ""
     met = [one.record.profile.stream_address for one in meshing.views() if one.state is State.ALIVE]
     for answer in await probe(met, node.settings, meshing.ring):

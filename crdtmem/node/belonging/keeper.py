@@ -11,7 +11,12 @@ from crdtmem.common.backoff import Backoff
 from crdtmem.engine import Engine
 from crdtmem.errors import ConfigError
 from crdtmem.node.belonging.copies import Original, is_unadmitted_copy
-from crdtmem.node.belonging.founding import RETURN_S, is_cluster_gone, watch_for_earlier_cluster
+from crdtmem.node.belonging.founding import (
+    RETURN_S,
+    is_cluster_gone,
+    own_members,
+    watch_for_earlier_cluster,
+)
 from crdtmem.node.belonging.home import HOME, Home, home_in
 from crdtmem.node.belonging.probe import Callers
 from crdtmem.node.belonging.ring_owner import Owner, record_owner, recorded_owner
@@ -112,7 +117,8 @@ class Belonging:
         if shard and shard.handover and shard.handover.heir == node_name(settings):
             # A split has made this copy, to begin a new shard.
             return found
-        if found and await is_cluster_gone(settings, ring, original.addresses):
+        patience_s = RETURN_S if len(engine.epoch.members) > 1 else 0.0
+        if found and await is_cluster_gone(settings, ring, original.addresses, patience_s):
             return True
         is_named = bool(settings.join or settings.peers)
         has_others = engine.node.clustered or len(engine.epoch.members) > 1
@@ -196,9 +202,7 @@ class Belonging:
             self._home, self._has_ring_on_record = home, True
             runtime.run_in_store(_writer(runtime.store, home), self._written)
         if ring is not None and epoch.is_upgraded:
-            own = [
-                one for one in epoch.members if epoch.records[one].cluster_id == engine.cluster_id
-            ]
+            own = own_members(engine)
             if len(own) > 1:
                 record_owner(ring, settings, Owner(engine.cluster_id))
             elif own == [engine.replica_id] and not _is_volatile(settings):

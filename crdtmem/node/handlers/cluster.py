@@ -294,11 +294,11 @@ async def hand_over(node: NodeParts, timeout_ms: int, obstacle: Callable[[], str
             hint="allow more time for a member with history.fetch, or give that up with --force",
         )
     if not is_handed_over:
-        lacking = ", ".join(f"{one:016x}" for one in reachable_members(node) - _holders(node))
+        lacking = names_of(reachable_members(node) - _holders(node), node.memory.engine.epoch)
         raise NotCovered(
             f"not yet acknowledged by: {lacking or 'any member, as none can be reached'}",
-            hint="stop writes to this node, allow more time, or leave without handing over: "
-            "--force",
+            hint="stop writes to this node, and try again: a member that has just failed counts "
+            "until it is found dead; or leave without handing over: --force",
         )
 
 

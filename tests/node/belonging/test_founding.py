@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import shutil
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from crdtmem.errors import ConfigError
-from crdtmem.node.belonging import keeper
+from crdtmem.node.belonging import founding, keeper
 from crdtmem.node.health.findings import find_problems, not_ready
 from crdtmem.node.peers.keyring import create_ring, load_ring, save_ring
+from crdtmem.store.restore import restore
 from tests.node.belonging.production import production
 from tests.support.inside import run
-from tests.support.waiting import eventually
+from tests.support.waiting import PATIENCE_S, eventually
 
 pytestmark = pytest.mark.slow
 
@@ -116,4 +118,38 @@ def test_second_founder_with_an_unrecorded_ring_is_not_ready(tmp_path: Path) -> 
             assert any(us.peers.address in one.message for one in find_problems(eu))
             assert not us.earlier_cluster_at
 
+    run(play)
+
+
+@pytest.mark.parametrize("returns", ["in time", "late"])
+def test_founder_from_a_backup_notices_a_member_that_returns(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, returns: str
+) -> None:
+    async def return_after_first_probe(*arguments: Any) -> Any:
+        answers = await probe(*arguments)
+        if returns == "in time" and "us" not in cluster.nodes:
+            await cluster.start("us")
+        return answers
+
+    async def play() -> None:
+        nonlocal cluster
+        async with production(tmp_path) as cluster:
+            runtime, backup = cluster.nodes["eu"].runtime, tmp_path / "backup"
+            await runtime.in_store(lambda: runtime.store.backup(str(backup)))
+            earlier = cluster.nodes["us"].memory.engine.cluster_id
+            await cluster.stop("us")
+            await cluster.lose_store("eu")
+            restore(backup, tmp_path / "eu" / "n.db")
+            monkeypatch.setattr(founding, "probe", return_after_first_probe)
+            eu = await cluster.start("eu", found=True, join=cluster.addresses["us"])
+            if returns == "in time":
+                await cluster.joined(eu)
+                assert eu.memory.engine.cluster_id == earlier
+                return
+            await cluster.start("us", join=eu.peers.address)
+            await eventually(lambda: eu.earlier_cluster_at, "the call of a member")
+            assert "the node has founded a second cluster" in not_ready(eu)
+
+    cluster, probe = None, founding.probe
+    monkeypatch.setattr(keeper, "RETURN_S", 0.1 if returns == "late" else PATIENCE_S)
     run(play)
