@@ -2486,7 +2486,7 @@ class SyncOpenTransaction(SyncBlock["SyncOpenTransaction"]):
 
     It commits when the block ends, and raises the errors of its steps there: then nothing is
     written. An exception inside the block discards it. Reads in the block show committed values,
-    not these steps.
+    not these steps. A step has its value as it was at the call.
 
     Writes of handles need not be awaited. Calls of ``facts`` that were not awaited run before the
     commit; if one of them fails, nothing is committed. Files and blobs cannot be written in a

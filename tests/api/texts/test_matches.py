@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import cProfile
+import sys
 from difflib import SequenceMatcher
 from random import Random
 
@@ -40,9 +40,14 @@ def test_edits_of_many_paragraphs_take_linear_work(changed_every: int) -> None:
     def calls(paragraphs: int) -> int:
         old = [f"Note {number}\n\n" for number in range(paragraphs)]
         new = [one if at % changed_every else f"New {one}" for at, one in enumerate(old)]
-        with cProfile.Profile() as profile:
+        # ``cProfile`` would also count the calls of threads that other tests have left running.
+        events: list[str] = []
+        sys.setprofile(lambda _frame, event, _argument: events.append(event))
+        try:
             found = edits("".join(old), "".join(new))
+        finally:
+            sys.setprofile(None)
         assert apply_edits("".join(old), found) == "".join(new)
-        return sum(one.callcount for one in profile.getstats())
+        return events.count("call") + events.count("c_call")
 
     assert calls(200) < 5 * calls(50)

@@ -146,7 +146,7 @@ _WITHOUT_FIELD: Final = {
     "count_facts.limit",
     "only clients and nodes of shards send it": "subscribe.map_version create_api_key.secret "
     "erase.id erase.sources erase.places_elsewhere",
-    "it belongs to the form of the body": "spaces.nil spaces.limit recall.further_options",
+    "it belongs to the form of the body": "spaces.most spaces.limit recall.further_options",
     "it names the register in which the route waits for its own request": "await_task.key",
 }
 
