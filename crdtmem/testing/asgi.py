@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from crdtmem.errors import ConfigError, InvalidValue
+from crdtmem.testing.fakes import override_own_dependencies
 from crdtmem.testing.own_mappings import OwnMapping
 
 __tracebackhide__ = True  # pytest shows only the frames of the application.
@@ -41,6 +42,7 @@ async def asgi_client(app: _App, **options: Any) -> AsyncIterator[Any]:
     held = getattr(getattr(app, "state", None), "__dict__", {})
     if type(held.get("_state")) is dict:
         held["_state"] = OwnMapping(held["_state"])
+    override_own_dependencies(app)
     async with _lifespan(app) as state:
 
         def with_state(scope: Any, *channels: Any) -> Awaitable[None]:

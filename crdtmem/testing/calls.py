@@ -39,7 +39,7 @@ from crdtmem.testing.call_texts import (
 )
 from crdtmem.testing.method_texts import call_text, is_reading, is_removing
 from crdtmem.testing.origins import Origin, origin_of_caller, short
-from crdtmem.testing.process import CURRENT
+from crdtmem.testing.process import CURRENT, Process
 
 __tracebackhide__ = True  # pytest shows only the frames of the application.
 
@@ -49,6 +49,7 @@ _IDLE_US: Final = 100_000
 """Work of a method after such a pause, as that of a learner in the background, is a new call."""
 
 STREAM_WORK: Final = "Stream.work"
+RESPONSE: Final = "response"
 SETTLE: Final = "Space.settle"
 """This method runs for ever, so each of its reads and writes is a call."""
 
@@ -98,7 +99,7 @@ class Call:
     failure: str = ""
     """The same for the error of the last read or write; a method may have tried again."""
     handler: Any = None
-    """The task of a worker's handler, if this is the delivery of an event."""
+    """The task of a worker's handler, if this is the delivery of an event; or of a response."""
     is_change: bool = False
     """Whether the call has tried to write."""
     is_in_background: bool = False
@@ -155,6 +156,8 @@ class CallLog:
             backend._send_step = partial(self._send_step, backend, backend._send_step)
             backend._read_thread = partial(self._read_thread, backend, backend._read_thread)
             backend._answer = partial(self._answer, backend, backend._answer)
+            standbys = backend._standbys
+            standbys.connected = partial(self._connected, backend, standbys.connected)
 
     def note_handler(self, running: Any) -> None:
         """Record that a stream's worker passes an event to its handler, in the task ``running``."""
@@ -164,6 +167,14 @@ class CallLog:
             text = f"handled the event {short(running.item.value)}"
             call = Call(self._heap.elapsed_us, process.name, "worker", running.origin.line, text)
             call.handler = running
+            self.calls.append(call)
+
+    def note_response(self, process: Process, text: str, serving: Any) -> None:
+        """Record an HTTP response after which the task ``serving`` goes on."""
+        if not serving.done():
+            said = f"answered {text}, went on in the background"
+            call = Call(self._heap.elapsed_us, process.name, ACTOR.get(), "", said, RESPONSE)
+            call.handler = serving
             self.calls.append(call)
 
     def note_loss(self, vectors: list[Vector]) -> None:
@@ -291,6 +302,18 @@ class CallLog:
                 for kind in THREADS, CHANNELS:
                     self._note_read(call, backend, ((space[0], kind, *space[2:]), None))
             return reads
+
+    async def _connected(self, backend: Any, connected: Any, space: SpaceName | None) -> Any:
+        """Record an adapter's call that has to wait for a node, since it may never get further."""
+        if all(nodes.current for nodes in backend._all_nodes):
+            return await connected(space)
+        with self._request(backend, lambda: "waited for a node") as call:
+            try:
+                return await connected(space)
+            except asyncio.CancelledError:
+                if call is not None:
+                    call.outcome = ", and reached no node"
+                raise
 
     async def _method(
         self, backend: Any, name: str, method: Any, /, *given: Any, **options: Any

@@ -47,6 +47,26 @@ def carry_patches(patched: Any, new: Any, module: str, loaded: Container[str]) -
                 carry_patches(value, own, module, loaded)
         elif value is not own and _is_fake(value, loaded):
             setattr(new, name, value)
+        elif type(own) is type(value) and type(overrides := _overrides_of(value)) is dict:
+            _overrides_of(own).update(overrides)
+
+
+def _overrides_of(app: object) -> Any:
+    return getattr(app, "__dict__", {}).get("dependency_overrides")
+
+
+def override_own_dependencies(app: object) -> None:
+    """Let the overrides of a FastAPI application name the calling program's functions too.
+
+    The test names a dependency by its own copy of that function.
+    """
+    overrides = _overrides_of(app)
+    for named, fake in [*overrides.items()] if type(overrides) is dict else ():
+        own: Any = sys.modules.get(getattr(named, "__module__", ""))
+        for name in getattr(named, "__qualname__", "<unnamed>").split("."):
+            own = getattr(own, name, None)
+        if callable(own):
+            overrides[own] = fake
 
 
 def _definition_of(value: Any) -> tuple[object, ...]:

@@ -19,10 +19,10 @@ from crdtmem.testing.process import Process
 from crdtmem.testing.program import Application, Program
 from crdtmem.testing.regions import Regions
 from crdtmem.testing.remains import note_generators, unwind
-from crdtmem.testing.responses import answer_as_a_server
+from crdtmem.testing.responses import Response, answer_as_a_server
 from crdtmem.testing.steps import PROGRAM_FAULTS, Fault, Request, Turn
 from crdtmem.testing.system_stand_ins import end_with_programs
-from crdtmem.testing.vacuity import Handlers, refuse_missing_awaits
+from crdtmem.testing.vacuity import Handlers, refuse_missing_awaits, tasks_at
 
 __tracebackhide__ = True  # pytest shows only the frames of the application.
 
@@ -33,6 +33,9 @@ _TIME_OUTS_S: Final = 15
 
 _AFTERMATH_S: Final = 0.5
 """How long a fault may still strike after the requests have ended, as at a worker's frames."""
+
+LONGEST_LEASE_MS: Final = 600_000
+"""How much longer than its drain a run waits for the end of a lease."""
 
 _POLL_S: Final = 0.05
 _SETTLING_S: Final = 0.25
@@ -53,6 +56,8 @@ class RunOptions:
     replicas: int
     resend: bool
     drain_ms: float
+    awaits_leases: bool
+    """Whether the drain goes on while a fault has left a task with a worker that is gone."""
     allow_failed_tasks: bool
 
 
@@ -80,7 +85,7 @@ class HostedRun:
         began_s = self._loop.time()
         await self._handlers.note_start(regions._machine(next(filter(regions.is_up, regions))))
         with ExitStack() as undo:
-            for install in _STAND_INS:
+            for install in (*_STAND_INS, self._handlers.watch_claims):
                 install(undo)
             playing = await self._host(steps)
         # The first error of any task may be the cause of a later one, or of a request that hangs.
@@ -115,7 +120,7 @@ class HostedRun:
         return playing
 
     async def _play(self, steps: Iterable[Fault | Turn]) -> None:
-        options = self._options
+        options, began_s = self._options, self._loop.time()
         for name in self._regions:
             for replica in range(1, options.replicas + 1):
                 self._start(name, replica)
@@ -141,9 +146,29 @@ class HostedRun:
             if not request.is_answered:
                 self._send(request, "resent ")
                 await self._await_requests()
-        await self._pass(options.drain_ms / 1_000)
+        await self._drain(began_s)
         if stopping := [one.lifetime for one in self._programs.values() if one.shut_down()]:
             await asyncio.wait(stopping, timeout=_SHUTDOWN_S)
+
+    async def _drain(self, began_s: float) -> None:
+        """Give the workers time, also for the tasks whose lease outlasts that time."""
+        drain_s, regions = self._options.drain_ms / 1_000, self._regions
+        await self._pass(drain_s)
+        if not (self._options.awaits_leases and self._has_had_faults(began_s)):
+            return
+
+        async def leases() -> set[tuple[object, int]]:
+            claimed = await tasks_at(regions._machine(regions.names[0]), "claimed")
+            return {(place, task.until_us) for place, task in claimed.items()}
+
+        # A worker that lives moves the end of its lease.
+        stranded, end_s = await leases(), self._loop.time() + LONGEST_LEASE_MS / 1_000
+        while stranded and self._loop.time() < end_s:
+            stranded &= await leases()
+            await self._pass(drain_s)
+
+    def _has_had_faults(self, began_s: float) -> bool:
+        return bool(self._regions._killed) or self._regions._has_outage_since(began_s)
 
     async def _inject(self, fault: Fault) -> None:
         waiting = getattr(self._regions, fault.kind)(*fault.regions, **fault.options)
@@ -187,6 +212,7 @@ class HostedRun:
 
     def _start(self, region: str, replica: int) -> None:
         process = self._gateway.new_program(region, replica if self._options.replicas > 1 else 0)
+        process.on_response = partial(self._note_response, process)
         program = Program(self._application, process, partial(self._require_fault, process))
         self._programs[region, replica] = program
         self._watch(program.lifetime, process)
@@ -252,6 +278,10 @@ class HostedRun:
     def _count_callback(self, function: object, error: BaseException | None) -> None:
         name = f"the function {getattr(function, '__qualname__', type(function).__name__)}"
         self._handlers.count(name, error, self._regions._has_outage_since(self._loop.time()))
+
+    def _note_response(self, process: Process, response: Response) -> None:
+        self._handlers.count("the HTTP application", response.refusal, is_outage=False)
+        self._gateway.calls.note_response(process, response.text, response.serving)
 
     def _require_fault(
         self, process: Process, actor: str, error: BaseException, began_s: float

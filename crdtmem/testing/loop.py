@@ -314,7 +314,10 @@ class VirtualLoop(SocketlessLoop):
         elif executor is None or isinstance(executor, DaemonThreads) or program is None:
             outcome.set_running_or_notify_cancel()
             thread = threading.Thread(target=fulfil, args=(outcome, call), name="crdtmem-job")
-            self.jobs.start(thread, is_awaited=True)
+            job = self.jobs.start(thread, is_awaited=True)
+            # After ``to_thread(store.put, …)``, the job's stack has no line of the application.
+            if program is not None and (origin := origin_of_caller()) and not origin.method:
+                job.origin = origin
         else:
             outcome = executor.submit(call)
         future = asyncio.wrap_future(outcome, loop=self)

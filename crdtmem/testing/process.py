@@ -59,6 +59,8 @@ class Process:
         self.own: dict[object, Any] = {}
         """The process's versions of state that all programs would otherwise share."""
         self.leases: dict[object, Any] = {}
+        self.on_response: Callable[[Any], None] = lambda _: None
+        """Is called with each ``Response`` of an ASGI application in this process."""
 
     def new_context(self) -> Context:
         """Return a context whose code belongs to this process."""

@@ -17,7 +17,7 @@ from crdtmem.simulated.summary import Summary
 from crdtmem.simulated.summary_page import summary_page
 from crdtmem.simulated.timeline import draw_timeline
 from crdtmem.simulated.trace import Record, Trace
-from crdtmem.testing.calls import SETTLE, STREAM_WORK, Call, CallLog
+from crdtmem.testing.calls import RESPONSE, SETTLE, STREAM_WORK, Call, CallLog
 from crdtmem.testing.journal import CommitEntry, FaultEntry
 from crdtmem.testing.missed_writes import Miss, misses_of
 
@@ -113,6 +113,8 @@ def _is_of_interest(call: Call) -> bool:
     """Return whether a call says anything: a worker claims, and checks its lease, for ever."""
     if call.method == STREAM_WORK:
         return False
+    if call.method == RESPONSE:
+        return bool(_end_of_handler(call.handler))
     if call.is_in_background:
         return call.is_change and not call.method.startswith("Tasks.")
     if call.method == SETTLE:
@@ -127,6 +129,7 @@ def _chosen(calls: list[Call], misses: dict[Call, list[Miss]]) -> list[Call]:
     closest = sorted(misses, key=lambda call: min(miss.closeness for miss in misses[call]))
     ranked = [one for call in closest[:_MISSES] for one in (call, *(m.write for m in misses[call]))]
     ranked += [call for call in calls if call.is_lost or call.open_requests][-_MISSES:]
+    ranked += [call for call in calls if call.method == RESPONSE][-_MISSES:]
     ranked += [call for call in calls if call.is_erasure][-_MISSES:]
     # A test's checks read much at its end, so the calls of the programs come before them.
     ranked += [call for call in reversed(calls) if call.actor] + calls[::-1]
@@ -147,7 +150,7 @@ def _sentence(call: Call, misses: list[Miss]) -> str:
         text += f", ending at {call.answered_us / 1e6:.3f} s"
     if call.is_lost:
         text += ", which was acknowledged, and lost with the disk"
-    text += f"  ({call.line})"
+    text += f"  ({call.line})" if call.line else ""
     for miss in misses:
         text += f"\n{'':13}  without seeing that {_clause(miss.write)}"
     return text

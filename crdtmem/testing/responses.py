@@ -16,7 +16,7 @@ from http import HTTPStatus
 from importlib import import_module
 from importlib.util import find_spec
 from sys import modules
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from crdtmem.testing.failures import ProgramFailed
 from crdtmem.testing.process import Process, calling_program
@@ -28,7 +28,19 @@ __tracebackhide__ = True  # pytest shows only the frames of the application.
 type _Message = dict[str, Any]
 
 _UNREAD_CHUNKS: Final = 64
+_MISSING_FIELD: Final = b'"type":"missing"'
+"""FastAPI names a parameter or a field of the body so, if a request lacks it."""
+
 _log = logging.getLogger("crdtmem.testing")
+
+
+class Response(NamedTuple):
+    """A response that has begun, with the task that may go on after it."""
+
+    text: str
+    refusal: ProgramFailed | None
+    """Set if the framework has answered, because the request cannot reach its endpoint."""
+    serving: asyncio.Task[None]
 
 
 class _Exchange:
@@ -40,6 +52,7 @@ class _Exchange:
         self._chunks = asyncio.Queue[bytes](_UNREAD_CHUNKS)
         self._ended = asyncio.Event()
         self._status, self._is_complete = 0, False
+        self._lacks_field = False
         self._error: Exception | None = None
 
     async def answer(self, scope: _Message, receive: Any, send: Any) -> None:
@@ -51,12 +64,20 @@ class _Exchange:
         await asyncio.wait([serving, self._answered], return_when=asyncio.FIRST_COMPLETED)
         if not self._answered.done():
             serving.result()
-        is_unrouted = self._status == HTTPStatus.NOT_FOUND and "endpoint" not in scope
-        if "router" in scope and (is_unrouted or self._is_of_other_method(scope)):
+        # A mounted application is the endpoint until one of its own routes matches.
+        endpoint, asked = scope.get("endpoint"), f"{scope['method']} {scope['path']}"
+        is_unrouted = "router" in scope and (endpoint is None or hasattr(endpoint, "routes"))
+        is_missing = is_unrouted and self._status == HTTPStatus.NOT_FOUND
+        if is_missing or ("router" in scope and self._is_of_other_method(scope)):
             raise ProgramFailed(
-                f"no endpoint ran for {scope['method']} {scope['path']}, since the application has "
-                f"no such route, and has answered {self._status}"
+                f"no endpoint ran for {asked}, since the application has no such route, and has "
+                f"answered {self._status}"
             )
+        is_redirected = is_unrouted and self._status == HTTPStatus.TEMPORARY_REDIRECT
+        refusal = None
+        if is_redirected or self._lacks_field:
+            refusal = ProgramFailed(f"{asked} was answered with {self._status} before any endpoint")
+        self._program.on_response(Response(f"{asked} with {self._status}", refusal, serving))
 
     def _is_of_other_method(self, scope: _Message) -> bool:
         methods = getattr(scope.get("route"), "methods", None) or [scope["method"]]
@@ -91,6 +112,8 @@ class _Exchange:
             await self._real_send(message)
             return
         if not self._answered.done():
+            is_invalid = self._status == HTTPStatus.UNPROCESSABLE_CONTENT
+            self._lacks_field = is_invalid and _MISSING_FIELD in message.get("body", b"")
             await self._real_send({**message, "more_body": False})
             self._answered.set_result(None)
         else:

@@ -17,7 +17,7 @@ from crdtmem.api.working import check_range
 from crdtmem.client.client import Client, connect
 from crdtmem.common.event_loops import refuse_on_own_loop
 from crdtmem.errors import InvalidValue
-from crdtmem.testing.hosted_run import HostedRun, RunOptions
+from crdtmem.testing.hosted_run import LONGEST_LEASE_MS, HostedRun, RunOptions
 from crdtmem.testing.program import Application
 from crdtmem.testing.regions import Regions, check_time
 from crdtmem.testing.reports import save_picture
@@ -105,7 +105,7 @@ class Schedule:
         - ``home`` is the region of all requests. The programs of a region take them in turn.
         - ``resend`` sends each request without an answer once more, after the faults have ended.
         - ``drain_ms`` pass at the end: by default 40 s with ``serve``, or with ``start`` after a
-          kill; otherwise 1 s.
+          kill; otherwise 1 s. With ``serve``, the default also outlasts the lease of a lost claim.
 
         Each function may be ``async``. A plain one runs in a thread, with a blocking client.
 
@@ -122,6 +122,7 @@ class Schedule:
         async def connected(region: str) -> Client:
             return await connect(regions.url(region))
 
+        awaits_leases = drain_ms is None and serve is not None
         if drain_ms is None:
             # The result of ``start`` may hold a lease in the background, as a learner does.
             may_lease = serve is not None or (start is not None and self._ends_a_program())
@@ -132,11 +133,12 @@ class Schedule:
         steps = [*filter(None, [self.opening]), *self.steps]
         gaps_ms = sum(one.gap_ms for one in steps if isinstance(one, Turn))
         regions._gateway().time.include_test()
-        options = RunOptions(home, replicas, resend, drain_ms, allow_failed_tasks)
+        options = RunOptions(home, replicas, resend, drain_ms, awaits_leases, allow_failed_tasks)
         hosted = HostedRun(regions, Application(start or connected, handle, serve), options)
         with ExitStack() as undo:
             replace_earlier_locks(undo)
-            regions._driver.wait(lambda: hosted.run(steps), gaps_ms + drain_ms)
+            takes_ms = gaps_ms + drain_ms + awaits_leases * LONGEST_LEASE_MS
+            regions._driver.wait(lambda: hosted.run(steps), takes_ms)
         return hosted.requests
 
     def _ends_a_program(self) -> bool:

@@ -7,20 +7,21 @@ import re
 import sys
 import warnings
 from collections import Counter
-from collections.abc import Awaitable, Iterable
+from collections.abc import Awaitable, Iterable, Sequence
 from contextlib import ExitStack
 from dis import opmap
 from typing import Any, Final
 
-from crdtmem.api.tasks.tasks import Task
+from crdtmem.api.tasks.tasks import Task, Tasks
 from crdtmem.api.working import TRANSIENT
 from crdtmem.crdt.space_names import space_text
+from crdtmem.crdt.turns import LEARNING
 from crdtmem.memory import Memory
 from crdtmem.replica.tasks import SPACE_LABEL
 from crdtmem.testing.failures import ProgramFailed
 from crdtmem.testing.machine import Machine
 from crdtmem.testing.process import calling_program
-from crdtmem.testing.replacements import replace
+from crdtmem.testing.replacements import replace, wrap
 from crdtmem.testing.sources import source_of_frame
 from crdtmem.testing.threads.jobs import scheduler_of_caller
 
@@ -68,6 +69,17 @@ class Handlers:
         self._failures = Counter[str]()
         self._last: dict[str, BaseException] = {}
         self._failed_before: set[tuple[str, str]] = set()
+        self._served: set[str] = set()
+
+    def watch_claims(self, undo: ExitStack) -> None:
+        """Note the spaces in which the application claims tasks, until ``undo`` closes."""
+
+        def claim(real: Any, tasks: Tasks[Any], **options: Any) -> Any:
+            if calling_program() is not None and not _is_of_learner(tasks._space[:-1]):
+                self._served.add(space_text(tasks._space[:-1]))
+            return real(tasks, **options)
+
+        wrap(undo, Tasks, "claim", claim)
 
     def note_end(self, running: Any, is_outage: bool) -> None:
         """Count the task of a worker's handler."""
@@ -86,12 +98,12 @@ class Handlers:
 
     async def note_start(self, machine: Machine) -> None:
         """Set the tasks aside that have failed before the run."""
-        self._failed_before = {*await _as_node(machine)}
+        self._failed_before = {*await tasks_at(machine, "failed")}
 
     async def check(self, machine: Machine, *, had_faults: bool) -> None:
         """Raise ``ProgramFailed`` if errors have used up a task's attempts, or failed all calls."""
         outages = _names_of(TRANSIENT) if had_faults else set()
-        for (space, name), task in (await _as_node(machine)).items():
+        for (space, name), task in (await tasks_at(machine, "failed")).items():
             is_excused = _ENDED_LEASE.fullmatch(task.error) or task.error.split(":")[0] in outages
             if not (is_excused or (space, name) in self._failed_before):
                 raise ProgramFailed(
@@ -104,25 +116,41 @@ class Handlers:
                     f"{name} has failed all its {failures} calls, the last by "
                     f"{self._last[name]!r}. {_WAY_OUT}"
                 ) from self._last[name]
+        if self._served and _HANDLER not in self._returned:
+            await self._require_served_queue(machine)
+
+    async def _require_served_queue(self, machine: Machine) -> None:
+        """Raise ``ProgramFailed`` if the workers wait in spaces that never had a task."""
+        spaces = {space for space, _ in await tasks_at(machine, "")}
+        unserved = sorted(one for one in spaces if not _is_of_learner(one.split("/")))
+        if unserved and self._served.isdisjoint(spaces):
+            raise ProgramFailed(
+                f"no worker got a task: the workers claim in {min(self._served)}, but the tasks "
+                f"are in {unserved[0]}. {_WAY_OUT}"
+            )
+
+
+def _is_of_learner(space: Sequence[str]) -> bool:
+    return LEARNING in space[1:]
 
 
 def _is_transient(error: BaseException) -> bool:
     return BaseExceptionGroup("", [error]).split(TRANSIENT)[1] is None
 
 
-def _as_node(machine: Machine) -> Awaitable[dict[tuple[str, str], Task]]:
-    """Read the failed tasks in the node's process, so that no report lists the call."""
-    return machine.process.spawn(_failed_tasks(machine.memory))
+def tasks_at(machine: Machine, state: str) -> Awaitable[dict[tuple[str, str], Task]]:
+    """Read tasks in the node's process, so that no report lists the call."""
+    return machine.process.spawn(_tasks_in(machine.memory, state))
 
 
-async def _failed_tasks(memory: Memory) -> dict[tuple[str, str], Task]:
-    """Return the failed tasks, by the text of their space and their id."""
+async def _tasks_in(memory: Memory, state: str) -> dict[tuple[str, str], Task]:
+    """Return the tasks in a state, or all, by the text of their space and their id."""
     spaces = {table.space for table in memory.engine.state.tables.values()}
     queues = sorted(space[:-1] for space in spaces if space[-1:] == (SPACE_LABEL,))
     return {
         (space_text(space), task.id): task
         for space in queues
-        for task in await memory.space(space).tasks.list("failed")
+        for task in await memory.space(space).tasks.list(state)
     }
 
 

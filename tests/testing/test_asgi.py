@@ -7,17 +7,18 @@ import os
 import sys
 import time
 from contextlib import asynccontextmanager
+from importlib import import_module
 from unittest import mock
 
 import anyio.from_thread
 import httpx
 import pytest
-from fastapi import BackgroundTasks, Depends, FastAPI, Request
+from fastapi import BackgroundTasks, Depends, FastAPI, HTTPException, Request
 from fastapi.responses import StreamingResponse
 
 from crdtmem import connect_sync
 from crdtmem.errors import InvalidValue, LocalError
-from crdtmem.testing import Fault, ProgramFailed, Regions, Schedule, Turn, asgi_client, load
+from crdtmem.testing import Fault, ProgramFailed, Regions, Schedule, Turn, asgi_client, load, report
 from tests.support.waiting import pass_virtual_time, pass_virtual_time_sync
 
 NAMES = ("eu", "us")
@@ -62,6 +63,15 @@ def events(fail_at: int = -1):
     return StreamingResponse(chunks())
 
 
+app.mount("/v1", second := FastAPI())
+
+
+@second.post("/orders/")
+def order(item: int):
+    if not item:
+        raise HTTPException(404, "no such item")
+
+
 @pytest.fixture
 def regions():
     with Regions(*NAMES) as made:
@@ -101,6 +111,10 @@ def test_global_app_has_the_client_and_the_state_of_each_program(regions):
 def test_kill_falls_between_the_response_and_its_background_task(regions, client, fault):
     assert run(regions, [Turn("eu"), *filter(None, [fault])], "/accept", client) == [202]
     assert regions.sync("us").space("shop").get("order") is (None if fault else True)
+    line = (
+        "request 0 answered POST /accept with 202, went on in the background, and was interrupted"
+    )
+    assert (line in report(regions)) is bool(fault)
 
 
 def test_error_of_a_background_task_fails_the_run(regions):
@@ -115,10 +129,35 @@ def test_outage_leaves_a_request_unanswered_and_loses_a_background_task(regions)
     assert regions.sync("us").space("shop").keys() == []
 
 
-@pytest.mark.parametrize("path", ["/visits", "/events"])
+@pytest.mark.parametrize("path", ["/visits", "/events", "/v1/visits"])
 def test_request_that_no_endpoint_takes_fails_the_run(regions, path):
     with pytest.raises(ProgramFailed, match=f"no endpoint ran for POST {path}"):
         run(regions, [Turn("eu")], path)
+
+
+def statuses(regions, *paths, **options):
+    def start(region):
+        os.environ["SHOP_MEMORY"] = regions.url(region)
+        return asgi_client(app, **options)
+
+    async def post(http, request):
+        return (await http.post(request.action)).status_code
+
+    schedule = Schedule(NAMES, [Turn("eu", path) for path in paths])
+    return [one.result for one in schedule.run(regions, post, start=start)]
+
+
+@pytest.mark.parametrize(("path", "status"), [("/v1/orders?item=1", 307), ("/v1/orders/", 422)])
+def test_run_fails_if_the_framework_has_answered_all_requests(regions, path, status):
+    with pytest.raises(ProgramFailed, match=f"{status} before any endpoint"):
+        statuses(regions, *[path] * 3)
+    assert statuses(regions, *[path] * 3, "/v1/orders/?item=1") == [*[status] * 3, 200]
+
+
+def test_followed_redirects_and_refusals_of_the_application_pass(regions):
+    assert statuses(regions, *["/v1/orders?item=1"] * 3, follow_redirects=True) == [200] * 3
+    assert statuses(regions, *["/v1/orders/?item=0"] * 3) == [404] * 3
+    assert statuses(regions, *["/v1/orders/?item=x"] * 3) == [422] * 3
 
 
 def test_chunks_of_an_endless_stream_arrive_when_they_are_sent(regions):
@@ -177,6 +216,12 @@ gateway = Bank()
 def work():
     MAILS.append((charge(), Bank().refund(), gateway.refund(), untouched() is globals()))
 """,
+    "little_shop/checkout.py": """
+from fastapi import Depends, FastAPI
+from .pay import charge
+app = FastAPI()
+app.post("/pay")(lambda paid=Depends(charge): paid)
+""",
     "little_shop/db.py": (
         "from crdtmem import connect_sync\nfrom settings_of_shop import URL\n"
         "memory, served = connect_sync(URL), []"
@@ -215,7 +260,7 @@ def project(tmp_path, monkeypatch):
         (tmp_path / name).write_text(text)
     monkeypatch.syspath_prepend(tmp_path)
     yield
-    for name in "fakes_of_shop", "little_shop", "little_shop.pay":
+    for name in "fakes_of_shop", "little_shop", "little_shop.pay", "little_shop.checkout":
         sys.modules.pop(name, None)
 
 
@@ -248,6 +293,18 @@ def test_loaded_module_has_the_patches_and_the_imports_of_the_test(regions, monk
     with mock.patch("little_shop.pay.charge", return_value="mocked"):
         Schedule(NAMES, [Turn("eu")]).run(regions, lambda *_: load("little_shop.pay").work())
     assert MAILS == [("mocked", "patched", "fake", True)]
+
+
+@pytest.mark.usefixtures("project")
+def test_loaded_app_has_the_dependency_overrides_of_the_test(regions):
+    checkout = import_module("little_shop.checkout")
+
+    def client():
+        return asgi_client(load("little_shop.checkout").app)
+
+    assert run(regions, [Turn("eu")], "/pay", client) == ["real"]
+    checkout.app.dependency_overrides[checkout.charge] = lambda: "fake"
+    assert run(regions, [Turn("eu")], "/pay", client) == ["fake"]
 
 
 @pytest.mark.usefixtures("project")

@@ -17,7 +17,7 @@ from contextlib import asynccontextmanager, closing, contextmanager
 import anyio.to_thread
 import pytest
 
-from crdtmem import connect_sync
+from crdtmem import connect, connect_sync
 from crdtmem.errors import InvalidValue, LocalError
 from crdtmem.testing import Fault, Regions, Schedule, Turn, report
 from tests.support.waiting import pass_virtual_time, pass_virtual_time_sync
@@ -429,3 +429,39 @@ def test_fault_at_a_frame_strikes_only_that_replica_and_the_report_names_it():
 def test_replica_that_cannot_exist_is_refused(steps, replicas):
     with pytest.raises(InvalidValue, match="replica"):
         run(steps, print, replicas=replicas)
+
+
+def test_program_that_cancels_all_tasks_at_its_end_cancels_only_its_own():
+    ended = []
+
+    async def beat(region):
+        try:
+            await asyncio.Event().wait()
+        finally:
+            ended.append(region)
+
+    @asynccontextmanager
+    async def start(region):
+        own = {asyncio.create_task(beat(region)), asyncio.create_task(asyncio.Event().wait())}
+        async with connect(regions.url(region)) as memory:
+            yield memory
+            assert asyncio.all_tasks() == {*own, asyncio.current_task()}
+            for task in own:
+                task.cancel()
+            await asyncio.wait(own)
+
+    with Regions("eu", "us") as regions:
+        Schedule(regions.names, [Turn("eu")]).run(regions, lambda *_: None, start=start)
+    assert sorted(ended) == ["eu", "us"]
+
+
+def test_plain_worker_may_set_a_signal_handler_that_the_test_does_not_get():
+    before, set_by = signal.getsignal(signal.SIGTERM), []
+
+    def serve(memory):
+        signal.signal(signal.SIGTERM, print)
+        set_by.append(memory.region)
+
+    with Regions("eu") as regions:
+        Schedule(regions.names, []).run(regions, lambda *_: None, serve=serve)
+    assert (set_by, signal.getsignal(signal.SIGTERM)) == (["eu"], before)

@@ -215,3 +215,18 @@ def test_picture_of_closed_regions_has_faults_and_calls(regions: Regions, tmp_pa
     for part in "us receives nothing from eu", "us is down", "clock +500 ms", "●", "&lt;script":
         assert part in page
     assert "<script" not in page
+
+
+@pytest.mark.parametrize("is_blocking", [False, True])
+def test_report_has_the_call_of_an_agent_that_reached_no_node(
+    regions: Regions, is_blocking: bool
+) -> None:
+    async def handle(memory: AgentMemory, _: object) -> None:
+        chat = memory.of("ada", "chat")
+        await chat.abefore("Hello.")
+        await pass_virtual_time(0.3)
+        await (asyncio.to_thread(chat.remember, "Tea.") if is_blocking else chat.aremember("Tea."))
+
+    schedule = Schedule(regions.names, [Turn("eu"), Fault("crash", "eu")])
+    schedule.run(regions, handle, start=lambda region: AgentMemory(regions.url(region)))
+    assert re.search(r"remember\('Tea.'\).*(raised Unreachable|reached no node)", report(regions))

@@ -163,3 +163,34 @@ def test_model_that_never_answers_fails_the_run(regions):
 
     with pytest.raises(ProgramFailed, match=r"model has failed all.*choices"):
         run(regions, chat, start=start, drain_ms=40_000)
+
+
+def adding_to(*spaces):
+    async def add(memory, request):
+        for space in spaces:
+            await memory.space(space).tasks.add(request.number)
+
+    return add
+
+
+def test_worker_that_claims_in_another_space_than_that_of_the_tasks_fails_the_run(regions):
+    async def serve(memory):
+        await memory.space("job").tasks.work(idle)
+
+    assert run(regions, idle, serve=serve)[0].is_answered
+    with pytest.raises(ProgramFailed, match="claim in job, but the tasks are in jobs"):
+        run(regions, adding_to("jobs"), serve=serve)
+    assert run(regions, adding_to("jobs", "job"), serve=serve)[0].is_answered
+
+
+def test_run_outlasts_the_default_lease_of_a_killed_worker(regions):
+    async def serve(memory):
+        tasks = memory.space("jobs").tasks
+        while True:
+            if task := await tasks.claim():
+                await pass_virtual_time(1)
+                await tasks.done(task)
+
+    run(regions, adding_to("jobs"), [Turn("eu"), Fault("kill", "eu")], serve=serve)
+    (task,) = regions.sync("eu").space("jobs").tasks.list()
+    assert (task.state, task.number) == ("done", 2)

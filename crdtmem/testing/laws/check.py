@@ -9,6 +9,7 @@ import inspect
 from annotationlib import Format
 from collections.abc import Callable, Collection, Sequence
 from contextlib import closing
+from itertools import combinations
 from random import Random
 from typing import Any, Final
 
@@ -27,6 +28,8 @@ _LAWS: Final[tuple[Law, ...]] = (
     "totality", "mutation", "determinism", "identity", "order", "repetition", "regrouping"
 )  # fmt: skip
 """Of several laws that one example breaks, the first is reported."""
+
+_MOST_KEPT: Final = 3
 
 
 def check_laws(
@@ -124,7 +127,7 @@ class _Search:
             verbosity=Verbosity.quiet,
         )
         try:
-            find(drawn, self._fails, settings=chosen, random=Random(seed))  # noqa: S311
+            self._drop_bystanders(find(drawn, self._fails, settings=chosen, random=Random(seed)))  # noqa: S311
         except NoSuchExample, Unsatisfiable:
             return self._untested()
         except Flaky:
@@ -132,6 +135,12 @@ class _Search:
             if self._failure is None:
                 raise
         return self._failure
+
+    def _drop_bystanders(self, siblings: list[Sibling]) -> None:
+        """Shrink further: without a sibling, Hypothesis draws other ranks for the rest."""
+        for size in range(2, min(len(siblings), _MOST_KEPT + 1)):
+            if any(map(self._fails, map(list, combinations(siblings, size)))):
+                return
 
     def _fails(self, siblings: list[Sibling]) -> bool:
         try:

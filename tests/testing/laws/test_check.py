@@ -335,3 +335,9 @@ def test_check_refuses_bad_argument_with_hint(given, words):
     with pytest.raises(InvalidValue, match=words) as caught:
         check_laws(**{"function": on_values(max), "values": NUMBERS, **given})
     assert caught.value.hint
+
+
+def test_counterexample_of_order_has_no_bystanders():
+    with pytest.raises(LawBroken, match="a, b gives") as caught:
+        check_laws(lambda a, b: {**a, **b}, st.dictionaries(st.text(), NUMBERS))
+    assert "  c = " not in str(caught.value)
