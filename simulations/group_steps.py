@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Generator, Iterable, Mapping
 from contextlib import suppress
+from contextvars import copy_context
 from types import coroutine
 from typing import Any, Final, NamedTuple, Self
 
@@ -74,6 +75,8 @@ class GroupClient:
         self._turn: Coroutine[Any, Any, None] | None = None
         self._request: Request | None = None
         self._call: Call | None = None
+        # As in a task: turns that overlap would otherwise leave their context variables set.
+        self._variables = copy_context()
 
     def perform(
         self,
@@ -102,9 +105,9 @@ class GroupClient:
                 self._turn, self._has_begun = self._take_turn(self._call.step.arguments), True
             try:
                 if isinstance(outcome, CrdtmemError):
-                    self._request = self._turn.throw(outcome)
+                    self._request = self._variables.run(self._turn.throw, outcome)
                 else:
-                    self._request = self._turn.send(outcome)
+                    self._request = self._variables.run(self._turn.send, outcome)
             except StopIteration, CrdtmemError:
                 # A program would log the error, and take the next events.
                 self._turn = self._request = outcome = None
