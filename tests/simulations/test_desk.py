@@ -522,10 +522,10 @@ def test_search_of_files_looks_into_folders_of_indexes_and_into_slices(tmp_path:
     regions = SimpleNamespace(nodes={"eu": node}, archive=archive)
     (node.folder / "recall").mkdir(parents=True)
     (node.folder / "recall" / "words").write_bytes(b"\0" + USER.encode())
-    archive.mkdir()
-    (archive / "slice").write_bytes(pack((1, zlib.compress(MAIL.encode() * 9))))
+    (archive / "stream").mkdir(parents=True)
+    (archive / "stream" / "slice").write_bytes(pack((1, zlib.compress(MAIL.encode() * 9))))
     found = Regions.search_files(regions, "eu", [USER, MAIL, "nobody"])
-    assert found == {USER: ["eu/recall/words"], MAIL: ["archive/slice"]}
+    assert found == {USER: ["eu/recall/words"], MAIL: ["archive/stream/slice"]}
 
 
 @pytest.mark.parametrize("packs", [True, False], ids=["sound", "stops_packing"])
