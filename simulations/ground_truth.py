@@ -186,6 +186,8 @@ class History(Watcher):
         self.views: dict[str, View] = {}
         self.past: dict[str, View] = {}
         self.harms: dict[str, list[str]] = {}
+        # By machine, what its disk held when it last gave its state up; the quarantine keeps that.
+        self._quarantined: dict[str, VersionVector] = {}
         # All that the disks of lasting machines have ever held.
         self.reached_lasting = VersionVector()
         self._firsts: dict[int, list[int]] = {}
@@ -239,6 +241,10 @@ class History(Watcher):
             call.died = True
             self._close(call)
 
+    def gave_up(self, machine: Machine, cuts: Mapping[int, int]) -> None:
+        """Keep the vector of a disk whose records are about to move into its quarantine."""
+        self._quarantined[machine.name] = self.views[machine.name].durable
+
     def removed(self, machine: Machine) -> None:
         """Keep only the vectors of the machine's view."""
         if (view := self.views.get(machine.name)) is not None:
@@ -283,11 +289,15 @@ class History(Watcher):
             call.was_durable = view.durable.get(replica, 0) >= sequence + count - 1
 
     def regions_reached(self, vector: Mapping[int, int]) -> frozenset[str]:
-        """Return the regions in which a disk holds everything that a vector covers."""
+        """Return the regions in which a disk holds everything that a vector covers.
+
+        A node may acknowledge a write, and set its state aside before the writer answers.
+        """
+        disks = [(name, view.durable) for name, view in self.views.items()]
         return frozenset(
             self.world.machine(name).region
-            for name, view in self.views.items()
-            if view.durable.dominates(vector)
+            for name, held in (*disks, *self._quarantined.items())
+            if name in self.views and held.dominates(vector)
         )
 
     def answered(self, call: Call, result: Any, error: CrdtmemError | None) -> None:

@@ -8,7 +8,7 @@ from typing import Any, Final
 from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE, SHAPES
 from crdtmem.crdt.dot_hashes import hash_dots
-from crdtmem.crdt.entries import as_siblings, unpack_dot
+from crdtmem.crdt.entries import SEQUENCE_BITS, as_siblings, unpack_dot
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.resolvers import RESOLVERS
 from crdtmem.crdt.snapshot import encode_chunks, load_chunk
@@ -125,7 +125,29 @@ class Oracle(Checker):
         if state.digest() == model.lanes or lacks_lost_entry(self.history, machine):
             return
         held = {entry[0] for _, _, _, entry in state.entries()}
-        raise self.fail(_difference(held, model, state.vector), machine)
+        twins = self._spared_twins(machine, held - model.live)
+        if not twins or held - twins != model.live:
+            raise self.fail(_difference(held - twins, model, state.vector), machine)
+
+    def _spared_twins(self, machine: Machine, surplus: set[int]) -> set[int]:
+        """Return those of some dots whose supersession is meant for their id's other history.
+
+        Two histories of a cloned id use one dot at two keys. A removal at one key leaves the other.
+        """
+        state, history = machine.engine.state, self.history
+        twins = {
+            (entry[0], table.space, table.datatype, key, field)
+            for table, key, field, entry in state.entries()
+            if entry[0] in surplus and entry[0] >> SEQUENCE_BITS in history.forked
+        }
+        written, superseded = set[tuple[Any, ...]](), set[tuple[Any, ...]]()
+        for batch in history.between({}, state.vector, machine.replica.tips) if twins else ():
+            for segment in batch.segments:
+                for dot, key, field, _, gone in segment.deltas():
+                    place = segment.space, segment.datatype, key, field
+                    written.add((dot, *place))
+                    superseded.update([(one, *place) for one in gone])
+        return {dot for dot, *_ in (twins & written) - superseded}
 
 
 def _difference(held: set[int], model: Model, vector: VersionVector) -> str:

@@ -287,6 +287,18 @@ def given_up(small: SmallWorld) -> Machine:
     return machine
 
 
+def test_quarantine_counts_as_a_disk_only_for_the_writes_that_it_holds() -> None:
+    small = written_world("durability")
+    earlier, regions = small.history.calls[0].context, {small.machine(n).region for n in (0, 1)}
+    small.world.network.cut(["m0"], ["m1"])
+    machine = given_up(small)
+    small.world.run(1)
+    assert not small.history.views[machine.name].durable.dominates(earlier)
+    later = small.do(0, put("k", 2)).context
+    assert small.history.regions_reached(earlier) == regions
+    assert small.history.regions_reached(later) == {small.machine(0).region} != regions
+
+
 def test_recovery_detects_data_beyond_cuts_after_retirement(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
