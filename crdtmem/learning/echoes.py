@@ -37,10 +37,10 @@ def _sources(memory: Fact) -> Iterator[_Source]:
         # An answer passes its origins on, so a chain of answers ends with the forgotten memory.
         repeats = repeated_in(memory.metadata).items()
         for sentence in sentences_of(text) if repeats else ():
-            for name, repeated in repeats:
-                if text_digest(sentence) in repeated.sentences:
-                    own = Statement.of(sentence, user)._replace(is_personal=True)
-                    yield _Source(name, repeated.text, own)
+            digest = text_digest(sentence)
+            if origins := [(name, one.text) for name, one in repeats if digest in one.sentences]:
+                own = Statement.of(sentence, user)._replace(is_personal=True)
+                yield from [_Source(*origin, own) for origin in origins]
     elif memory.source == USER_TURN:
         stated = [one for one in sentences_of(text) if not one.endswith(("?", "\uff1f"))]
         found = [Statement.in_message(one, user) for it in stated for one in clauses_of(it)]
@@ -59,9 +59,12 @@ def _repetitions(
     clues = clues_in(sentences, asked := own_question(question))
     near = [o for o in basis if may_be_repeated(str(o), clues, is_message=o.source in SPEAKERS)]
     sources = [one for memory in near for one in _sources(memory)]
+    statements = {one.statement for one in sources}
     for sentence in sentences if sources else ():
-        sharing = [one for one in sources if not one.statement.stems.isdisjoint(sentence.stems)]
-        found = [one for one in sharing if one.statement.is_repeated(sentence, asked)]
+        # All origins of an earlier answer's sentence have one statement.
+        sharing = [one for one in statements if not one.stems.isdisjoint(sentence.stems)]
+        repeated = {one for one in sharing if one.is_repeated(sentence, asked)}
+        found = [one for one in sources if one.statement in repeated] if repeated else []
         # "Your cat has diabetes" repeats that fact, and not "The user has a cat".
         fuller = [one.statement.stems for one in found if one.statement.stems <= sentence.stems]
         own = [one for one in found if not any(one.statement.stems < other for other in fuller)]
