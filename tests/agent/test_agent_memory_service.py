@@ -9,13 +9,14 @@ from __future__ import annotations
 import asyncio
 import math
 from dataclasses import dataclass
-from itertools import combinations, count
+from itertools import combinations, count, dropwhile
 from typing import NamedTuple
 
 import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
+from crdtmem.api.facts.replies import place_of
 from crdtmem.crdt.turns import RESENT
 from crdtmem.testing import Fault, Regions, Schedule, Turn
 from crdtmem.testing.strategies import schedules
@@ -155,9 +156,12 @@ def others(held, old, new):
 
 
 async def is_last_and_recent(worker, held, said):
-    last = max((one for one in held if one.source), key=lambda one: one.created_at_us)
-    age_s = abs(await worker.shared.ask(lambda memory: memory.now_us()) - last.created_at_us) / 1e6
-    return said.town in last.text and age_s <= 6 * 3_600
+    """Return whether only its own answer follows a message; a slow answer may come after others."""
+    turns = sorted((one for one in held if one.source), key=place_of)
+    since = [*dropwhile(lambda one: one.text != said.text, turns)]
+    now_us = await worker.shared.ask(lambda memory: memory.now_us())
+    is_recent = abs(now_us - turns[-1].created_at_us) / 1e6 <= 6 * 3_600
+    return bool(since) and all(said.town in one.text for one in since) and is_recent
 
 
 async def check_fates(worker, log):
@@ -233,9 +237,9 @@ def play(schedule, keys, resend=True):
     with schedule.regions() as regions:
         service = Service(regions, workers=2, keys=keys)
         users, drain_ms = Users(service.model), time_to_learn_ms(schedule)
-        requests = schedule.run(
-            regions, users.handle, start=service.program, resend=resend, drain_ms=drain_ms
-        )
+        # A schedule may have only messages that the model refuses.
+        options = {"resend": resend, "drain_ms": drain_ms, "allow_failed_tasks": True}
+        requests = schedule.run(regions, users.handle, start=service.program, **options)
         assert not resend or all(one.is_answered for one in requests)
         for region in REGIONS:
             regions.run(check(service, users.log, region))

@@ -91,8 +91,8 @@ def test_no_message_of_invalid_value_is_only_a_value() -> None:
     ]
     assert len(texts) > 300
     bare = [one for one in texts if not _VERB.search(one) or _ENDS_WITH_THE_VALUE.search(one)]
-    # These two end with words, such as "not finite".
-    assert sorted(bare) == ["vector {} of {} is {}", "{} is {}"]
+    # This one ends with words, such as "not finite".
+    assert sorted(bare) == ["vector {} of {} is {}"]
 
 
 def test_score_just_below_zero_prints_without_a_sign() -> None:

@@ -165,7 +165,7 @@ def _as_utf8(path: Path, stream: io.BufferedReader, encoding: str | None) -> io.
     start = stream.peek(_PEEKED_BYTES)[:_PEEKED_BYTES]
     for magic, name, hint in _OTHER_FORMATS:
         if start.startswith(magic):
-            raise InvalidValue(f"{path} is {name}", hint=hint, path=str(path))
+            raise InvalidValue(f"{path} is {name}, not text", hint=hint, path=str(path))
     found = encoding_of(start, encoding)
     if codecs.lookup(found).name == "utf-8" and (b"\r" not in start or b"\n" in start):
         return stream

@@ -189,7 +189,9 @@ class FactRuleCaller(Caller):
     def _stored(self, value: Any) -> Any:
         fields = _fields({"text": value} if isinstance(value, str) else value)
         if all(fields.get(name) is None for name in ("text", "subject", "predicate", "object")):
-            raise InvalidValue("the claim states nothing", hint="draw a text or an object")
+            raise InvalidValue(
+                "the claim is empty, and states nothing", hint="draw a text or an object"
+            )
         return fields
 
     def _same(self, one: Any, other: Any) -> bool:
@@ -230,7 +232,10 @@ def _stated(answer: object, siblings: Sequence[Sibling]) -> dict[str, Any]:
                 raise InvalidValue("the fact has no such claim", hint="name the dot of a claim")
             chosen = {name: named[0][name] for name in CONTENT if name in named[0]}
         elif not said:
-            raise InvalidValue("it states nothing", hint="return the dot of a claim, or fields")
+            raise InvalidValue(
+                "the answer is empty, and states nothing",
+                hint="return the dot of a claim, or fields",
+            )
         answer = said
     fields = _fields(answer)
     return chosen | {name: fields[name] for name in (*CONTENT, "confidence") if name in fields}

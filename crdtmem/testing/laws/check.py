@@ -233,7 +233,9 @@ def _check_options(
             hint='pass one such as st.fixed_dictionaries({"trust": st.integers(0, 3)})',
         )
     if values.is_empty or (stamps is not None and stamps.is_empty):
-        raise InvalidValue("a strategy draws nothing", hint="pass one that draws several values")
+        raise InvalidValue(
+            "a strategy is empty, and draws nothing", hint="pass one that draws several values"
+        )
     if equal is not None and not callable(equal):
         raise InvalidValue(
             f"equal must be a function, not {equal!r:.60}", hint="pass one that takes two answers"
@@ -251,7 +253,7 @@ def _check_conflict(kind: Kind, key: object, *, has_stamps: bool) -> None:
     if not isinstance(key, str):
         raise InvalidValue(f"a key must be text, not {key!r:.60}", hint="pass the conflict's key")
     if kind == "merge" and has_stamps:
-        raise InvalidValue("a merge function gets no stamps", hint="leave out stamps and restamp")
+        raise InvalidValue("a merge function takes no stamps", hint="leave out stamps and restamp")
 
 
 def _laws_of(kind: Kind, skip: object) -> list[Law]:

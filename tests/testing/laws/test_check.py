@@ -321,7 +321,7 @@ def test_check_names_law_of_broken_resolver(resolve, values, law):
         ({"values": st.builds(object), "function": operator.or_}, "not equal to its copy"),
         ({"stamps": {"trust": 1}}, "stamps must be a strategy"),
         ({"stamps": st.just({"time": 1})}, "no stamp"),
-        ({"function": operator.or_, "restamp": True}, "gets no stamps"),
+        ({"function": operator.or_, "restamp": True}, "takes no stamps"),
         ({"skip": "order"}, "skip cannot be"),
         ({"skip": ["totality"]}, "skip cannot be"),
         ({"skip": ["order", "repetition", "regrouping"]}, "no law of merging"),
