@@ -133,13 +133,14 @@ def may_be_repeated(text: str, clues: Iterable[str], *, is_message: bool) -> boo
     lower = text.lower()
     if not text.isascii() or not (is_message or "user" in lower):
         return True
-    # A stem is a beginning of its word, but a number may have had separators.
-    return any((one[:1] if one.isdigit() else one) in lower for one in clues)
+    return any(map(lower.__contains__, clues))
 
 
 def clues_in(sentences: Iterable[Sentence], asked: set[str]) -> set[str]:
-    """Return stems of which each personal statement that some sentences repeat has one."""
-    return asked.union(*[one.of_user | _numbers(one.stems) for one in sentences])
+    """Return parts of words of which each personal statement that some sentences repeat has one."""
+    stems = asked.union(*[one.of_user | _numbers(one.stems) for one in sentences])
+    # A stem is a beginning of its word, but a number may have had separators.
+    return {one[:1] if one.isdigit() else one for one in stems}
 
 
 class Statement(NamedTuple):
@@ -158,7 +159,8 @@ class Statement(NamedTuple):
         own, (rest, named) = frozenset(words(user)), _USER.subn("", text)
         stems = frozenset([_stem(one) for one in _meaningful(rest) if one not in own])
         codes = {one for one in _numbers(stems) if len(one) >= _CODE_LETTERS}
-        values = codes or stems & stems_of(" ".join(_NAME.findall(rest)))
+        names = () if codes else _NAME.findall(rest)
+        values = stems & stems_of(" ".join(names)) if names else codes
         is_personal = bool(named or _ME.search(text)) or not own.isdisjoint(words(text))
         return cls(stems, frozenset(values), is_personal)
 

@@ -125,4 +125,4 @@ class ColumnPrompts:
         space = replica.names.space(space)
         reader = SpaceReader(self._searches.now_us(), replica.policy(space))
         views = FactViews(replica.facts.users.finder(space, scopes), scopes, reader)
-        return {*filter(views.of, ids)}
+        return {*filter(views.has, ids)}

@@ -26,6 +26,7 @@ Scores = NDArray[np.int64]
 _ALL_COMPARED: Final = 5_000
 """Up to so many texts, comparing all is quicker than choosing some first."""
 _FEW_NEAREST: Final = 20
+_NO_SCORES: Final = np.zeros(0, np.int64)
 _ALIKE: Final = 450_000
 """The cosine from which two texts have one form, with the default model."""
 
@@ -90,6 +91,8 @@ class OwnScores(NamedTuple):
 
 def own_scores(index: SpaceIndex, matches: Sequence[Matches], rows: Slots) -> list[OwnScores]:
     """Return the scores of some slots for each question, by one matrix product."""
+    if not len(rows):
+        return [OwnScores(rows, _NO_SCORES, _NO_SCORES)] * len(matches)
     vectors = [one.vector for one in matches if one.vector is not None]
     cosines = iter(index.vectors.cosines_of_all(rows, np.array(vectors)) if vectors else ())
     scores = []

@@ -259,6 +259,8 @@ class _Ranker:
         count = self._count(found, 1, TOKENS_PER_STANDING)
         near = self._best(facts.rows, self._likeness(facts), count)
         seeming = near[self._cues(near) & standing_cues(found) != 0]
+        if not len(said.rows):
+            return self._ids(seeming)
         near = self._best(said.rows, self._likeness(said), _STANDING_STATEMENTS)
         near = near[self._catalogue.marks[near] & (cues.ASKS | cues.STATEMENT) == cues.STATEMENT]
         return self._ids(np.concatenate([seeming, near[self._cues(near) & VITAL != 0]]))
@@ -297,6 +299,8 @@ class _Ranker:
 
     def _nearest(self, match: Matches, own: OwnScores, count: int, aim: Aim) -> list[ScoredText]:
         """Return the texts that are most like a question, counting the lead of wishes."""
+        if not len(own.rows):
+            return []
         catalogue, rows, scores = self._catalogue, own.rows, self._likeness(own)
         if (nearness := match.nearness(self._weights)) is not None:
             scores += of_dates(catalogue, rows, 1_000 * scores, match.sought, nearness) // 1_000

@@ -36,6 +36,8 @@ def is_told_by(fact: Fact, turn_id: str) -> bool:
 
 def origin_ids(fact: Fact) -> set[str]:
     """Return the ids of all origins of a memory."""
+    if not fact.metadata:
+        return {*cited_facts(fact.evidence)}
     return {*cited_facts(fact.evidence), *asked_ids(fact)[-1:], *origins_in(fact.metadata)}
 
 

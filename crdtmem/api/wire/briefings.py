@@ -42,7 +42,10 @@ MOST_TEXTS: Final = 200
 """The limit of the searches of a review."""
 
 _values_of: Final = attrgetter(*FIELDS)
-_NESTED: Final = [(FIELDS.index(name), *both) for name, both in NESTED.items()]
+_NESTED: Final = [
+    (FIELDS.index(name), getattr(Fact(id=""), name), *both) for name, both in NESTED.items()
+]
+"""The place of each field that may need converting, with the default value, which needs none."""
 _KINDS: Final = {False: (Fact, thawed(Fact)), True: (SharedFact, thawed(SharedFact))}
 
 Answer = tuple[list[bytes], tuple[Any, ...]]
@@ -125,16 +128,16 @@ def _decode_lists(packed: Sequence[bytes], sizes: Iterable[int]) -> list[list[Fa
 @once_per_fact
 def _packed(fact: Fact) -> bytes:
     values = [*_values_of(fact)]
-    for at, encode, _ in _NESTED:
-        if values[at] is not None:
+    for at, unset, encode, _ in _NESTED:
+        if values[at] != unset:
             values[at] = encode(values[at])
     return pack((type(fact) is SharedFact, *values))
 
 
 def _unpacked(packed: bytes) -> Any:
     is_shared, *values = unpack(packed)
-    for at, _, decode in _NESTED:
-        if values[at] is not None:
+    for at, unset, _, decode in _NESTED:
+        if values[at] != unset:
             values[at] = decode(values[at])
     kind, unfrozen = _KINDS[is_shared]
     fact = unfrozen(*values[: len(FIELDS)])

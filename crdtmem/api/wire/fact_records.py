@@ -35,7 +35,9 @@ class Record:
 
     def decode(self, sent: Any) -> Any:
         """Rebuild a record, without the fields that this version lacks."""
-        known = {name: value for name, value in sent.items() if name in self._defaults}
+        known = {**sent}
+        for name in known.keys() - self._defaults.keys():
+            del known[name]
         for name in self._nested.keys() & known.keys():
             known[name] = self._nested[name][1](known[name])
         return self._make(known)

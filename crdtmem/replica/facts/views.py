@@ -203,6 +203,11 @@ class FactViews:
         entries = self._claimed(None if place is None else place.get(CLAIM))
         return FactView(key, place, entries, self._reader, self) if entries else None
 
+    def has(self, key: str) -> bool:
+        """Return whether a fact has a claim in the scopes."""
+        place = without_pending(self._find(key))
+        return place is not None and bool(self._claimed(place.get(CLAIM)))
+
     def stored(self, key: str) -> tuple[dict[str, Any], tuple[int, ...]] | None:
         """Return ``FactView.stored`` with the first dots of the claims; ``None`` as ``of`` does."""
         place, scopes = self._find(key), self._scopes

@@ -81,4 +81,4 @@ def _pattern(purpose: Purpose, is_ascii: bool) -> re.Pattern[str]:
     cues = [_folded(cue).replace("*", r"\w*").replace("(", "(?:") for cue in listed]
     spaced = "|".join([cue for cue in cues if not _UNSPACED.search(cue)])
     unspaced = () if is_ascii else filter(_UNSPACED.search, cues)
-    return re.compile("|".join([rf"\b(?:{spaced})\b", *unspaced]))
+    return re.compile("|".join([rf"\b(?=\w)(?:{spaced})\b", *unspaced]))
