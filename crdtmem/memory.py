@@ -38,7 +38,8 @@ from crdtmem.api.places import (
     AnyDatatype,
     AnySpace,
     code_of,
-    listed,
+    key_text,
+    key_texts,
     moment_us,
     require_query,
     space_name,
@@ -478,7 +479,7 @@ class Memory(MemoryBase):
         wait_ms: int = 0,
         buckets: Collection[int] | None = None,
     ) -> EventsRead:
-        space = space_name(space)
+        space, key = space_name(space), key_text(key)
         selected = None if buckets is None else checked_buckets(buckets, last)
         if last is not None:
             return await self._events.latest(space, stream, last, key=key, order=order)
@@ -598,7 +599,7 @@ class Memory(MemoryBase):
         timeout_ms: int = 10_000,
     ) -> list[Any]:
         space = space_name(space)
-        keys = listed(keys, "keys")
+        keys = key_texts(keys)
         if at_least is not None:
             await self.wait_for(at_least, timeout_ms=timeout_ms)
         self.runtime.check_alive()
@@ -621,6 +622,7 @@ class Memory(MemoryBase):
         reverse: bool = False,
     ) -> list[str]:
         space, datatype = space_name(space), code_of(datatype)
+        prefix, after = key_text(prefix, "a prefix"), key_text(after)
         self.runtime.check_alive()
         if prefix and not reverse:
             return await keys_of(self, space, datatype, prefix=prefix, after=after, limit=limit)

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final, overload
 
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.codec import plain
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.text.timestamps import Moment, microseconds
 from crdtmem.errors import InvalidValue, UnknownName
@@ -98,6 +99,23 @@ def require_query(query: object, kind: type, method: str, instead: str) -> None:
             f"memory.{method} is internal and takes a {kind.__name__}, not {query!r:.60}",
             hint=f'use space.facts: memory.space("team").facts.of(user="alice").{instead}',
         )
+
+
+def key_text(key: object, what: str = "a key") -> str:
+    """Return the text that a read selects by. Raises ``InvalidValue`` for any other type.
+
+    An empty text may select everything, so ``None`` from a missing id must not pass for it.
+    """
+    text = plain(key)
+    if type(text) is not str:
+        raise InvalidValue(f"{what} must be text, not {key!r:.60}", hint="name it by a text")
+    return text
+
+
+def key_texts(keys: Iterable[object]) -> list[str]:
+    """Return some keys as a list of ``key_text``."""
+    given = listed(keys, "keys")
+    return given if {*map(type, given)} <= {str} else [*map(key_text, given)]
 
 
 def listed(values: Iterable[Any], what: str) -> list[Any]:

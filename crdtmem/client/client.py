@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 
 from crdtmem.api.backend import ChangeFeed
 from crdtmem.api.opening import Opening
-from crdtmem.api.places import AnySpace, listed, space_name
+from crdtmem.api.places import AnySpace, key_texts, space_name
 from crdtmem.api.wire.verbs import MOST_NAMES
 from crdtmem.client.address import check_key, parse_addresses
 from crdtmem.client.cluster_client import ClusterClient, ShardClient
@@ -299,7 +299,7 @@ class Client(ClusterClient):
         at_least: AnyContext | None = None,
         timeout_ms: int = 10_000,
     ) -> list[Any]:
-        name, wanted = space_name(space), listed(keys, "keys")
+        name, wanted = space_name(space), key_texts(keys)
 
         def get(client: ClusterClient) -> Awaitable[list[Any]]:
             when: dict[str, Any] = {"at_least": at_least, "timeout_ms": timeout_ms}

@@ -19,7 +19,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.api.backend import ChangeFeed, NodeTime
-from crdtmem.api.places import AnySpace, listed, space_name
+from crdtmem.api.places import AnySpace, key_texts, space_name
 from crdtmem.api.session import MemoryBase
 from crdtmem.api.span_summary import READS, summary_of
 from crdtmem.api.wire.values import (
@@ -317,7 +317,7 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
         timeout_ms: int = 10_000,
     ) -> list[Any]:
         space = space_name(space)
-        keys = listed(keys, "keys")
+        keys = key_texts(keys)
         found: list[Any] = []
         wait_ms = 0 if at_least is None else timeout_ms
         for start in range(0, len(keys), KEYS_PER_GET):

@@ -6,6 +6,7 @@ import asyncio
 import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from http import HTTPMethod
 
 import pytest
 
@@ -60,6 +61,23 @@ def test_plain_calls_change_threads_once_and_send_no_request(memory, counts):
         "ada",
     )
     assert not counts["requests"]
+
+
+@pytest.mark.parametrize("options", [{}, {"timeout_ms": 60_000}], ids=["direct", "socket"])
+@pytest.mark.parametrize("key", [None, 0, 7, ("a", "b"), {"a": 1}, b"ada"])
+def test_key_that_is_no_text_is_refused_and_harms_no_later_call(store, options, key):
+    with attach_sync(store, **options) as memory:
+        space = memory.space("a")
+        (stream := space.stream("s")).publish("hello", key="ada")
+        for read in (
+            lambda: stream.read(key=key),
+            lambda: stream.read(key=key, last=1),
+            lambda: space.get_many(["ada", key]),
+        ):
+            with pytest.raises(InvalidValue, match="must be text"):
+                read()
+        space.put("GET", 1)
+        assert (len(stream.read(key="ada").events), space.get_many([HTTPMethod.GET])) == (1, [1])
 
 
 def test_seen_covers_direct_writes_also_after_closing(store):

@@ -17,7 +17,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.api.backend import Founding, InternalBackend, NodeTime, TaskReads
 from crdtmem.api.conflicts import open_conflicts
-from crdtmem.api.places import AnyDatatype, AnySpace, code_of, moment_us, require_query, space_name
+from crdtmem.api.places import (
+    AnyDatatype,
+    AnySpace,
+    code_of,
+    key_text,
+    moment_us,
+    require_query,
+    space_name,
+)
 from crdtmem.api.span_summary import READS
 from crdtmem.api.wire.values import decode_context
 from crdtmem.common.backoff import Backoff
@@ -176,7 +184,7 @@ class VerbReads(InternalBackend):
 
         cursor = None if after is None else Context.of(after)
         place = space_name(space), stream, cursor
-        given = limit, wait_ms, key, order
+        given = limit, wait_ms, key_text(key), order
         asked: tuple[Any, ...]
         if buckets is None:
             asked = "events", *place, last, *given
