@@ -14,7 +14,9 @@ from itertools import chain, zip_longest
 from typing import Final
 
 from crdtmem.api.facts import Fact, Facts
-from crdtmem.api.facts.briefing import Briefing, BriefingRequest, Review, ReviewRequest
+from crdtmem.api.facts.briefing import Briefing, BriefingRequest, Known, Review, ReviewRequest
+from crdtmem.api.facts.holds import about_to_go
+from crdtmem.api.facts.linked import existing
 from crdtmem.api.facts.long_messages import first_part_of
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import backend_of
@@ -22,7 +24,7 @@ from crdtmem.api.tasks.tasks import Tasks
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.fact import SCOPES
 from crdtmem.crdt.slices import sliced
-from crdtmem.crdt.turns import LEARNED, LEARNING, SPEAKERS, USER_TURN
+from crdtmem.crdt.turns import ASSISTANT_TURN, LEARNED, LEARNING, SPEAKERS, USER_TURN
 from crdtmem.learning.backlog import claimed_tasks, user_of, user_of_owner
 from crdtmem.learning.extractor import LATER_CHARACTERS, TURNS_BEFORE
 from crdtmem.learning.known_facts import SEARCHED_FACTS, FactSearch
@@ -68,7 +70,21 @@ async def read_briefing(session: Session, space: SpaceName, wanted: BriefingRequ
         more = await search.nearest(" ".join(map(str, of_user(said[1:])))[:_SEARCHED_CHARACTERS])
         both = filter(None, chain(*zip_longest(known.facts, more)))
         known = known._replace(facts=[*{fact.id: fact for fact in both}.values()])
-    return Briefing(erasures, said, before, known)
+    return Briefing(erasures, *await without_holds(facts, said, before, known))
+
+
+async def without_holds(
+    facts: Facts, said: Sequence[Fact], before: Sequence[Fact], known: Known
+) -> tuple[Sequence[Fact], Sequence[Fact], Known]:
+    """Hide the memories on hold from an extractor, which could state them again as new facts.
+
+    The user's turns in ``said`` stay: their facts cite them, and go with them.
+    """
+    if not (going := await about_to_go(facts)):
+        return said, before, known
+    left = [one if one.source == USER_TURN else going.as_left(one) for one in said]
+    known = known._replace(facts=going.left_of(known.facts))
+    return [*filter(None, left)], going.left_of(before), known
 
 
 async def read_review(session: Session, space: SpaceName, wanted: ReviewRequest) -> Review:
@@ -78,7 +94,14 @@ async def read_review(session: Session, space: SpaceName, wanted: ReviewRequest)
     for texts in sliced(wanted.texts, SEARCHED_FACTS):
         close |= {one.id: one for one in chain(*await _each(facts, search.close, texts))}
     present = dict(zip(wanted.ids, await as_they_are(facts, wanted.ids), strict=True))
-    return Review(await erasures_in(facts), [*close.values()], present)
+    shown, lacks_shown = {*wanted.shown}, False
+    if going := await about_to_go(facts):
+        close = {one.id: one for one in going.left_of([*close.values()])}
+        answers = [one for one in present.values() if one and one.source == ASSISTANT_TURN]
+        present |= {one.id: going.as_left(one) for one in answers}
+        lacks_shown = any(name in going for name in shown)
+    lacks_shown = lacks_shown or await existing(facts, shown) != shown
+    return Review(await erasures_in(facts), [*close.values()], present, lacks_shown)
 
 
 async def as_they_are(facts: Facts, ids: Sequence[str]) -> list[Fact | None]:

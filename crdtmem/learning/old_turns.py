@@ -21,7 +21,7 @@ from crdtmem.crdt.fact_ids import normalised
 from crdtmem.crdt.turns import LEARNED, NO_TURNS, text_digest
 from crdtmem.crdt.verdicts import REPLACED_BY, REPLACES
 from crdtmem.errors import UnknownName
-from crdtmem.learning.briefings import erasures_in, turns_before
+from crdtmem.learning.briefings import erasures_in, turns_before, without_holds
 from crdtmem.learning.corrections import OwnFacts, has_end, intact_facts, is_corrected, turn_of
 from crdtmem.learning.extractor import NEAREST_FIRST, Answers, NewFact
 from crdtmem.learning.known_facts import FactSearch
@@ -119,8 +119,8 @@ class FurtherFacts(OldTurnFacts):
         turn, own = intact
         near = await FactSearch(facts, turn.user, turn.context).known(turn)
         near = near._replace(facts=[*own.facts, *near.facts])
-        before = await turns_before(facts, turn)
-        (found,), known, _ = await self._extract(facts, [turn], before, near)
+        shown = await without_holds(facts, [turn], await turns_before(facts, turn), near)
+        (found,), known, _ = await self._extract(facts, *shown)
         await self._end_added(owner, turn, found, known)
         further = [new for new in found if _is_further(new, own.facts, known)]
         # A model that finds a doubtful fact in the turn shows that it is not a correction.

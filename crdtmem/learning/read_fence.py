@@ -1,7 +1,9 @@
-"""``ReadFence``: notices an erasure of anything that an extractor was shown.
+"""``ReadFence``: notices the removal of anything that an extractor was shown.
 
-``made_from`` refuses a write about an erased person or to an erased key. An extractor also reads
-earlier turns and known facts, and may copy a third person's name from there into a new fact.
+``made_from`` refuses a write about an erased person or to an erased key, and a fact goes with its
+own turn. An extractor also reads earlier turns and known facts, and may copy from there into a new
+fact: "My eczema has gone" leaves "has asthma" of "has asthma and eczema". If that fact is erased,
+deleted or put on hold during the model's call, the answer must not bring it back.
 """
 
 from __future__ import annotations
@@ -9,11 +11,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.briefing import Review, ReviewRequest
+from crdtmem.crdt.turns import ASSISTANT_TURN, ORIGINS
 from crdtmem.learning.briefings import as_they_are
 
 
-class ErasedSinceRead(Exception):
-    """The extractor's answer may repeat erased text, so the turn has to be read again."""
+class RemovedSinceRead(Exception):
+    """The extractor's answer may repeat removed text, so the turn has to be read again."""
 
 
 class ReadFence:
@@ -23,19 +27,35 @@ class ReadFence:
         self._facts = facts
         self._erasures = erasures
         self._shown: dict[str, Fact] = {}
+        self._learned: set[str] = set()
 
-    def note_shown(self, shown: Iterable[Fact]) -> None:
-        """Note turns and facts that the extractor gets."""
+    def note_shown(self, learned: Iterable[Fact], shown: Iterable[Fact]) -> None:
+        """Note the turns and facts that the extractor gets, and those that it learns from."""
+        self._learned.update([one.id for one in learned])
         self._shown |= {one.id: one for one in shown}
 
-    async def check(self, erasures: int) -> None:
-        """Raise ``ErasedSinceRead`` if the erasures' digest differs, and a shown text has gone."""
-        if erasures == self._erasures:
+    def covering(self, wanted: ReviewRequest) -> ReviewRequest:
+        """Return a request whose review also tells ``check`` about deletions and holds."""
+        ids = sorted({*wanted.ids, *[one.id for one in self._repeating_answers()]})
+        return wanted._replace(ids=ids, shown=sorted(self._shown.keys() - self._learned))
+
+    def _repeating_answers(self) -> list[Fact]:
+        """Return the answers that lose sentences if a memory which they repeat is deleted."""
+        shown = self._shown.values()
+        return [one for one in shown if one.source == ASSISTANT_TURN and ORIGINS in one.metadata]
+
+    async def check(self, review: Review) -> None:
+        """Raise ``RemovedSinceRead`` if a shown text has gone by the time of a review."""
+        answers = [(one, review.present.get(one.id, one)) for one in self._repeating_answers()]
+        if review.lacks_shown or any(now is None or str(now) != str(old) for old, now in answers):
+            raise RemovedSinceRead
+        if review.erasures == self._erasures:
             return
+        # An erasure may also take one claim of a fact, and leave the others.
         present = await as_they_are(self._facts, [*self._shown])
         for old, now in zip(self._shown.values(), present, strict=True):
             if now is None or not _texts(old) <= _texts(now):
-                raise ErasedSinceRead
+                raise RemovedSinceRead
 
 
 def _texts(fact: Fact) -> set[str]:

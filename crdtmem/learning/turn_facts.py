@@ -41,7 +41,7 @@ from crdtmem.learning.extractor import (
 from crdtmem.learning.known_facts import SEARCHED_FACTS
 from crdtmem.learning.own_turns import FreeSlot
 from crdtmem.learning.own_writes import OwnLesson, OwnWrites
-from crdtmem.learning.read_fence import ErasedSinceRead, ReadFence
+from crdtmem.learning.read_fence import ReadFence, RemovedSinceRead
 from crdtmem.learning.turn_writes import ListedVerdict, TurnWrites, ids_concerned
 
 _log = logging.getLogger("crdtmem.learning")
@@ -97,7 +97,7 @@ class TurnFacts:
         """
         facts = self._facts(self._session, owner)
         while True:
-            with suppress(ErasedSinceRead):
+            with suppress(RemovedSinceRead):
                 return await self._learn(facts, turn_id, owner, later_ids)
 
     async def _learn(
@@ -134,8 +134,8 @@ class TurnFacts:
         review = await self._review(facts.scopes, said, answers, [*known.ended, *shown], texts)
         if not {fact.id for fact in review.close} - {fact.id for fact in shown}:
             return Extracted(answers, shown, review)
-        # A turn that was erased during the first call must not reach the model again.
-        await self._fence.check(review.erasures)
+        # A memory that was removed during the first call must not reach the model again.
+        await self._fence.check(review)
         if not all(review.present[one.id] for one in said) or self._budget.wait_s():
             return Extracted(answers, shown, review)
         wider = [*{fact.id: fact for fact in (*review.close, *shown)}.values()]
@@ -159,14 +159,19 @@ class TurnFacts:
     ) -> Review:
         """Read again all that the writes of some answers depend on, and search for some texts."""
         ids = {one.id for one in said} | ids_concerned(of_user(said), answers, known)
-        wanted = ReviewRequest(owner, said[0].user, texts, sorted(ids), said[0].context)
+        wanted = ReviewRequest(owner, said[0].user, texts, sorted(ids), at_least=said[0].context)
+        return await self._fenced_review(wanted, answers)
+
+    async def _fenced_review(self, wanted: ReviewRequest, answers: Answers) -> Review:
+        # An answer without facts repeats nothing, so a deletion need not cost another call.
+        wanted = self._fence.covering(wanted) if any(answers) else wanted
         return await review_of(self._session, self._space, wanted)
 
     async def _ask(
         self, said: Sequence[Fact], before: Sequence[Fact], known: Sequence[Fact]
     ) -> Answers:
         self._count_call()
-        self._fence.note_shown((*said, *before, *known))
+        self._fence.note_shown(of_user(said), (*said, *before, *known))
         known = lent_to(self._extractor, known, said[0])
         if len(said) == 1 or (extract_many := extract_many_of(self._extractor)) is None:
             return [await self._extractor.extract(said[0], before, known)]
@@ -207,8 +212,8 @@ class TurnFacts:
             if not writes.unreviewed:
                 break
             wanted = ReviewRequest(owner, turns[0].user, (), [*review.present, *writes.unreviewed])
-            review = await review_of(self._session, self._space, wanted)
-        await self._fence.check(review.erasures)
+            review = await self._fenced_review(wanted, answers)
+        await self._fence.check(review)
         unfinished = [turns[0].id]
         with suppress(UnknownName):  # A turn has just been deleted or erased.
             if writes.ids:

@@ -154,11 +154,11 @@ def test_facts_of_both_reads_arrive_whole(tmp_path):
             texts = "Hello.", "I live in Rome and speak Italian.", "And I have a boat."
             first, turn, later = [(await said.add(one, source=USER_TURN)).id for one in texts]
             briefing = BriefingRequest(ALICE, turn, [later])
-            review = ReviewRequest(ALICE, "alice", ["Lives in Oslo"], [first, "gone"])
+            review = ReviewRequest(ALICE, "alice", ["Lives in Oslo"], [first, "gone"], ["gone"])
             for read, wanted in (briefing_of, briefing), (review_of, review):
                 own = await read(node.memory, SPACE, wanted)
                 assert await read(client, SPACE, wanted) == own
-            assert (len(own.close), own.present["gone"]) == (3, None)
+            assert (len(own.close), own.present["gone"], own.lacks_shown) == (3, None, True)
             assert any(one.claims and one.verdicts and one.metadata for one in own.close)
 
     run(scene)
@@ -244,9 +244,10 @@ def test_reads_refuse_a_key_for_another_space_and_malformed_requests(tmp_path):
                 ("briefing", None),
                 ("briefing", (owner, 7, (), "")),
                 ("briefing", ({"team": b"a"}, "turn", (), "")),
-                ("review", (owner, 7, (), ())),
-                ("review", (owner, "alice", many, ())),
-                ("review", (owner, "alice", (), (7,))),
+                ("review", (owner, 7, (), (), ())),
+                ("review", (owner, "alice", many, (), ())),
+                ("review", (owner, "alice", (), (7,), ())),
+                ("review", (owner, "alice", (), (), (7,))),
             ]:
                 with pytest.raises(MalformedFrame):
                     await client.call(verb, (SPACE, body))

@@ -57,6 +57,8 @@ class ReviewRequest(NamedTuple):
     """The new facts whose nearest facts are wanted."""
     ids: Sequence[str]
     """The turns and facts to read again."""
+    shown: Sequence[str] = ()
+    """The turns and facts that the answer may repeat, and that therefore must still exist."""
     at_least: Context | None = None
     """The context at which the turn was read. A node does not get it, and uses its own."""
 
@@ -69,3 +71,5 @@ class Review(NamedTuple):
     close: Sequence[Fact]
     present: Mapping[str, Fact | None]
     """The requested turns and facts, without verdicts; ``None`` for those that are gone."""
+    lacks_shown: bool
+    """Whether any of the ``shown`` memories is gone or on hold."""

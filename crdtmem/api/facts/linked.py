@@ -90,6 +90,13 @@ async def held(facts: FactsRead, ids: Iterable[str]) -> list[Fact]:
     return [*filter(None, await asyncio.gather(*map(facts.get, dict.fromkeys(ids))))]
 
 
+async def existing(facts: FactsRead, ids: set[str]) -> set[str]:
+    """Return the ids that ``held`` would find; a user's facts in this process are not copied."""
+    if ids and "user" in facts.scopes and (local := facts._backend._local_prompts):
+        return local.existing(facts._space, {"user": facts.scopes["user"]}, sorted(ids))
+    return {one.id for one in await held(facts, sorted(ids))}
+
+
 async def learned_facts(facts: FactsRead, turn_id: str, ids: Iterable[str]) -> list[Fact]:
     """Return the facts of a turn's mark that cite the turn; any client may have written a mark."""
     return [fact for fact in await held(facts, ids) if turn_id in cited_ids(fact)]

@@ -24,6 +24,7 @@ from crdtmem.api.facts.linked import (
     SPARED_REPLIES,
     WITHDRAWN,
     cited_ids,
+    existing,
     held,
     highest_trust,
     is_learned,
@@ -188,7 +189,7 @@ class Going:
         origins = {name for one in own.values() for name in origin_ids(one)}
         new = origins.union(*judged.values()) - own.keys() - self._deletions.keys()
         self._deletions |= {name: [] for name in new}
-        absent = new - await self._existing(new)
+        absent = new - await existing(facts, new)
         self._deletions |= {name: await deletions_of(facts, name) for name in sorted(absent)}
         if not any(self._deletions.values()):
             return False
@@ -207,12 +208,6 @@ class Going:
                 is_new |= fact.id not in self
                 self._orphans[fact.id] = orphan
         return is_new
-
-    async def _existing(self, ids: set[str]) -> set[str]:
-        facts = self._facts
-        if ids and "user" in facts.scopes and (local := facts._backend._local_prompts):
-            return local.existing(facts._space, {"user": facts.scopes["user"]}, sorted(ids))
-        return {one.id for one in await held(facts, sorted(ids))}
 
     def _deletions_of(self, origins: Iterable[str]) -> list[Deletion]:
         return [one for name in origins for one in self._deletions.get(name, ())]
@@ -233,6 +228,10 @@ class Going:
             return None
         origin = Claim(recorded_at_us=verdict.recorded_at_us, dot=verdict.claim.dot)
         return replace(verdict, claim=origin, gone=True)
+
+    def left_of(self, memories: Sequence[Fact]) -> Sequence[Fact]:
+        """Return what remains of some memories by ``as_left``."""
+        return [*filter(None, map(self.as_left, memories))] if self else memories
 
     def as_left(self, fact: Fact) -> Fact | None:
         """Return a memory as it will be once these have gone; ``None`` if it goes too."""

@@ -54,7 +54,7 @@ Answer = tuple[list[bytes], tuple[Any, ...]]
 
 def fits_review(wanted: ReviewRequest) -> bool:
     """Return whether a node takes a review; the client reads any other itself."""
-    return len(wanted.texts) <= MOST_TEXTS and len(wanted.ids) <= MOST_ITEMS
+    return len(wanted.texts) <= MOST_TEXTS and max(len(wanted.ids), len(wanted.shown)) <= MOST_ITEMS
 
 
 def encode_briefing_request(wanted: BriefingRequest) -> tuple[Any, ...]:
@@ -73,16 +73,17 @@ def decode_briefing_request(body: Any) -> BriefingRequest:
 def encode_review_request(wanted: ReviewRequest) -> tuple[Any, ...]:
     """Return the request for a review as plain values."""
     texts = tuple(map(encode_text, wanted.texts))
-    return encode_scopes(wanted.owner), wanted.user, texts, tuple(wanted.ids)
+    return encode_scopes(wanted.owner), wanted.user, texts, tuple(wanted.ids), tuple(wanted.shown)
 
 
 @checked
 def decode_review_request(body: Any) -> ReviewRequest:
     """Rebuild the request for a review. Raises ``MalformedFrame``."""
-    owner, user, texts, ids = body
+    owner, user, texts, ids, shown = body
     require(user is None or type(user) is str, "the user of a review")
     require(type(texts) is tuple and len(texts) <= MOST_TEXTS, f"up to {MOST_TEXTS} texts")
-    return ReviewRequest(decode_scopes(owner), user, [*map(decode_text, texts)], decode_texts(ids))
+    lists = [*map(decode_text, texts)], decode_texts(ids), decode_texts(shown)
+    return ReviewRequest(decode_scopes(owner), user, *lists)
 
 
 def encode_briefing(briefing: Briefing) -> Answer:
@@ -104,15 +105,16 @@ def encode_review(review: Review) -> Answer:
     """Return a review as plain values."""
     facts, sizes = _encode_lists(review.close, [*filter(None, review.present.values())])
     gone = tuple([name for name, fact in review.present.items() if fact is None])
-    return facts, (review.erasures, sizes, gone)
+    return facts, (review.erasures, sizes, gone, review.lacks_shown)
 
 
 @checked
 def decode_review(answer: Answer) -> Review:
     """Rebuild a review. Raises ``MalformedFrame``."""
-    facts, (erasures, sizes, gone, *_) = answer
+    facts, (erasures, sizes, gone, lacks_shown, *_) = answer
     close, present, *_ = _decode_lists(facts, sizes)
-    return Review(erasures, close, dict.fromkeys(gone) | {one.id: one for one in present})
+    requested = dict.fromkeys(gone) | {one.id: one for one in present}
+    return Review(erasures, close, requested, lacks_shown)
 
 
 def _encode_lists(*lists: Sequence[Fact]) -> tuple[list[bytes], tuple[int, ...]]:

@@ -569,7 +569,8 @@ _DECLARED: Final = (
          "claim is alone], context]", no_route="it only saves a learner round trips"),
     Verb("review", Access.SPACE, Routing.SPACE, _SPACE, Arg("request"), context_at=1,
          answer="events [packed fact, …], then [[erasures' digest, the numbers of close and of "
-         "requested facts, the ids that are gone], context]",
+         "requested facts, the ids that are gone, whether a shown memory is gone or on hold], "
+         "context]",
          no_route="it only saves a learner round trips"),
     Verb("team_survey", Access.SPACE, Routing.SPACE, _SPACE, Arg("question", TEXT), context_at=1,
          answer="[[standing rules, related topics, other topics, the number of further rules, "
