@@ -74,7 +74,7 @@ agent.agent_memory AgentMemory
 agent.conversation Conversation
 agent.memories Memories
 agent.turn Turn
-memory Memory
+memory.memory Memory
 learning.model_extractor ModelExtractor
 learning.model_judge ModelJudge
 recall.pair_screen PairScreen

@@ -120,7 +120,7 @@ from crdtmem.learning.extractor import NewFact as NewFact
 from crdtmem.learning.failed_turns import FailedTurn as FailedTurn
 from crdtmem.learning.model_extractor import ModelExtractor as ModelExtractor
 from crdtmem.learning.model_judge import ModelJudge as ModelJudge
-from crdtmem.memory import Memory as Memory
+from crdtmem.memory.memory import Memory as Memory
 from crdtmem.recall.pair_screen import PairScreen as PairScreen
 from crdtmem.replica.changes import Change as Change
 from crdtmem.replica.changes import Lagging as Lagging

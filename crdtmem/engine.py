@@ -67,11 +67,11 @@ from crdtmem.replica.staging.member_runs import FEW_EVENTS, is_worth_gathering, 
 from crdtmem.replica.subjects.eraser import SubjectEraser
 from crdtmem.replica.transaction import Operation, Transaction
 from crdtmem.replica.wait_queue import excluded, no_longer_writes, not_caught_up
-from crdtmem.sync.handshake import eviction_notice
-from crdtmem.sync.intake import Room
-from crdtmem.sync.messages import Hello
-from crdtmem.sync.session import DEFAULT_SYNC, PROTOCOL_VERSIONS, StoredBatch, SyncConfig
-from crdtmem.sync.synchronizer import Sync
+from crdtmem.replication.handshake import eviction_notice
+from crdtmem.replication.intake import Room
+from crdtmem.replication.messages import Hello
+from crdtmem.replication.session import DEFAULT_SYNC, PROTOCOL_VERSIONS, StoredBatch, SyncConfig
+from crdtmem.replication.synchronizer import Sync
 
 COLLECT_EVERY_US: Final = 5_000_000
 """The interval of garbage collection, in microseconds."""
@@ -347,7 +347,7 @@ class Engine:
         return effects + (self.sync.awaited.request(now_us) if len(waits) else [])
 
     def catch_up(self, ticket: Any, now_us: int, deadline_us: int) -> list[Effect]:
-        """Answer ``ticket`` with the members that were not caught up with: ``sync.catch_up``."""
+        """Answer ``ticket`` with the members that ``replication.catch_up`` has not reached."""
         return self.sync.catch_ups.begin(ticket, now_us, deadline_us)
 
     def forget(self, ticket: Any) -> None:

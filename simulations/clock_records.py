@@ -8,8 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from crdtmem.simulated.devices import Clock
-from crdtmem.simulated.event_heap import EventHeap
+from crdtmem.testing.world.devices import Clock
+from crdtmem.testing.world.event_heap import EventHeap
 
 _MILLION: Final = 1_000_000
 

@@ -12,9 +12,9 @@ from typing import Final
 
 from crdtmem.node.peers.sealed_connection import SealedConnection
 from crdtmem.replica.effects import Send
-from crdtmem.simulated.network import Stream
-from crdtmem.sync.framing import HEADER_BYTES
-from crdtmem.sync.messages import Acknowledge, Digest, Hello, Holders, Piece, Ping, Pong
+from crdtmem.replication.framing import HEADER_BYTES
+from crdtmem.replication.messages import Acknowledge, Digest, Hello, Holders, Piece, Ping, Pong
+from crdtmem.testing.world.network import Stream
 from gossip.wire.keyring import Keyring
 from gossip.wire.sealed_streams import EMBEDDER, SALT_BYTES, StreamSeal
 from simulations.environment import Computer

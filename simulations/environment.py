@@ -19,13 +19,13 @@ from crdtmem.membership.node_info import EVICT_AFTER_US, MOST_AWAY, REMOVE_AFTER
 from crdtmem.replica.effects import Alarm
 from crdtmem.replica.packer import OVERSHOOT_BYTES
 from crdtmem.replica.replica import Replica
+from crdtmem.replication.session import SyncConfig
 from crdtmem.runtime.executor import Executor
 from crdtmem.runtime.history_cuts import RETENTION_US
-from crdtmem.simulated.devices import Device
-from crdtmem.simulated.network import Network, Stream
-from crdtmem.simulated.trace import Trace
 from crdtmem.store.memory import MemoryStore
-from crdtmem.sync.session import SyncConfig
+from crdtmem.testing.world.devices import Device
+from crdtmem.testing.world.network import Network, Stream
+from crdtmem.testing.world.trace import Trace
 from gossip.config import LAN, LOCAL, WAN, Config
 from simulations.clock_records import Contacts, RecordedClock
 from simulations.kernel import Kernel

@@ -16,8 +16,8 @@ from crdtmem.engine import Engine
 from crdtmem.errors import CrdtmemError
 from crdtmem.replica.effects import Alarm, Effect, Retire
 from crdtmem.runtime.executor import Done, Executor
-from crdtmem.simulated.event_heap import Event
 from crdtmem.store import Store
+from crdtmem.testing.world.event_heap import Event
 from simulations.environment import Computer, Crashed
 from simulations.errors import MachineFailed
 

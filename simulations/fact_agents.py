@@ -24,7 +24,7 @@ from typing import Any, Final
 from crdtmem.api.facts import Decision, Fact, Facts, Proposal
 from crdtmem.api.streams.stream import Stream
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.fact_ids import fact_id
+from crdtmem.crdt.facts.fact_ids import fact_id
 from crdtmem.crdt.slices import finish
 from crdtmem.crdt.streams.event import Event, EventsRead
 from crdtmem.crdt.version_vector import Context

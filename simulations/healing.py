@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crdtmem.simulated.catch_up import CatchUp
+from crdtmem.testing.world.catch_up import CatchUp
 from simulations.node import Machine
 from simulations.world import Watcher, World
 

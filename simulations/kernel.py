@@ -10,7 +10,7 @@ import heapq
 from collections.abc import Callable
 from typing import Final
 
-from crdtmem.simulated.event_heap import Event, EventHeap
+from crdtmem.testing.world.event_heap import Event, EventHeap
 from simulations.errors import LivenessViolation
 
 _UNBOUNDED: Final = 1 << 62

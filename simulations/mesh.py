@@ -32,8 +32,8 @@ from crdtmem.node.peers.topology import (
     offset_bytes,
 )
 from crdtmem.replica.effects import Alarm
-from crdtmem.simulated.event_heap import Event
-from crdtmem.sync.anti_entropy import vector_hash
+from crdtmem.replication.anti_entropy import vector_hash
+from crdtmem.testing.world.event_heap import Event
 from gossip.effects import (
     Annotated,
     Answer,

@@ -18,8 +18,8 @@ from functools import partial
 from typing import Final, Protocol, cast
 from zlib import crc32
 
-from crdtmem.simulated.network import Link, Network
-from crdtmem.simulated.tcp import Handshake, Socket
+from crdtmem.testing.world.network import Link, Network
+from crdtmem.testing.world.tcp import Handshake, Socket
 from gossip.errors import Rejected
 from gossip.wire.sealed_streams import StreamSeal
 

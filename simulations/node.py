@@ -18,10 +18,12 @@ from typing import Any, Final
 
 from crdtmem.crdt.entries import as_siblings
 from crdtmem.errors import CrdtmemError, Overloaded, StoreCorrupt, StoreError
-from crdtmem.local.full_node import admit_while_full
 from crdtmem.membership.node_info import NodeInfo
+from crdtmem.memory.full_node import admit_while_full
 from crdtmem.replica.effects import Disconnect, Send
 from crdtmem.replica.transaction import Transaction
+from crdtmem.replication.handshake import DUPLICATE
+from crdtmem.replication.intake import Room
 from crdtmem.runtime.admission import AdmissionControl, Bounds
 from crdtmem.runtime.allowance import Squeeze
 from crdtmem.runtime.checkpoints import Checkpointer
@@ -29,12 +31,10 @@ from crdtmem.runtime.executor import write_flight
 from crdtmem.runtime.history_fetch import HistoryFetch
 from crdtmem.runtime.maintenance import Services
 from crdtmem.runtime.recovery import open_engine
-from crdtmem.simulated.event_heap import Event
-from crdtmem.simulated.network import Stream
 from crdtmem.store.memory import MemoryStore
 from crdtmem.store.memory_disk import MemoryDisk
-from crdtmem.sync.handshake import DUPLICATE
-from crdtmem.sync.intake import Room
+from crdtmem.testing.world.event_heap import Event
+from crdtmem.testing.world.network import Stream
 from gossip.errors import GossipError
 from gossip.wire.sealed_streams import StreamSeal
 from simulations.connections import VirtualConnection, overhead_of

@@ -30,8 +30,8 @@ from crdtmem.recall.search import SearchService
 from crdtmem.replica.effects import Alarm
 from crdtmem.runtime.executor import Mender, Rewritten
 from crdtmem.runtime.history_expiry import SpaceBeginnings
-from crdtmem.simulated.event_heap import Event
 from crdtmem.store import Store
+from crdtmem.testing.world.event_heap import Event
 from simulations.errors import MachineFailed
 from simulations.executor import VirtualExecutor
 from simulations.node import Machine

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from crdtmem.crdt.limits import Limits
 from crdtmem.errors import CrdtmemError
-from crdtmem.sync.session import SyncConfig
+from crdtmem.replication.session import SyncConfig
 from simulations.client_steps import Step
 from simulations.environment import MESHES, SMALL_LIMITS, WorldConfig
 from simulations.errors import BadPlan

@@ -20,7 +20,7 @@ from zlib import crc32
 
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.errors import MalformedFrame
-from crdtmem.sync.messages import Batches, Hello
+from crdtmem.replication.messages import Batches, Hello
 
 PACKED_CODE: Final = 48
 """The code of packed batches: unknown to version 1, and not in the range of optional codes."""

@@ -15,7 +15,7 @@ from __future__ import annotations
 from math import asin, cos, radians, sin, sqrt
 from typing import Final
 
-from crdtmem.simulated.geography import LOCAL_US
+from crdtmem.testing.world.geography import LOCAL_US
 
 _EARTH_KM: Final = 6_371.0
 _GLASS_KM_PER_US: Final = 0.2

@@ -46,7 +46,7 @@ from typing import Any, ClassVar, Final, NoReturn
 
 from crdtmem.crdt.version_vector import Context
 from crdtmem.replica.read_results import Reading
-from crdtmem.simulated.catch_up import CatchUp
+from crdtmem.testing.world.catch_up import CatchUp
 from simulations.errors import BadPlan, LivenessViolation, SafetyViolation
 from simulations.workloads import WORKLOADS
 from simulations.workloads.bulky import LARGE_VALUES, noise

@@ -1,12 +1,12 @@
-"""Measures the divergence of a run, and draws the run by ``crdtmem.simulated.timeline``."""
+"""Measures the divergence of a run, and draws the run by ``crdtmem.testing.world.timeline``."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
 
-from crdtmem.simulated.timeline import draw_timeline
-from crdtmem.simulated.trace import Record
+from crdtmem.testing.world.timeline import draw_timeline
+from crdtmem.testing.world.trace import Record
 from simulations.node import Machine
 from simulations.runner import Outcome
 from simulations.world import Watcher, World

@@ -14,8 +14,8 @@ from typing import Any, Final
 
 from crdtmem.errors import CrdtmemError
 from crdtmem.replica.effects import Alarm
-from crdtmem.simulated.geography import Geography
-from crdtmem.simulated.network import Link, Stream
+from crdtmem.testing.world.geography import Geography
+from crdtmem.testing.world.network import Link, Stream
 from gossip.effects import Deliver, MemberChanged
 from simulations.environment import Environment, WorldConfig
 from simulations.errors import LivenessViolation

@@ -18,7 +18,7 @@ import pytest
 
 import crdtmem
 from crdtmem import AgentMemory, Memory, ModelExtractor, Policy, attach_sync
-from crdtmem.crdt.turns import ASSISTANT_TURN, USER_TURN
+from crdtmem.crdt.facts.turns import ASSISTANT_TURN, USER_TURN
 from crdtmem.recall.index_state import CallbackSubscription
 from tests.support.inside import run
 from tests.support.waiting import eventually

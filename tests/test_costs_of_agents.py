@@ -14,8 +14,8 @@ import pytest
 
 import crdtmem
 from crdtmem import AgentMemory, ModelExtractor, Policy, connect
-from crdtmem.crdt.fact_ids import citation
-from crdtmem.crdt.turns import USER_TURN
+from crdtmem.crdt.facts.fact_ids import citation
+from crdtmem.crdt.facts.turns import USER_TURN
 from crdtmem.learning.remembering import remember
 from tests.support.inside import run, settings_of, started
 from tests.support.memories import fresh_url, with_memory

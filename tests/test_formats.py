@@ -20,19 +20,19 @@ from typing import Any
 import msgpack
 import pytest
 
-from crdtmem.api import export
+from crdtmem.api.transfer import export
 from crdtmem.api.wire.verbs import VERBS
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
 from crdtmem.membership.durability import ACKNOWLEDGED
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.belonging.home import HOME
 from crdtmem.node.peers.topology import MESH_MEMORY, MESH_OFFSET
+from crdtmem.replication.framing import MESSAGES, encode_frame
+from crdtmem.replication.messages import Ping
 from crdtmem.runtime.history_cuts import HISTORY_BEGINS
 from crdtmem.runtime.replica_id_change import LOST, RETIRED
 from crdtmem.store.sql.log import ORDINAL_FLOOR
-from crdtmem.sync.framing import MESSAGES, encode_frame
-from crdtmem.sync.messages import Ping
 from gossip import messages as mesh_messages
 from gossip.messages import Record, Stamp
 from gossip.wire import frame_codec, frames, packet_codec

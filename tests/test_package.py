@@ -38,7 +38,11 @@ def test_every_error_can_be_caught() -> None:
 
 def test_package_loads_no_memory_until_one_is_used() -> None:
     found = subprocess.run(
-        [sys.executable, "-c", "import sys, crdtmem; print('crdtmem.memory' in sys.modules)"],
+        [
+            sys.executable,
+            "-c",
+            "import sys, crdtmem; print('crdtmem.memory.memory' in sys.modules)",
+        ],
         capture_output=True,
         text=True,
         check=True,

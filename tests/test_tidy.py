@@ -39,7 +39,7 @@ impure_gossip = functools.partial(tidy.impure_imports, package="gossip")
 RULES: dict[Rule, tuple[str, ...]] = {
     tidy.impure_imports: ("crdtmem",),
     impure_gossip: ("gossip",),
-    tidy.unrepeatable: ("simulations", "crdtmem.simulated"),
+    tidy.unrepeatable: ("simulations", "crdtmem.testing.world"),
     tidy.undocumented_module: SHIPPED,
     tidy.oversized: SHIPPED,
     tidy.silent_excepts: (*SHIPPED, "tests"),
@@ -201,8 +201,8 @@ def test_no_modules_import_each_other() -> None:
 LAYERS = {
     "crdtmem": (
         "__main__ cli integrations agent synchronous hosting node memory client teams learning "
-        "local recall history runtime engine store api coordination membership sync replica common "
-        "errors system version simulated testing"
+        "recall history runtime engine store api coordination membership replication replica "
+        "models common errors system version testing"
     ),
     "gossip": (
         "__main__ driver mesh transport echo key_delivery key_rotation regions pool wire effects "

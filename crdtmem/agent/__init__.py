@@ -21,7 +21,7 @@ from crdtmem.agent.thinking import is_binding, thinking_in_turn, without_stale_t
 from crdtmem.agent.user_ids import UserId, field_of, only_user, user_text, users_in
 from crdtmem.api.facts.lines import line_of
 from crdtmem.api.facts.messages import Message, message_of, time_us
-from crdtmem.recall.model_errors import check_finish, is_blocked, is_broken_off
+from crdtmem.models.model_errors import check_finish, is_blocked, is_broken_off
 from crdtmem.synchronous.reach import AnyMemory, sync_method
 
 __all__ = [

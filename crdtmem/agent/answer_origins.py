@@ -9,7 +9,7 @@ from crdtmem.agent.participant import Participant
 from crdtmem.api.facts import Fact
 from crdtmem.api.facts.messages import USER, Message
 from crdtmem.api.session import Session
-from crdtmem.crdt.turns import ALSO_ASKED, USER_TURN
+from crdtmem.crdt.facts.turns import ALSO_ASKED, USER_TURN
 from crdtmem.learning.echoes import repeated_by
 from crdtmem.learning.turns import parts_of, turn_id
 

@@ -28,7 +28,7 @@ from crdtmem.api.session import Session
 from crdtmem.common.event_loops import running_loop
 from crdtmem.common.ownership import in_children
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.turns import LEARNING
+from crdtmem.crdt.facts.turns import LEARNING
 from crdtmem.errors import (
     ConditionFailed,
     CrdtmemError,

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from crdtmem.agent.message_content import part_field
-from crdtmem.recall.model_errors import is_blocked, is_filter_error
+from crdtmem.models.model_errors import is_blocked, is_filter_error
 
 _REASONS: Final = ("finish_reason", "finishReason", "stop_reason", "stopReason", "error_code")
 _BLOCK_REASONS: Final = ("block_reason", "blockReason")

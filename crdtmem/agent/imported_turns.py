@@ -23,14 +23,20 @@ from typing import IO, Any, Final, NamedTuple
 
 from crdtmem.agent.agent_memory import AgentMemory
 from crdtmem.agent.participant import Participant
-from crdtmem.api.export import digest_of
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, message_of
 from crdtmem.api.facts.notes import Notes
-from crdtmem.api.importing.conversations import SKIP_REASON, is_attachment, text_of
-from crdtmem.api.importing.events import ImportEvent, label, located_error, locating_errors, refuse
-from crdtmem.api.importing.reading import Progress
-from crdtmem.api.importing.writing import ImportTotals, with_progress
 from crdtmem.api.session import Session
+from crdtmem.api.transfer.export import digest_of
+from crdtmem.api.transfer.importing.conversations import SKIP_REASON, is_attachment, text_of
+from crdtmem.api.transfer.importing.events import (
+    ImportEvent,
+    label,
+    located_error,
+    locating_errors,
+    refuse,
+)
+from crdtmem.api.transfer.importing.reading import Progress
+from crdtmem.api.transfer.importing.writing import ImportTotals, with_progress
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.text.spelling import same_text
 from crdtmem.errors import CrdtmemError, LimitExceeded

@@ -21,7 +21,7 @@ from crdtmem.api.facts.layout import (
 from crdtmem.api.facts.turn_step import Assumed
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.user_groups import group_of, groups_of
+from crdtmem.crdt.facts.user_groups import group_of, groups_of
 from crdtmem.learning.presence import has_learner
 from crdtmem.recall.shared_cache import SharedCache
 

@@ -25,7 +25,7 @@ from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.crdt.datatypes.fact import ALWAYS, WISH
-from crdtmem.crdt.turns import SPEAKERS
+from crdtmem.crdt.facts.turns import SPEAKERS
 from crdtmem.learning.forgetting import (
     TEXT_ONLY,
     Forgotten,

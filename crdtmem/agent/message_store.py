@@ -23,7 +23,7 @@ from crdtmem.api.facts.messages import ASSISTANT, USER, Message
 from crdtmem.api.facts.turn_step import Step
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import concerning
-from crdtmem.crdt.turns import ASKED, CARRIED, MESSAGE
+from crdtmem.crdt.facts.turns import ASKED, CARRIED, MESSAGE
 from crdtmem.errors import ConditionFailed, LimitExceeded, UnknownName
 from crdtmem.learning.dated_writes import unless_erased
 from crdtmem.learning.deleted_messages import deleted_among

@@ -21,7 +21,7 @@ from crdtmem.agent.model_calls import ModelCalls
 from crdtmem.agent.tool_writes import ToolWrites, Unsettled
 from crdtmem.api.facts.messages import USER, Message
 from crdtmem.api.facts.rejections import Placed
-from crdtmem.crdt.turns import text_digest
+from crdtmem.crdt.facts.turns import text_digest
 from crdtmem.crdt.version_vector import Context
 from crdtmem.learning.matters import Matter
 from crdtmem.recall.shared_cache import SharedCache

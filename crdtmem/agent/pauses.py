@@ -16,9 +16,9 @@ from crdtmem.api.facts.messages import USER, Message
 from crdtmem.api.handles import Register
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import concerning
-from crdtmem.crdt.fact_ids import fact_id
+from crdtmem.crdt.facts.fact_ids import fact_id
+from crdtmem.crdt.facts.turns import LEARNING
 from crdtmem.crdt.own_records import PAUSED_TURN
-from crdtmem.crdt.turns import LEARNING
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidToken
 from crdtmem.learning.dated_writes import unless_erased

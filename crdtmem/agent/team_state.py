@@ -17,7 +17,7 @@ from weakref import WeakKeyDictionary
 from crdtmem.api.facts import Assembled, Fact
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.jobs.job import start_task
-from crdtmem.crdt.turns import text_digest
+from crdtmem.crdt.facts.turns import text_digest
 from crdtmem.errors import InvalidValue
 from crdtmem.recall.shared_cache import SharedCache
 from crdtmem.teams.prompts import Shown, TeamPrompt

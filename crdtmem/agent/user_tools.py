@@ -29,8 +29,8 @@ from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.linked import held, telling
 from crdtmem.api.facts.messages import USER, Message
 from crdtmem.api.session import Session
+from crdtmem.crdt.facts.turns import SPEAKERS, USER_TURN
 from crdtmem.crdt.subjects import is_refused_as_erased
-from crdtmem.crdt.turns import SPEAKERS, USER_TURN
 from crdtmem.errors import ConditionFailed, InvalidValue, QuotaExceeded
 from crdtmem.learning.dated_writes import unless_erased
 from crdtmem.learning.forget_requests import ForgetRequests, is_request

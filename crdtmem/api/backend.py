@@ -501,7 +501,7 @@ class InternalBackend(Backend, Protocol):
         """Wait until the node has joined what the members that hold a space have published so far.
 
         Returns the names of the members that it could not ask, or not catch up with in time: see
-        ``sync.catch_up``. A node of the previous release asks nobody, and names nobody.
+        ``replication.catch_up``. A node of the previous release asks nobody, and names nobody.
         """
 
     @abstractmethod

@@ -15,10 +15,10 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from crdtmem.api.checkpoints.leaves import Leaves
+from crdtmem.api.langgraph.leaves import Leaves
 from crdtmem.crdt.datatypes.fact import CLAIM
+from crdtmem.crdt.facts.findings import FINDING
 from crdtmem.crdt.file_keys import is_file_key
-from crdtmem.crdt.findings import FINDING
 from crdtmem.crdt.own_records import LEAVES
 from crdtmem.crdt.table_index import REQUEST_PREFIX, TASK_PREFIX
 from crdtmem.replica.read_results import Conflict
@@ -44,7 +44,7 @@ def _is_undisputed(conflict: Conflict) -> bool:
     if not any(FINDING in one.get("metadata", ()) for one in conflict.siblings):
         return False
     from crdtmem.api.facts.claim_order import entries_of
-    from crdtmem.crdt.sides import are_undisputed_findings
+    from crdtmem.crdt.facts.sides import are_undisputed_findings
 
     return are_undisputed_findings(entries_of(conflict.siblings))
 
@@ -69,7 +69,7 @@ def forked_thread(conflict: Conflict) -> tuple[str, str] | None:
     """Return the root and the name of a LangGraph thread, if a conflict is part of its fork.
 
     Two regions that continue a thread disagree on its leaves, and if they run the same task, on
-    each of its pending writes (see ``api.checkpoints``). Lists and counts for people show all of
+    each of its pending writes (see ``api.langgraph``). Lists and counts for people show all of
     these as one fork.
     """
     values = [sibling["value"] for sibling in conflict.siblings]

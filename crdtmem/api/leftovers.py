@@ -18,12 +18,12 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from crdtmem.api.checkpoints.chains import tips_of
-from crdtmem.api.checkpoints.keys import plain_keys
-from crdtmem.api.checkpoints.old_forms import ALL_HEADS, ALL_REMAINDERS, unwrapped
-from crdtmem.api.checkpoints.threads import TRANSCRIPTS
-from crdtmem.api.checkpoints.transcript_parts import PARTS, Transcripts
 from crdtmem.api.files.records import blob_key, is_record, link_key, linked_id
+from crdtmem.api.langgraph.chains import tips_of
+from crdtmem.api.langgraph.keys import plain_keys
+from crdtmem.api.langgraph.old_forms import ALL_HEADS, ALL_REMAINDERS, unwrapped
+from crdtmem.api.langgraph.threads import TRANSCRIPTS
+from crdtmem.api.langgraph.transcript_parts import PARTS, Transcripts
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack, thaw
 from crdtmem.crdt.datatypes.codes import DOCUMENT, MAP, MULTI_VALUE, REGISTER

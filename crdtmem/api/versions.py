@@ -21,7 +21,7 @@ from crdtmem.crdt.datatypes.base import field_element
 from crdtmem.crdt.datatypes.fact import CLAIM, is_label
 from crdtmem.crdt.edits import marks_in
 from crdtmem.crdt.entries import OPERATION_ID, Field, Stamp, is_moved, original_of, unpack_dot
-from crdtmem.crdt.moves import as_original
+from crdtmem.crdt.facts.moves import as_original
 from crdtmem.crdt.prolonging import PROLONGS
 from crdtmem.crdt.table import State
 from crdtmem.replica.log_page import cursor_text, parse_cursor

@@ -23,9 +23,9 @@ from crdtmem.cli.check import Check
 from crdtmem.cli.exit_codes import EXIT_FOUND, print_json
 from crdtmem.cli.status import host_text
 from crdtmem.cli.terminal import one_line
+from crdtmem.crdt.facts.turns import LEARNING
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.text.counted import counted, receiving_text
-from crdtmem.crdt.turns import LEARNING
 from crdtmem.errors import (
     ConfigError,
     CrdtmemError,

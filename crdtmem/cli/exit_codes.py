@@ -123,12 +123,12 @@ def _library_words(error: BaseException) -> tuple[str, str] | None:
 
 
 def json_text(value: Any) -> str:
-    """Return a value as one line of JSON; bytes and NaN in the form of ``api.export``.
+    """Return a value as one line of JSON; bytes and NaN in the form of ``api.transfer.export``.
 
     Control characters are always escaped. Other characters beyond ASCII are escaped only if
     standard output is not in Unicode.
     """
-    from crdtmem.api.export import to_json
+    from crdtmem.api.transfer.export import to_json
 
     escaped = not is_unicode(sys.stdout)
     text = json.dumps(to_json(value), ensure_ascii=escaped, separators=(", ", ": "))

@@ -12,9 +12,9 @@ from typing import Any, Final
 
 import click
 
-from crdtmem.api.export import value_of_json
 from crdtmem.api.facts import Fact, Facts, Found
 from crdtmem.api.facts.fact import began_us, until
+from crdtmem.api.transfer.export import value_of_json
 from crdtmem.cli.base import ask, find_space, limit_option, node_options
 from crdtmem.cli.durations import Duration
 from crdtmem.cli.exit_codes import print_json

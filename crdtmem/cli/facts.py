@@ -49,7 +49,7 @@ from crdtmem.cli.times import local_time, moment_field, take_time
 from crdtmem.cli.values import parse_value_argument
 from crdtmem.client.client import Client
 from crdtmem.crdt.datatypes.fact import ALWAYS, WISH
-from crdtmem.crdt.verdicts import RELATIONS
+from crdtmem.crdt.facts.verdicts import RELATIONS
 from crdtmem.crdt.version_vector import Context, Observed
 from crdtmem.replica.facts.index import FOUND_AT_MOST
 

@@ -24,7 +24,7 @@ from crdtmem.errors import CrdtmemError
 
 if TYPE_CHECKING:
     from crdtmem.agent.agent_memory import AgentMemory
-    from crdtmem.api.importing.writing import ImportTotals
+    from crdtmem.api.transfer.importing.writing import ImportTotals
 
 _DEFAULT_SPACE: Final = "imported"
 _AGENTS_SPACE: Final = "memories"
@@ -112,8 +112,8 @@ def import_command(
     async def run(client: Client) -> list[ImportTotals]:
         from crdtmem.agent.imported_turns import import_turns
         from crdtmem.api.facts.layout import find_layout
-        from crdtmem.api.importing.formats import read_events
-        from crdtmem.api.importing.writing import import_events, require_one_space
+        from crdtmem.api.transfer.importing.formats import read_events
+        from crdtmem.api.transfer.importing.writing import import_events, require_one_space
 
         name = parse_space(space or _DEFAULT_SPACE)
         if redirect and not (spread or restore):

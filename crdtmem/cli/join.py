@@ -341,7 +341,7 @@ def _inspect_store(store: Path, region: str) -> tuple[int, Counter[str]]:
     """
     from crdtmem.crdt.policy import SYSTEM_SPACE
     from crdtmem.crdt.space_names import space_text
-    from crdtmem.memory import Memory
+    from crdtmem.memory.memory import Memory
 
     async def look() -> tuple[int, Counter[str]]:
         async with Memory.open(store, region=region) as memory:
@@ -410,8 +410,8 @@ def _free_backup_path(store: Path) -> Path:
 
 async def _copy_memories(former: Path, client: Client) -> int:
     """Copy the memories of the machine's previous store into the cluster, overwriting nothing."""
-    from crdtmem.api.copy_memory import copy_memory
-    from crdtmem.memory import Memory
+    from crdtmem.api.transfer.copy_memory import copy_memory
+    from crdtmem.memory.memory import Memory
 
     async with Memory.open(f"sqlite:///{former}") as memory:
         return await copy_memory(memory, client, str(former))

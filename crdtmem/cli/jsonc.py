@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from crdtmem.api.text_files import text_of
+from crdtmem.common.text_files import text_of
 from crdtmem.errors import InvalidValue
 
 _TOKEN: Final = re.compile(

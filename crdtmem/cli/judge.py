@@ -19,8 +19,8 @@ from crdtmem.cli.fact_options import (
     scopes,
 )
 from crdtmem.cli.progress import Watching
+from crdtmem.crdt.facts.verdicts import RELATIONS
 from crdtmem.crdt.text.counted import counted
-from crdtmem.crdt.verdicts import RELATIONS
 from crdtmem.learning.model_judge import ModelJudge
 
 if TYPE_CHECKING:

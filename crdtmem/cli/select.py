@@ -91,7 +91,7 @@ def select_command(
 
 async def _rows(client: Client, page: Selected) -> list[_Row]:
     """Return what people see of a page: each file once, by its path."""
-    from crdtmem.api.export import to_json
+    from crdtmem.api.transfer.export import to_json
 
     keys: dict[SpaceName, list[str]] = {}
     for item in page:

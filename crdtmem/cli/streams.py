@@ -127,7 +127,7 @@ def _rule(space: str, stream: str, kind: str, file: Any, as_json: bool, **where:
     {"version": 1, "schema": {…}, "authors": ["ada"], "masked": ["card.number"]}
     crdtmem stream rule team/runs calls payment rule.json
     """
-    from crdtmem.api.export import value_of_json
+    from crdtmem.api.transfer.export import value_of_json
     from crdtmem.cli.jsonc import read_json
 
     rule = value_of_json(read_json(file.read(), getattr(file, "name", "-")))

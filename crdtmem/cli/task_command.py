@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from crdtmem.api.export import from_text
+from crdtmem.api.transfer.export import from_text
 from crdtmem.cli.exit_codes import json_text
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from crdtmem.cli.tables import print_table
 from crdtmem.cli.terminal import one_line
 from crdtmem.cli.times import local_time
 from crdtmem.client.client import Client
-from crdtmem.crdt.findings import TEAMS
+from crdtmem.crdt.facts.findings import TEAMS
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.teams.conflicts import support_text
 from crdtmem.teams.findings import Findings

@@ -60,7 +60,7 @@ datatype_option = click.option(
 
 def parse_value_argument(text: str) -> Any:
     """Parse a command-line value, without loading the codec when the command is only listed."""
-    from crdtmem.api.export import from_text
+    from crdtmem.api.transfer.export import from_text
 
     return from_text(text)
 
@@ -146,7 +146,7 @@ def get_command(
             )
             return await page
         if member is not None:
-            from crdtmem.api.export import member_from_text
+            from crdtmem.api.transfer.export import member_from_text
 
             named = member_from_text(datatype, member)
             return await client.read_member(

@@ -69,7 +69,7 @@ RESCUED: Final = "$rescued_us"
 """The metadata of an entry that was rescued automatically: the time of the lost write."""
 
 MOVED: Final = "$moved"
-"""The metadata of each delta that moves a fact to its user's space: see ``crdt.moves``.
+"""The metadata of each delta that moves a fact to its user's space: see ``crdt.facts.moves``.
 
 Programs may use the name too. A move's value is a map with the key ``MARK``.
 """

@@ -16,11 +16,11 @@ from functools import lru_cache
 from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.facts.turns import FEED_LEASE, LEARNER_SIGN, LEARNING
 from crdtmem.crdt.file_keys import file_of
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.streams.summary import is_summary
 from crdtmem.crdt.table_index import JOBS_LABEL, REQUEST_PREFIX, TASK_PREFIX, TASKS_LABEL
-from crdtmem.crdt.turns import FEED_LEASE, LEARNER_SIGN, LEARNING
 
 BLOB: Final = "$blob"
 """The only name of the dict that describes a blob."""

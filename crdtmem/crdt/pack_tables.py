@@ -28,7 +28,7 @@ from crdtmem.crdt.datatypes.bounded import BoundedCounterType
 from crdtmem.crdt.datatypes.codes import FACT, MAP, REGISTER
 from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.entries import SUBJECTS, as_siblings
-from crdtmem.crdt.moves import MOVING
+from crdtmem.crdt.facts.moves import MOVING
 from crdtmem.crdt.packed import (
     Packed,
     Shelf,

@@ -18,8 +18,8 @@ from typing import Any, Final, NamedTuple, cast
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import plain, plain_recursively
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.old_forms import STORED_WHILE_ON, stored_switches
-from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.errors import InvalidValue
 
 SYSTEM_SPACE: Final[SpaceName] = ("crdtmem",)

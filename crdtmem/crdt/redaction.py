@@ -47,7 +47,7 @@ from crdtmem.crdt.entries import (
     Metadata,
     is_moved,
 )
-from crdtmem.crdt.findings import with_finder
+from crdtmem.crdt.facts.findings import with_finder
 from crdtmem.crdt.id_records import is_record
 from crdtmem.crdt.snapshot import encode_chunks, load_chunk
 from crdtmem.crdt.table import State

@@ -30,10 +30,10 @@ from typing import Any, Final
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack, plain
 from crdtmem.crdt.entries import ERASES, SUBJECTS, Entry, Field, Metadata, Stamp, ascending
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.text.written_forms import folded
-from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.errors import ConditionFailed, InvalidValue
 
 CHANGED_AT_SOURCE: Final = "$changed_us"

@@ -19,8 +19,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from crdtmem.crdt.entries import Entry
-from crdtmem.crdt.fact_ids import comparable
-from crdtmem.crdt.findings import FINDING
+from crdtmem.crdt.facts.fact_ids import comparable
+from crdtmem.crdt.facts.findings import FINDING
 from crdtmem.crdt.resolvers.base import recency
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.text.spelling import same_text

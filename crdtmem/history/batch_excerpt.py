@@ -35,7 +35,7 @@ from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.columns import COLUMN_FROM, distances_of, unpack_keys
 from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.entries import AUTHOR, NO_METADATA, SEQUENCE_BITS
-from crdtmem.crdt.user_spaces import main_space_of
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.errors import MalformedFrame
 
 _SEPARATOR: Final = "\0"

@@ -33,10 +33,10 @@ from crdtmem.api.versions import (
 )
 from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_keys
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.table import State
-from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import Beginning, Context, VersionVector
 from crdtmem.errors import HistoryGap, InvalidValue
 from crdtmem.history.batch_excerpt import stamp_at
@@ -68,7 +68,7 @@ from crdtmem.replica.read_results import Reading
 from crdtmem.replica.reader import ReadSide
 from crdtmem.replica.subjects.erased import ErasedSubjects
 from crdtmem.runtime.asyncio_runtime import Runtime
-from crdtmem.runtime.turns import Turns
+from crdtmem.runtime.slices import Slicer
 
 LONGEST_PAGE: Final = 10_000
 """The most versions on a page."""
@@ -87,7 +87,7 @@ class HistoryReader:
     def __init__(self, runtime: Runtime, log: LogIndexer | None = None) -> None:
         """``log`` follows the log; the default one has a thread of its own."""
         self._runtime = runtime
-        self._turns = Turns(runtime.elapsed_us)
+        self._slicer = Slicer(runtime.elapsed_us)
         self._log = log or LogIndexer(runtime)
         self.installed = self._log.installed
         self._moments = Moments(runtime, self._log)
@@ -202,7 +202,7 @@ class HistoryReader:
         past = await self._explained(read, lambda gap: gap.divides(vector))
         erased = self._runtime.engine.replica.erased
         if erased.erasures:
-            await self._turns.run(hide_erased(erased, past.state))
+            await self._slicer.run(hide_erased(erased, past.state))
         # Most keys have no expiry, and then the time of the moment is not needed.
         now_us = 0
         if past.expires:
@@ -210,7 +210,7 @@ class HistoryReader:
         work = past.read_in_slices(space, datatype, key, now_us)
         if work is None:
             return past.read(space, datatype, key, now_us)
-        return await self._turns.run(work)
+        return await self._slicer.run(work)
 
     async def _past(self, place: SpaceKey, vector: VersionVector) -> PastState:
         """Return the state of a key and of the policies for its space at a vector."""
@@ -226,7 +226,7 @@ class HistoryReader:
             if begins.vector:
                 # Copied before the index catches up, which then has every later change.
                 live = _live_places(runtime.engine.replica, places, begins.vector)
-                held = await self._turns.run(live)
+                held = await self._slicer.run(live)
                 base = TimelineBase(begins.vector, held, is_partial=True)
                 await log.catch_up()
             named = await log.with_index(_records_as_of, places, vector, begins.vector, redacted)
@@ -389,13 +389,13 @@ class HistoryReader:
         replica = self._runtime.engine.replica
         published = replica.state.vector
         # Of the versions before the beginning of the history, the log may lack the live ones.
-        await self._turns.run(_show_live(page, replica, place, datatype, begins.vector))
+        await self._slicer.run(_show_live(page, replica, place, datatype, begins.vector))
         await self._log.catch_up()
         named = await self._log.with_index(_records_of_page, (place,), page.after_order)
         cuts = *self._cuts, self._runtime.rewritten
         async with aclosing(self._recent.read(place, cuts, named.ordinals)) as parts:
             async for part in parts:
-                await self._turns.run(_add_rows(page, part, datatype, place, published, erased))
+                await self._slicer.run(_add_rows(page, part, datatype, place, published, erased))
                 end = page.end_order
                 if end is not None and part:
                     lowest = await self._log.with_index(LogIndex.lowest_order, part[-1].ordinal)
@@ -413,15 +413,15 @@ class HistoryReader:
         for space, vector in known.items():
             vector.join(await self._log.space_beginning(space))
         published = replica.state.vector
-        live = await self._turns.run(_live_places(replica, places, begins))
-        await self._turns.run(pages.add_live(live))
+        live = await self._slicer.run(_live_places(replica, places, begins))
+        await self._slicer.run(pages.add_live(live))
         await self._log.catch_up()
         named = await self._log.with_index(find_shared_records, places)
         sought = [place for place in places if place not in named.alone]
         async for part in self._log.excerpts(named.ordinals, sought):
-            await self._turns.run(pages.add(part, published, replica.erased))
+            await self._slicer.run(pages.add(part, published, replica.erased))
         missing = {space: _missing(vector, named.joined) for space, vector in known.items()}
-        return await self._turns.run(pages.close(named.alone, missing.__getitem__))
+        return await self._slicer.run(pages.close(named.alone, missing.__getitem__))
 
 
 def _missing(known: VersionVector, joined: Iterable[JoinedState]) -> list[tuple[int, int, int]]:

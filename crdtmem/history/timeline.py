@@ -34,7 +34,7 @@ from crdtmem.crdt.datatypes import NESTED, SHAPES
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.dot_bitmap import DotBitmap
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Entry, Slot, as_siblings, as_slot
-from crdtmem.crdt.moves import as_original, is_of_move
+from crdtmem.crdt.facts.moves import as_original, is_of_move
 from crdtmem.crdt.slices import finish, sliced
 from crdtmem.crdt.snapshot import SnapshotHeader, load_chunk
 from crdtmem.crdt.table import Overlay, State

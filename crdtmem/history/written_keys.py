@@ -15,8 +15,8 @@ from typing import Any, Final
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.chosen_segments import chosen_segments
 from crdtmem.crdt.entries import AUTHOR, Metadata
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.subjects import PSEUDONYM
-from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import HistoryGap, NotCaughtUp, NotCovered
 from crdtmem.history.batch_excerpt import author_place

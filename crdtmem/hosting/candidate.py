@@ -42,7 +42,7 @@ from crdtmem.system.socket_paths import check_socket_path
 
 if TYPE_CHECKING:
     from crdtmem.hosting.host import Host
-    from crdtmem.memory import Memory
+    from crdtmem.memory.memory import Memory
 
 _GREETING_MS: Final = 60_000
 """How long a host may take to recover its store before it greets, unless a caller waits longer."""

@@ -25,7 +25,7 @@ from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.errors import ConfigError, CrdtmemError
 from crdtmem.hosting.inspection import Inspection
 from crdtmem.membership.node_info import NodeInfo
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.access.rules import RULES
 from crdtmem.node.handlers.facts import fact_verbs
 from crdtmem.node.handlers.memory import memory_verbs, quick_verbs

@@ -30,7 +30,7 @@ from crdtmem.store import file_of
 from crdtmem.version import __version__
 
 if TYPE_CHECKING:
-    from crdtmem.memory import Memory
+    from crdtmem.memory.memory import Memory
     from crdtmem.runtime.admission import AdmissionControl
 
 

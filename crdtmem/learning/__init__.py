@@ -6,5 +6,6 @@ process that stores a turn learn it without requests about the task, and ``feed_
 learner that follows the changes.
 
 ``model_extractor`` asks a language model for the facts in a user's turn, and ``model_judge`` how
-two facts relate. Both get a JSON object from ``chat_model``, which calls a service or a function.
+two facts relate. Both get a JSON object from ``models.chat_model``, which calls a service or a
+function.
 """

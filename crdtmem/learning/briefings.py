@@ -23,8 +23,8 @@ from crdtmem.api.shards.tenants import backend_of
 from crdtmem.api.tasks.tasks import Tasks
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.fact import SCOPES
+from crdtmem.crdt.facts.turns import ASSISTANT_TURN, LEARNED, LEARNING, SPEAKERS, USER_TURN
 from crdtmem.crdt.slices import sliced
-from crdtmem.crdt.turns import ASSISTANT_TURN, LEARNED, LEARNING, SPEAKERS, USER_TURN
 from crdtmem.learning.backlog import claimed_tasks, user_of, user_of_owner
 from crdtmem.learning.extractor import LATER_CHARACTERS, TURNS_BEFORE
 from crdtmem.learning.known_facts import SEARCHED_FACTS, FactSearch

@@ -22,9 +22,9 @@ from crdtmem.api.session import Session
 from crdtmem.api.tasks.tasks import Task
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import SEQUENCE_BITS
+from crdtmem.crdt.facts.turns import text_digest
 from crdtmem.crdt.own_records import COMPARING
 from crdtmem.crdt.subjects import is_refused_as_erased
-from crdtmem.crdt.turns import text_digest
 from crdtmem.errors import CrdtmemError, Unreachable
 from crdtmem.learning.concurrent_facts import ConcurrentFacts, FollowingFinders, Lesson, Lessons
 from crdtmem.learning.feed_lease import Following, Progress

@@ -29,11 +29,11 @@ from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import joined_at
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, parse_dot
+from crdtmem.crdt.facts.turns import NO_TURNS, SPEAKERS, text_digest
+from crdtmem.crdt.facts.verdicts import other_of
 from crdtmem.crdt.folds import awaited_context
 from crdtmem.crdt.own_records import COMPARING, FINDER_CURSOR
 from crdtmem.crdt.text.spelling import composed
-from crdtmem.crdt.turns import NO_TURNS, SPEAKERS, text_digest
-from crdtmem.crdt.verdicts import other_of
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import InvalidToken
 from crdtmem.learning.own_writes import OwnLesson, OwnWrites

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from crdtmem.api.facts import Fact, Facts
-from crdtmem.crdt.fact_ids import cited_facts
-from crdtmem.crdt.turns import LEARNED, learned_key, listed_in
+from crdtmem.crdt.facts.fact_ids import cited_facts
+from crdtmem.crdt.facts.turns import LEARNED, learned_key, listed_in
 from crdtmem.learning.marks import Mark
 from crdtmem.learning.old_forms import is_corrected_since_commit
 from crdtmem.learning.turns import was_stored

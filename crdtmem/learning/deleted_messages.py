@@ -16,7 +16,7 @@ from typing import Final
 from crdtmem.api.facts import Facts
 from crdtmem.api.facts.holes import Hole, holes_of
 from crdtmem.api.facts.messages import USER, Message
-from crdtmem.crdt.turns import text_digest
+from crdtmem.crdt.facts.turns import text_digest
 from crdtmem.learning.turns import parts_of
 
 _CLOCKS_APART_US: Final = 600_000_000

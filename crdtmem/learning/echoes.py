@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from crdtmem.api.facts import Fact
+from crdtmem.crdt.facts.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN, repeated_in, text_digest
 from crdtmem.crdt.text.sentences import sentences_of
-from crdtmem.crdt.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN, repeated_in, text_digest
 from crdtmem.learning.matters import clauses_of
 from crdtmem.learning.repetition import (
     Sentence,

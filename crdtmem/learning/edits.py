@@ -4,7 +4,7 @@ That may be an edit, a regeneration, a redelivery, or a new message of a client 
 started again. Only an *evident* edit or regeneration deletes: that of the conversation's last
 message, or of a message whose neighbour is the same in the passed history. An edit must also be
 recent, unless its id is a UUID or the message before it has kept its time. In doubt an ending
-(``crdt.verdicts``) takes the old text out of prompts.
+(``crdt.facts.verdicts``) takes the old text out of prompts.
 
 Invariants: a turn that the passed history has is never touched. A turn that it merely lacks may
 have been trimmed, so it stays too. ``Edits`` plans by reads. The plan is committed with the new
@@ -39,7 +39,7 @@ from crdtmem.api.facts.outdated_turns import BY_EVIDENCE
 from crdtmem.api.facts.replies import place_of
 from crdtmem.api.facts.verdicts import ending, withdrawal
 from crdtmem.crdt.datatypes.fact import SCOPES
-from crdtmem.crdt.turns import (
+from crdtmem.crdt.facts.turns import (
     MESSAGE,
     ORIGINS,
     RESENT,

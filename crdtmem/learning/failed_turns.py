@@ -16,9 +16,9 @@ from crdtmem.api.places import page_size
 from crdtmem.api.session import Session
 from crdtmem.api.tasks.tasks import Task
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.facts.turns import LEARNED, LEARNING
 from crdtmem.crdt.own_records import FAILED_TURN
 from crdtmem.crdt.text.counted import counted
-from crdtmem.crdt.turns import LEARNED, LEARNING
 from crdtmem.learning.backlog import QueuedTurn, tasks_in
 
 _PAGE: Final = 100

@@ -23,8 +23,8 @@ from crdtmem.api.jobs.job import running
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.facts.turns import FEED_LEASE, LEARNING, text_digest
 from crdtmem.crdt.text.spelling import composed
-from crdtmem.crdt.turns import FEED_LEASE, LEARNING, text_digest
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Closed, CrdtmemError, HistoryGap, InvalidToken, NotCovered
 from crdtmem.learning.jobs import job_of

@@ -27,10 +27,10 @@ from crdtmem.api.facts.messages import USER, Message
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.fact import SCOPES
-from crdtmem.crdt.fact_ids import fact_id
+from crdtmem.crdt.facts.fact_ids import fact_id
+from crdtmem.crdt.facts.turns import LEARNING, MESSAGE, USER_TURN, text_digest
 from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.crdt.text.sentences import sentences_of
-from crdtmem.crdt.turns import LEARNING, MESSAGE, USER_TURN, text_digest
 from crdtmem.errors import ConditionFailed
 from crdtmem.learning.forgetting import delete_forgotten
 from crdtmem.learning.matters import (

@@ -26,8 +26,8 @@ from crdtmem.api.facts.linked import (
 from crdtmem.api.facts.long_messages import first_part_in
 from crdtmem.api.facts.origins import is_told_by, origin_ids
 from crdtmem.api.facts.prompt import shortened
+from crdtmem.crdt.facts.turns import LEARNED, PART, SPEAKERS, USER_TURN
 from crdtmem.crdt.text.counted import counted
-from crdtmem.crdt.turns import LEARNED, PART, SPEAKERS, USER_TURN
 from crdtmem.learning.matters import says_more, tells_several_things
 from crdtmem.learning.mentions import aftermath
 

@@ -13,8 +13,8 @@ from typing import Final
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.holds import ALONG, DORMANT, NAMED, Hidden, Hold, hidden_by_holds, holds_of
 from crdtmem.api.facts.linked import BLOCKED
+from crdtmem.crdt.facts.turns import USER_TURN
 from crdtmem.crdt.slices import sliced
-from crdtmem.crdt.turns import USER_TURN
 from crdtmem.learning.edits import Edits
 from crdtmem.learning.forgetting import Forgotten, delete_forgotten
 from crdtmem.learning.mentions import aftermath

@@ -11,7 +11,7 @@ from crdtmem.api.facts.kinds import of_kind
 from crdtmem.api.facts.nearest import BY_LIKENESS
 from crdtmem.api.facts.prompts.candidates import Nearest
 from crdtmem.crdt.datatypes.fact import ALWAYS
-from crdtmem.crdt.turns import NO_TURNS
+from crdtmem.crdt.facts.turns import NO_TURNS
 from crdtmem.crdt.version_vector import Context
 from crdtmem.learning.extractor import NEAREST_FIRST
 from crdtmem.replica.facts.index import FOUND_AT_MOST

@@ -29,9 +29,9 @@ from crdtmem.api.working import StopFlag
 from crdtmem.common.backoff import Backoff
 from crdtmem.common.callbacks import await_callback
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.facts.turns import LEARNING
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.subjects import is_refused_as_erased
-from crdtmem.crdt.turns import LEARNING
 from crdtmem.errors import CrdtmemError, InvalidValue, LimitExceeded
 from crdtmem.learning.authors import PreferredAuthor
 from crdtmem.learning.backlog import FAILED_TURNS, Lane, QueuedTurn, lane_of
@@ -165,8 +165,9 @@ class Learner:
     ) -> None:
         """Learn until the call is cancelled, or ends as ``Tasks.work`` does.
 
-        With ``groups``, it learns in these spaces instead: see ``crdt.user_groups``. They share the
-        counts, the budget of calls and ``concurrency``, and each has two tasks at work at most.
+        With ``groups``, it learns in these spaces instead: see ``crdt.facts.user_groups``. They
+        share the counts, the budget of calls and ``concurrency``, and each has two tasks at work at
+        most.
         """
         spaces, self._breakdown = groups or [self._space], ""
         parts = self._extractor, self.counts, self._budget, self._author

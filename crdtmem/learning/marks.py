@@ -16,11 +16,11 @@ from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.fact import Claim
 from crdtmem.api.facts.verdicts import withdrawals
 from crdtmem.crdt.datatypes.fact import claim_digest
-from crdtmem.crdt.fact_ids import citation
+from crdtmem.crdt.facts.fact_ids import citation
+from crdtmem.crdt.facts.turns import LEARNED, digests_in, text_digest
+from crdtmem.crdt.facts.verdicts import JUDGED, REPLACED_BY, REPLACES, VERDICTS
 from crdtmem.crdt.folds import awaited_context
 from crdtmem.crdt.subjects import with_persons
-from crdtmem.crdt.turns import LEARNED, digests_in, text_digest
-from crdtmem.crdt.verdicts import JUDGED, REPLACED_BY, REPLACES, VERDICTS
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidToken
 from crdtmem.replica.transaction import Operation, Options

@@ -17,7 +17,7 @@ from crdtmem.api.facts.fact import began_us
 from crdtmem.api.facts.linked import cited_ids, learned_ids
 from crdtmem.api.facts.nearest import BY_LIKENESS, question_for
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
-from crdtmem.crdt.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN
+from crdtmem.crdt.facts.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN
 from crdtmem.learning.echoes import repeating
 from crdtmem.learning.matters import words_of
 

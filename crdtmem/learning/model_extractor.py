@@ -23,11 +23,11 @@ from crdtmem.api.facts.messages import ASSISTANT, USER, Message, day_of, message
 from crdtmem.api.facts.shared_fact import once_per_fact
 from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.datatypes.fact import ALWAYS, WISH
-from crdtmem.crdt.turns import SPEAKERS, offset_us_in
+from crdtmem.crdt.facts.turns import SPEAKERS, offset_us_in
 from crdtmem.errors import InvalidValue
-from crdtmem.learning.chat_model import ChatModel, Complete, FunctionModel, quoted
 from crdtmem.learning.extractor import LATER_CHARACTERS, NEAREST_FIRST, TURNS_BEFORE, NewFact
 from crdtmem.learning.turns import parts_of
+from crdtmem.models.chat_model import ChatModel, Complete, FunctionModel, quoted
 
 _INSTRUCTIONS: Final = """\
 You keep the long-term memory of an assistant. You get JSON: "today" in the user's time zone, the \

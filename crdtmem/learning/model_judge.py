@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Final
 
 from crdtmem.errors import InvalidValue
-from crdtmem.learning.chat_model import ChatModel, quoted
+from crdtmem.models.chat_model import ChatModel, quoted
 
 _RELATIONS: Final = ("same", "replaces", "conflicts", "compatible")
 _INSTRUCTIONS: Final = """\

@@ -5,7 +5,7 @@ corrected. An import gives all entries new times, which leaves that open for a f
 author. Without this module, a turn that is learned again would undo its corrections.
 
 The learner of 0.6.0 may have added facts with digests to such a mark. Those come last, as
-``crdt.turns.digests_in`` expects.
+``crdt.facts.turns.digests_in`` expects.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.orphans import versions_of
-from crdtmem.crdt.turns import LEARNED_FIELD, text_digest
+from crdtmem.crdt.facts.turns import LEARNED_FIELD, text_digest
 
 
 async def is_corrected_since_commit(facts: Facts, fact: Fact, turn: Fact) -> bool | None:

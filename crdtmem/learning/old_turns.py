@@ -17,9 +17,9 @@ from crdtmem.api.facts.fact import began_us
 from crdtmem.api.facts.nearest import BY_LIKENESS
 from crdtmem.api.facts.orphans import versions_of
 from crdtmem.crdt.datatypes.fact import CLAIM
-from crdtmem.crdt.fact_ids import normalised
-from crdtmem.crdt.turns import LEARNED, NO_TURNS, text_digest
-from crdtmem.crdt.verdicts import REPLACED_BY, REPLACES
+from crdtmem.crdt.facts.fact_ids import normalised
+from crdtmem.crdt.facts.turns import LEARNED, NO_TURNS, text_digest
+from crdtmem.crdt.facts.verdicts import REPLACED_BY, REPLACES
 from crdtmem.errors import UnknownName
 from crdtmem.learning.briefings import erasures_in, turns_before, without_holds
 from crdtmem.learning.corrections import OwnFacts, has_end, intact_facts, is_corrected, turn_of

@@ -21,7 +21,7 @@ from crdtmem.api.facts.long_messages import PART_CHARACTERS, first_part_of
 from crdtmem.api.facts.messages import USER, Message
 from crdtmem.api.facts.replies import place_of
 from crdtmem.crdt.datatypes.fact import SCOPES
-from crdtmem.crdt.turns import TURNS, USER_TURN, text_digest
+from crdtmem.crdt.facts.turns import TURNS, USER_TURN, text_digest
 from crdtmem.learning.turns import parts_of
 
 _RETRY_US: Final = 600_000_000

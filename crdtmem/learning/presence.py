@@ -19,8 +19,8 @@ from crdtmem.api.facts.layout import find_layout, is_divided
 from crdtmem.api.session import Session
 from crdtmem.api.working import StopFlag
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.turns import LEARNER_SIGN, LEARNING
-from crdtmem.crdt.user_groups import groups_of
+from crdtmem.crdt.facts.turns import LEARNER_SIGN, LEARNING
+from crdtmem.crdt.facts.user_groups import groups_of
 from crdtmem.errors import Closed, CrdtmemError
 
 if TYPE_CHECKING:

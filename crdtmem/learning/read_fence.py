@@ -12,7 +12,7 @@ from collections.abc import Iterable
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.briefing import Review, ReviewRequest
-from crdtmem.crdt.turns import ASSISTANT_TURN, ORIGINS
+from crdtmem.crdt.facts.turns import ASSISTANT_TURN, ORIGINS
 from crdtmem.learning.briefings import as_they_are
 
 

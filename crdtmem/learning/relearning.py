@@ -15,9 +15,9 @@ from crdtmem.api.facts.fact import began_us
 from crdtmem.api.session import Session
 from crdtmem.api.tasks.tasks import Task
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.facts.turns import LEARNED, LEARNING, USER_TURN
 from crdtmem.crdt.own_records import FAILED_TURN
 from crdtmem.crdt.subjects import is_refused_as_erased
-from crdtmem.crdt.turns import LEARNED, LEARNING, USER_TURN
 from crdtmem.errors import CrdtmemError
 from crdtmem.learning.backlog import (
     AGAIN,

@@ -18,9 +18,9 @@ from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.claim_input import CheckedStatement
 from crdtmem.api.facts.kinds import KINDS, stored_kind, without_kind
 from crdtmem.api.facts.linked import highest_trust, is_learned
-from crdtmem.crdt.fact_ids import is_id_of_statement, normalised
-from crdtmem.crdt.turns import NO_TURNS, ORIGINS, OWN_TABLE, TENTATIVE, TOLD, origins_in
-from crdtmem.crdt.verdicts import SAME
+from crdtmem.crdt.facts.fact_ids import is_id_of_statement, normalised
+from crdtmem.crdt.facts.turns import NO_TURNS, ORIGINS, OWN_TABLE, TENTATIVE, TOLD, origins_in
+from crdtmem.crdt.facts.verdicts import SAME
 from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, UnknownName
 from crdtmem.learning.echoes import tells
 from crdtmem.learning.holding import lift_holds

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from crdtmem.api.facts import Fact, Facts, Remembered
 from crdtmem.api.facts.linked import highest_trust
-from crdtmem.crdt.turns import TENTATIVE
+from crdtmem.crdt.facts.turns import TENTATIVE
 from crdtmem.errors import ConditionFailed, UnknownName
 from crdtmem.learning.holding import lift_holds
 from crdtmem.learning.remembering import Heard, Sentence, with_text

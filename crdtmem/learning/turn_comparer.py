@@ -17,9 +17,9 @@ from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.nearest import BY_LIKENESS, are_of_one_replica
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.common.callbacks import await_callback
-from crdtmem.crdt.fact_ids import cited_facts, normalised
-from crdtmem.crdt.turns import USER_TURN, text_digest
-from crdtmem.crdt.verdicts import CONFLICTS, REPLACES, SAME
+from crdtmem.crdt.facts.fact_ids import cited_facts, normalised
+from crdtmem.crdt.facts.turns import USER_TURN, text_digest
+from crdtmem.crdt.facts.verdicts import CONFLICTS, REPLACES, SAME
 from crdtmem.errors import HistoryGap, NotCovered, UnknownName
 from crdtmem.learning.briefings import turns_before
 from crdtmem.learning.concurrent_facts import Lesson

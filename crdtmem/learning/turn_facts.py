@@ -22,7 +22,7 @@ from crdtmem.api.facts.model_calls import CallBudget
 from crdtmem.api.facts.prompts.dialogue import as_question
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.turns import EXTRACTOR, LEARNED, text_digest
+from crdtmem.crdt.facts.turns import EXTRACTOR, LEARNED, text_digest
 from crdtmem.errors import (
     ConditionFailed,
     InvalidValue,

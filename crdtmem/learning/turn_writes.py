@@ -22,9 +22,8 @@ from crdtmem.api.facts.repetitions import same_groups
 from crdtmem.api.facts.shared_fact import once_per_fact
 from crdtmem.api.facts.verdicts import twin_writes
 from crdtmem.crdt.datatypes.fact import ALWAYS
-from crdtmem.crdt.fact_ids import citation, normalised
-from crdtmem.crdt.text.timestamps import microseconds
-from crdtmem.crdt.turns import (
+from crdtmem.crdt.facts.fact_ids import citation, normalised
+from crdtmem.crdt.facts.turns import (
     CARRIED,
     LEARNED,
     MESSAGE,
@@ -34,7 +33,8 @@ from crdtmem.crdt.turns import (
     offset_us_in,
     text_digest,
 )
-from crdtmem.crdt.verdicts import CONFLICTS, REPLACED_BY, REPLACES, SAME, VERDICTS
+from crdtmem.crdt.facts.verdicts import CONFLICTS, REPLACED_BY, REPLACES, SAME, VERDICTS
+from crdtmem.crdt.text.timestamps import microseconds
 from crdtmem.errors import InvalidValue
 from crdtmem.learning.extractor import Answers, Extractor, NewFact
 from crdtmem.replica.transaction import Operation, Options

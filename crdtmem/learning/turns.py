@@ -20,7 +20,15 @@ from crdtmem.api.facts.messages import USER, Message, dated
 from crdtmem.api.session import OpenTransaction, Session
 from crdtmem.api.tasks.tasks import Task, Tasks
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.turns import ANSWER, ASSISTANT_TURN, LEARNING, OFFSET, ORIGINS, PART, USER_TURN
+from crdtmem.crdt.facts.turns import (
+    ANSWER,
+    ASSISTANT_TURN,
+    LEARNING,
+    OFFSET,
+    ORIGINS,
+    PART,
+    USER_TURN,
+)
 from crdtmem.errors import LimitExceeded, UnknownName
 from crdtmem.learning.own_turns import TURN_ATTEMPTS, FreeSlot
 from crdtmem.replica.transaction import Committed, Operation, Transaction

@@ -1,6 +1,6 @@
 """Cluster membership: admission, causal stability, eviction, rescue, garbage collection.
 
-Pure. Imports ``sync``, ``replica`` and ``crdt``.
+Pure. Imports ``replication``, ``replica`` and ``crdt``.
 """
 
 from __future__ import annotations

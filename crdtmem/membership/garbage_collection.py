@@ -32,11 +32,11 @@ from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import FACT, MAP
 from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.entries import Entry, Field, as_siblings, pack_dot
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.folds import Folds
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.table import State, Table
-from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.membership.members import Epoch
 from crdtmem.replica.derived_state import WHOLE_TABLE, Collectible, note_collectible_table

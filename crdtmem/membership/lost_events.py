@@ -29,7 +29,7 @@ from crdtmem.crdt.streams.event import EventGap
 from crdtmem.crdt.table import State
 from crdtmem.membership.members import REGISTER, Epoch, records_of, replica_text
 from crdtmem.replica.transaction import Operation
-from crdtmem.sync.stream_gaps import EventGaps
+from crdtmem.replication.stream_gaps import EventGaps
 
 LACKS_PREFIX: Final = "lacks:"
 """The key prefix, before a replica id, of the writes whose events that member cannot get."""

@@ -263,7 +263,7 @@ def admission_operations(
 
     The newcomer must not hold deltas beyond a cut. So the sponsor first checks that it holds no
     more of any evicted replica than the sponsor itself (``Evictions.admits``), and until it may
-    write, the newcomer takes batches from one member only (``sync.handshake.StateSource``).
+    write, the newcomer takes batches from one member only (``replication.handshake.StateSource``).
     The record's dot names the sponsor.
 
     Raises ``ConditionFailed`` if the sponsor is no member itself, and ``LimitExceeded`` if there

@@ -6,7 +6,8 @@ as cuts on the inbox, transactions, or a ``Retire`` effect. That effect marks th
 next start takes a new replica id and quarantines the deltas beyond the cuts.
 
 - Only a member writes. A newcomer begins once it has joined its admission to the cluster that it
-  takes its state from, and a member is known to hold all that it holds (see ``sync.handshake``).
+  takes its state from, and a member is known to hold all that it holds (see
+  ``replication.handshake``).
 - Evictions are carried out only while no flight is out.
 - A retired replica never writes under its id again, in this process or a later one.
 """
@@ -49,7 +50,7 @@ from crdtmem.replica.group_commit import Flight
 from crdtmem.replica.replica import Replica
 from crdtmem.replica.transaction import Operation, Transaction
 from crdtmem.replica.wait_queue import not_caught_up
-from crdtmem.sync.messages import Hello
+from crdtmem.replication.messages import Hello
 
 _AUTHOR = "crdtmem"
 _CATCH_UP_US: Final = 10_000_000
@@ -190,7 +191,8 @@ class Membership:
         # Whether the cluster has other members: as stored, and after the start as published.
         self.clustered = node.clustered
         # Set by the engine: whether a member is known to hold all that this newcomer holds (see
-        # ``sync.handshake.StateSource``), and whether there is a connection to a replica now.
+        # ``replication.handshake.StateSource``), and whether there is a connection to a replica
+        # now.
         self.is_covered: Callable[[], bool] = lambda: False
         self.is_connected: Callable[[int], bool] = lambda _: True
         # Set by the engine: handles the refusals of its own transactions, and returns the rest.

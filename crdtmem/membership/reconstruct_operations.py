@@ -58,8 +58,9 @@ from crdtmem.crdt.entries import (
     parse_dot,
     unpack_dot,
 )
+from crdtmem.crdt.facts.moves import as_if_unmoved
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.file_keys import is_file_key
-from crdtmem.crdt.moves import as_if_unmoved
 from crdtmem.crdt.policy import (
     API_KEY_PREFIX,
     AUDIT_SPACE,
@@ -83,7 +84,6 @@ from crdtmem.crdt.streams.rules import RULE, exported_rule
 from crdtmem.crdt.streams.topic import GONE_FIELD
 from crdtmem.crdt.subjects import ERASURE
 from crdtmem.crdt.table import State
-from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import ConditionFailed, HistoryGap
 from crdtmem.membership.aftermath import Aftermath, Spot

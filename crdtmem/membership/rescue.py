@@ -47,6 +47,7 @@ from crdtmem.crdt.entries import (
     parse_dot,
     unpack_dot,
 )
+from crdtmem.crdt.facts.turns import FEED_LEASE, LEARNING
 from crdtmem.crdt.id_records import IS_OWN, IdKeeping, is_record, is_unbacked, mark_in
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.policy import (
@@ -60,7 +61,6 @@ from crdtmem.crdt.policy import (
 from crdtmem.crdt.subjects import ERASURE
 from crdtmem.crdt.table import State
 from crdtmem.crdt.table_index import REQUEST_PREFIX, TASK_PREFIX
-from crdtmem.crdt.turns import FEED_LEASE, LEARNING
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.membership.aftermath import Aftermath
 from crdtmem.membership.deduplication import own_id

@@ -24,7 +24,7 @@ from crdtmem.crdt.features import FEATURES, PREVIOUS_FEATURES
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ProtocolMismatch
 from crdtmem.membership.members import Epoch, replica_text
-from crdtmem.sync.messages import Hello
+from crdtmem.replication.messages import Hello
 from crdtmem.version import PREVIOUS_RELEASE, __version__
 
 UPGRADE_PATHS: Final = (

@@ -26,7 +26,7 @@ from crdtmem.runtime.allowance import packing_status
 from crdtmem.system.process import resident_bytes
 
 if TYPE_CHECKING:
-    from crdtmem.memory import Memory
+    from crdtmem.memory.memory import Memory
 
 _REST_US: Final = 10_000
 """The pause after a walk, for each table or file: some hundred times what visiting it takes."""
@@ -109,7 +109,7 @@ class Footprint:
         if began_us < self._walks_at_us:
             return
         state, files = memory.engine.state, 0
-        self._tables = await memory.turns.run(_unpacked_by_kind(state))
+        self._tables = await memory.slicer.run(_unpacked_by_kind(state))
         if (path := store.beside("")) is not None:
             self._beside, files = await asyncio.to_thread(_files_beside, path)
         visited = state.packing.unpacked_tables + files

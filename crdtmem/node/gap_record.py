@@ -47,7 +47,7 @@ from crdtmem.replica.transaction import Operation
 from crdtmem.runtime.archive_record import UNSET_PREFIX
 
 if TYPE_CHECKING:
-    from crdtmem.memory import Memory
+    from crdtmem.memory.memory import Memory
     from crdtmem.runtime.history_fetch import HistoryFetch
 
 _STALLED_US: Final = 600_000_000

@@ -10,8 +10,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.facts.user_groups import groups_of
 from crdtmem.crdt.space_names import parse_space
-from crdtmem.crdt.user_groups import groups_of
 from crdtmem.learning.model_judge import ModelJudge
 from crdtmem.node.health.alarms import WARNING, Finding
 from crdtmem.node.settings import JudgeSettings, LearnSettings
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from crdtmem.api.facts.judging import Judged, Screen
     from crdtmem.api.jobs.job import Job
     from crdtmem.learning.counts import Learned
-    from crdtmem.memory import Memory
+    from crdtmem.memory.memory import Memory
 
 AUTHOR: Final = "judge"
 """The author of a node's verdicts, by which ``undo`` takes them back."""

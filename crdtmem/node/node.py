@@ -38,7 +38,7 @@ from crdtmem.crdt.version_vector import Context
 from crdtmem.engine import Engine
 from crdtmem.errors import NotCovered, StoreError
 from crdtmem.membership.node_info import NodeInfo
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.access.audit import Audit
 from crdtmem.node.access.gate import Gate
 from crdtmem.node.access.reads import DailyReads
@@ -80,6 +80,7 @@ from crdtmem.node.shards.keeper import ShardKeeper
 from crdtmem.node.stranded_writes import stranded_writes_error
 from crdtmem.node.thread_upkeep import tend_threads
 from crdtmem.replica.shard import Shard
+from crdtmem.replication.session import SyncConfig
 from crdtmem.runtime.admission import AdmissionControl
 from crdtmem.runtime.allocator import keep_pages_of_answers
 from crdtmem.runtime.allowance import Squeeze, packing_for
@@ -92,7 +93,6 @@ from crdtmem.runtime.process_tuning import is_own_process, own_process, without_
 from crdtmem.runtime.recovery import open_engine
 from crdtmem.store import Store, open_store, shown_store
 from crdtmem.store.streams.archive import open_archive
-from crdtmem.sync.session import SyncConfig
 from crdtmem.system.event_loop import new_server_loop
 from crdtmem.system.process import on_signal, resident_bytes
 from crdtmem.version import __version__
@@ -111,7 +111,7 @@ _SWITCH_S: Final = 0.0002
 
 LATE_MODULES: Final = (
     "crdtmem.crdt.dot_hashes",
-    "crdtmem.sync.requester",
+    "crdtmem.replication.requester",
     "crdtmem.api.wire.queries",
     "crdtmem.api.facts.facts",
     "crdtmem.crdt.datatypes.yjs_updates",

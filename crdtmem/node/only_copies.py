@@ -1,4 +1,4 @@
-"""Finds what a cluster would lose with this node's store, by the rule of ``local.only_copies``.
+"""Finds what a cluster would lose with this node's store, by the rule of ``memory.only_copies``.
 
 ``retire`` and ``leave`` refuse without ``--force`` while there is such a loss. A split waits for a
 store that holds everything.
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from crdtmem.api.history_text import period_text
 from crdtmem.errors import ConditionFailed, NotCaughtUp
-from crdtmem.local.only_copies import Loss, loss_with
+from crdtmem.memory.only_copies import Loss, loss_with
 from crdtmem.node.held_history import HeldHistory
 from crdtmem.runtime.subjects.requests import require_events
 

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     import asyncio
     from collections import Counter
 
-    from crdtmem.memory import Memory
+    from crdtmem.memory.memory import Memory
     from crdtmem.node.access.audit import Audit
     from crdtmem.node.access.gate import Gate
     from crdtmem.node.gap_record import OwnHistory

@@ -43,9 +43,9 @@ from pydantic import AfterValidator as After
 from pydantic import BaseModel, ConfigDict, Field, PrivateAttr, model_validator
 from pydantic import BeforeValidator as Before
 
-from crdtmem.api.text_files import text_of
 from crdtmem.common.addresses import WEB_SCHEMES, mistake_in
 from crdtmem.common.store_urls import is_postgres
+from crdtmem.common.text_files import text_of
 from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
 from crdtmem.crdt.placement import MOST_SHARDS

@@ -26,8 +26,8 @@ from typing import Any, Final, NamedTuple
 
 from pydantic import ValidationError
 
-from crdtmem.api.text_files import text_of
 from crdtmem.common.addresses import shown_url
+from crdtmem.common.text_files import text_of
 from crdtmem.errors import ConfigError, InvalidValue
 from crdtmem.node.settings import TYPES, Settings, look_up, parse_size, settings_table
 from crdtmem.store import shown_store

@@ -12,7 +12,7 @@ from crdtmem.crdt.space_names import space_text
 from crdtmem.errors import Closed, Defect
 
 if TYPE_CHECKING:
-    from crdtmem.memory import Memory
+    from crdtmem.memory.memory import Memory
 
 CountsBySpace = Mapping[SpaceName, Mapping[str, int]]
 """For each space with tasks, the fields of ``TaskCounts``."""

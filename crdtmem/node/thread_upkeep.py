@@ -11,11 +11,11 @@ import asyncio
 import logging
 from typing import Final
 
-from crdtmem.api.checkpoints.leaves import Leaves
+from crdtmem.api.langgraph.leaves import Leaves
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.own_records import CHANNELS, LEAVES
 from crdtmem.errors import CrdtmemError
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 
 LOOK_S: Final = 60.0
 """The time between two searches."""
@@ -40,7 +40,7 @@ async def tend_threads(memory: Memory) -> None:
 async def _tend(memory: Memory, space: SpaceName) -> None:
     if Leaves.of_reading(await memory.space(space).register(LEAVES).read()).needs_tending:
         # Imported here, as few nodes ever have such a thread.
-        from crdtmem.api.checkpoints.pruning import tend
-        from crdtmem.api.checkpoints.threads import Threads
+        from crdtmem.api.langgraph.pruning import tend
+        from crdtmem.api.langgraph.threads import Threads
 
         await tend(Threads(memory, space[0], memory.session()), space[2])

@@ -27,7 +27,7 @@ from typing import Any, Final
 
 from cachetools import FIFOCache
 
-from crdtmem.crdt.user_spaces import main_space_of
+from crdtmem.crdt.facts.user_spaces import main_space_of
 
 OVERHEAD_BYTES: Final = 1_024
 """Memory per answer beside its data: name, question and places in the queues."""

@@ -23,8 +23,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
+from crdtmem.crdt.facts.turns import ASSISTANT_TURN, SPEAKERS
 from crdtmem.crdt.text.spelling import composed
-from crdtmem.crdt.turns import ASSISTANT_TURN, SPEAKERS
 from crdtmem.recall.query_terms import name_words, speaker_before
 
 ONE: Final = 1_000_000

@@ -17,9 +17,9 @@ from typing import Final
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.fact import claim_digest
+from crdtmem.crdt.facts.user_spaces import is_user_space, main_space_of
+from crdtmem.crdt.facts.verdicts import Rulings, Value
 from crdtmem.crdt.policy import Policy
-from crdtmem.crdt.user_spaces import is_user_space, main_space_of
-from crdtmem.crdt.verdicts import Rulings, Value
 from crdtmem.replica.facts.index import FactIndex
 from crdtmem.replica.facts.views import FactViews
 

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any
 
 from crdtmem.crdt.datatypes.fact import CLAIM, SCOPES, content_of
 from crdtmem.crdt.entries import CONFIDENCE, VECTOR, Entry, as_siblings
-from crdtmem.crdt.moves import as_original, without_pending
+from crdtmem.crdt.facts.moves import as_original, without_pending
+from crdtmem.crdt.facts.turns import SPEAKERS
 from crdtmem.crdt.resolvers.base import recency
-from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.recall.labels import labels_of_claim, labels_of_fact
 
 if TYPE_CHECKING:

@@ -40,10 +40,10 @@ from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.datatypes.fact import CLAIM, FactType
 from crdtmem.crdt.entries import VECTOR, as_siblings
-from crdtmem.crdt.moves import first_dot
+from crdtmem.crdt.facts.moves import first_dot
+from crdtmem.crdt.facts.user_spaces import main_space_of, user_space
 from crdtmem.crdt.policy import ERASURES_SPACE, SYSTEM_SPACE, policy_space
 from crdtmem.crdt.subjects import ERASURE
-from crdtmem.crdt.user_spaces import main_space_of, user_space
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import (
     Closed,

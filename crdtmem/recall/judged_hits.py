@@ -25,8 +25,8 @@ from crdtmem.api.facts.outdated_turns import outdated_turns, replacements
 from crdtmem.api.facts.search_query import WEAK, RecallHit, RecallQuery
 from crdtmem.api.facts.trusted_answers import kept_hits
 from crdtmem.crdt.entries import parse_dot
-from crdtmem.crdt.turns import SPEAKERS
-from crdtmem.crdt.verdicts import (
+from crdtmem.crdt.facts.turns import SPEAKERS
+from crdtmem.crdt.facts.verdicts import (
     CONFLICTS,
     JUDGED,
     REPLACED_BY,

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from crdtmem.crdt.datatypes.fact import ALWAYS, WISH, is_pinned, kind_in
-from crdtmem.crdt.turns import SPEAKERS
+from crdtmem.crdt.facts.turns import SPEAKERS
 from crdtmem.replica.facts.views import is_judged
 
 PINNED: Final = 8

@@ -27,8 +27,8 @@ from crdtmem.crdt.chunks import decode_chunk
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.entries import as_siblings
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.table import State, Table
-from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.recall.fact_documents import text_of
 from crdtmem.replica.replica import Replica
 

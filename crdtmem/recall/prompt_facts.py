@@ -18,9 +18,9 @@ from crdtmem.api.facts.outdated_turns import Change, changes_near, verdicts_on
 from crdtmem.api.facts.prompts.candidates import Candidates
 from crdtmem.api.facts.prompts.relevance import Searched
 from crdtmem.api.facts.shared_fact import SharedFact
-from crdtmem.crdt.fact_ids import citation
-from crdtmem.crdt.turns import LEARNED, SPEAKERS, USER_TURN
-from crdtmem.crdt.verdicts import JUDGED, REPLACED_BY, REPLACES, Rulings, Value, remembered
+from crdtmem.crdt.facts.fact_ids import citation
+from crdtmem.crdt.facts.turns import LEARNED, SPEAKERS, USER_TURN
+from crdtmem.crdt.facts.verdicts import JUDGED, REPLACED_BY, REPLACES, Rulings, Value, remembered
 from crdtmem.recall.cues import Wanted, wanted
 from crdtmem.recall.judged_hits import asks_for_present, brought_by, shown
 from crdtmem.recall.prompt_ranking import Ranked

@@ -58,8 +58,8 @@ from crdtmem.api.facts.prompts.relevance import (
 from crdtmem.api.facts.prompts.selection import exceed_half, standing_cues
 from crdtmem.api.facts.trusted_answers import trusted_answers
 from crdtmem.api.facts.turn_step import PromptRequest
+from crdtmem.crdt.facts.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN
 from crdtmem.crdt.slices import sliced
-from crdtmem.crdt.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN
 from crdtmem.recall import cues
 from crdtmem.recall.documents import NONE, ONE, Slots, latest, ranked
 from crdtmem.recall.index_keeper import IndexKeeper, filter_of

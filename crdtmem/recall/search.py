@@ -38,10 +38,10 @@ from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack, thaw, unpack
 from crdtmem.crdt.entries import Entry, Slot, as_siblings
+from crdtmem.crdt.facts.turns import NO_TURNS
+from crdtmem.crdt.facts.user_spaces import is_user_space, main_space_of, user_space
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.scopes import lacks_user
-from crdtmem.crdt.turns import NO_TURNS
-from crdtmem.crdt.user_spaces import is_user_space, main_space_of, user_space
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, InvalidValue, StoreCorrupt, StoreFailed, StoreVersion
 from crdtmem.recall.answer_cache import AnswerCache, CacheUsage, EncodedAnswer, Name
@@ -54,7 +54,7 @@ from crdtmem.replica.facts.users import Finder
 from crdtmem.replica.facts.views import FactViews
 from crdtmem.replica.read_results import SpaceReader
 from crdtmem.runtime.asyncio_runtime import Runtime
-from crdtmem.runtime.turns import Turns
+from crdtmem.runtime.slices import Slicer
 
 # Imported with the first question.
 if TYPE_CHECKING:
@@ -144,12 +144,12 @@ class SearchService:
         *,
         cache_bytes: int = CACHE_BYTES,
         clock: Callable[[], int] = now_us,
-        turns: Turns | None = None,
+        slicer: Slicer | None = None,
     ) -> None:
         self._runtime = runtime
         self._indexer = indexer
         self._now_us = clock
-        self._turns = turns or Turns()
+        self._slicer = slicer or Slicer()
         self._cache: AnswerCache[RecallQuery] = AnswerCache(cache_bytes)
         self.fact_cache = FactCache(cache_bytes)
         self._pending: dict[tuple[Name, str], _Pending] = {}

@@ -25,8 +25,8 @@ from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.entries import Siblings, is_moved, parse_dot
-from crdtmem.crdt.user_spaces import main_space_of, user_space
-from crdtmem.crdt.verdicts import has_effects
+from crdtmem.crdt.facts.user_spaces import main_space_of, user_space
+from crdtmem.crdt.facts.verdicts import has_effects
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import LimitExceeded
 from crdtmem.recall.fact_documents import document, documents

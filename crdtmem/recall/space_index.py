@@ -23,7 +23,7 @@ from numpy.typing import NDArray
 
 from crdtmem.api.facts.search_query import ANY_SCORE
 from crdtmem.api.facts.trusted_answers import kept_hits, trusted_answers
-from crdtmem.crdt.turns import ASSISTANT_TURN, SPEAKERS
+from crdtmem.crdt.facts.turns import ASSISTANT_TURN, SPEAKERS
 from crdtmem.errors import InvalidValue
 from crdtmem.recall.cues import REPLY, STATEMENT, Wanted, marks_of_document
 from crdtmem.recall.cues import wanted as wanted_by

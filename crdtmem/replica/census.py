@@ -5,8 +5,9 @@ entries of a space change only with its dots, and the digests record in which sp
 So the census counts only these spaces again when it is read, and writes do nothing for it. It never
 reads the content of a table, but asks ``prolongation_counts`` about a space with a quota.
 
-A main space stands for its users' spaces (``crdt.user_spaces``): its figures include theirs, and
-only ``contested`` names them. A write that a quota of such a main space binds reads the census too.
+A main space stands for its users' spaces (``crdt.facts.user_spaces``): its figures include theirs,
+and only ``contested`` names them. A write that a quota of such a main space binds reads the census
+too.
 """
 
 from __future__ import annotations
@@ -21,10 +22,10 @@ from sortedcontainers import SortedList
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.digest import Lanes, SpaceDigests
+from crdtmem.crdt.facts.user_spaces import is_user_space, main_space_of
 from crdtmem.crdt.slices import finish
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.text.spelling import composed
-from crdtmem.crdt.user_spaces import is_user_space, main_space_of
 from crdtmem.replica.derived_state import Policies
 
 _SLICE: Final = 200

@@ -20,10 +20,10 @@ from typing import Any, Self
 from crdtmem.crdt.batch import Batch, Segment, SpaceName
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.entries import SEQUENCE_MASK, is_moved, unpack_dot
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.prolonging import PROLONGS
 from crdtmem.crdt.text.spelling import other_forms
-from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import Context
 
 

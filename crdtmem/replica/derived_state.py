@@ -14,6 +14,7 @@ from crdtmem.crdt.batch import Segment, SpaceName
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import Field, Siblings, Stamp
+from crdtmem.crdt.facts.user_spaces import is_user_space, main_space_of
 from crdtmem.crdt.policy import (
     DEFAULT_POLICY,
     HIDDEN_SPACES,
@@ -26,7 +27,6 @@ from crdtmem.crdt.policy import (
 from crdtmem.crdt.policy_choices import policy_of, readable_policy, stored_from, value_of
 from crdtmem.crdt.slices import finish
 from crdtmem.crdt.table import State, Table
-from crdtmem.crdt.user_spaces import is_user_space, main_space_of
 from crdtmem.replica.read_results import SpaceReader
 
 type Collectible = dict[tuple[SpaceName, int], dict[str, dict[Field, None] | None]]

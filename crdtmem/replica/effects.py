@@ -59,7 +59,8 @@ class Send:
     """Send one frame to a peer's connection.
 
     Frames that are ``is_bulk`` keep their order, but others may overtake them. The peer holds the
-    first ``skipped`` bytes of the frame already. Both only allow something: see ``sync.lanes``.
+    first ``skipped`` bytes of the frame already. Both only allow something: see
+    ``replication.lanes``.
     """
 
     peer: Any

@@ -1,7 +1,7 @@
 """Plans the move of a main space's facts to the spaces of their users, in bounded steps.
 
-``crdt.moves`` describes how one fact moves. Here the facts are taken user by user, so that each
-user's table is unpacked once, and in *windows*, which share one wait for causal stability.
+``crdt.facts.moves`` describes how one fact moves. Here the facts are taken user by user, so that
+each user's table is unpacked once, and in *windows*, which share one wait for causal stability.
 
 The move keeps no record of its progress. Whatever it has left to do is in the state: facts in the
 main space, and markers in the users' spaces. So it may stop after any step, and run on several
@@ -20,10 +20,10 @@ from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.entries import Entry, Field, as_siblings
-from crdtmem.crdt.moves import MOVING, OF_MOVE
+from crdtmem.crdt.facts.moves import MOVING, OF_MOVE
+from crdtmem.crdt.facts.user_spaces import user_space
 from crdtmem.crdt.prolonging import is_prolongation
 from crdtmem.crdt.slices import sliced
-from crdtmem.crdt.user_spaces import user_space
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.replica.read_results import SpaceReader
 from crdtmem.replica.replica import Replica

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.facts.user_spaces import USER_LABEL, is_user_space, main_space_of
 from crdtmem.crdt.table import Table
 from crdtmem.crdt.table_walks import TABLES_PER_SLICE, TableViews
-from crdtmem.crdt.user_spaces import USER_LABEL, is_user_space, main_space_of
 from crdtmem.replica.facts.users import Place, UserSpaces, keys_in, united
 
 if TYPE_CHECKING:

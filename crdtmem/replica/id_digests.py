@@ -28,12 +28,12 @@ from crdtmem.crdt.datatypes.codes import DOCUMENT, FACT, LOG, MAP, SET
 from crdtmem.crdt.datatypes.fact import CLAIM, user_of
 from crdtmem.crdt.datatypes.running_totals import RunningTotals
 from crdtmem.crdt.entries import unpack_dot
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.id_records import IS_OWN, IS_POP, IS_UNBACKED, KIND_BYTES, IdKeeping, mark_in
 from crdtmem.crdt.own_records import NOTES_KEY, own_records
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.policy_choices import IS_DERIVED, NAMED
 from crdtmem.crdt.table_index import TASKS_LABEL
-from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.transaction import CountRun, Operation, PutRun, Transaction
 

@@ -34,11 +34,11 @@ from weakref import WeakMethod
 
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.entries import Slot, as_siblings
+from crdtmem.crdt.facts.user_spaces import is_user_space, main_space_of
 from crdtmem.crdt.pack_tables import is_worth_packing, may_be_packed, pack_table
 from crdtmem.crdt.packing import ENTRY_BYTES, TABLE_BYTES
 from crdtmem.crdt.shelved_entries import block_of
 from crdtmem.crdt.table import State, Table
-from crdtmem.crdt.user_spaces import is_user_space, main_space_of
 
 SLICE_BYTES: Final = 512 << 10
 """The weight of the tables that one slice packs, in some milliseconds."""

@@ -13,9 +13,9 @@ from typing import Any
 
 from crdtmem.crdt.batch import Segment, SpaceName
 from crdtmem.crdt.entries import Entry, Field, as_siblings
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.prolonging import is_prolongation
 from crdtmem.crdt.table import State, Table
-from crdtmem.crdt.user_spaces import main_space_of
 
 Item = tuple[int, int, SpaceName, int, str, Any]
 """An entry in the queue of expiries: its time, dot, space, datatype, key and field."""

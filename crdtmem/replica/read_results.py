@@ -30,7 +30,7 @@ from crdtmem.crdt.entries import (
     unpack_dot,
     without_copies,
 )
-from crdtmem.crdt.moves import as_original
+from crdtmem.crdt.facts.moves import as_original
 from crdtmem.crdt.name_changes import CHANGES, first_written_us
 from crdtmem.crdt.policy import PLAIN_POLICY, Policy
 from crdtmem.crdt.prolonging import KEPT_FROM, PROLONGS, Span, prolonged, spans_of_key

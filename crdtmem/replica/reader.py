@@ -23,17 +23,17 @@ from crdtmem.crdt.datatypes.base import NestedType, live_entries
 from crdtmem.crdt.datatypes.codes import LOG, MAP
 from crdtmem.crdt.datatypes.fact import CLAIM, FactType, shown_claim
 from crdtmem.crdt.entries import Field, Siblings, Slot, as_siblings
-from crdtmem.crdt.fact_ids import SUCCESSOR, successors
-from crdtmem.crdt.findings import TEAMS, is_team_space
-from crdtmem.crdt.moves import as_if_unmoved, has_copies
+from crdtmem.crdt.facts.fact_ids import SUCCESSOR, successors
+from crdtmem.crdt.facts.findings import TEAMS, is_team_space
+from crdtmem.crdt.facts.moves import as_if_unmoved, has_copies
+from crdtmem.crdt.facts.user_spaces import main_space_of
+from crdtmem.crdt.facts.verdicts import VERDICTS, may_conflict
 from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, Policy, resolver_text
 from crdtmem.crdt.slices import SLICE, emptied_in_slices, finish, sliced
 from crdtmem.crdt.streams.fields import STREAM
 from crdtmem.crdt.streams.groups import selected_groups
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.table_walks import TableViews
-from crdtmem.crdt.user_spaces import main_space_of
-from crdtmem.crdt.verdicts import VERDICTS, may_conflict
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.replica.census import Census, entries_of, keys_of
 from crdtmem.replica.derived_state import Policies
@@ -114,7 +114,7 @@ class ReadSide:
     def teams(self) -> Teams:
         """Return the records of the teams."""
         if self._teams is None:
-            # The patterns of ``crdt.sides`` take some time to compile.
+            # The patterns of ``crdt.facts.sides`` take some time to compile.
             from crdtmem.replica.facts.teams import Teams
 
             self._teams = Teams(self.state)
@@ -161,7 +161,7 @@ class ReadSide:
         return reading
 
     def _has_successor(self, space: SpaceName, key: str) -> bool:
-        """Return whether a successor of a fact's id may be in use: see ``crdt.fact_ids``."""
+        """Return whether a successor of a fact's id may be in use: see ``crdt.facts.fact_ids``."""
         later = successors(key) if type(key) is str else []
         table, users = self.state.find(space, FactType.code), self.facts.users
         if table is not None and not table.slots.keys().isdisjoint(later):

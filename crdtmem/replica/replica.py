@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.datatypes.codes import DOCUMENT, FACT, REGISTER
 from crdtmem.crdt.entries import SUBJECTS, pack_dot, unpack_dot
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.hybrid_clock import HybridClock
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.packing import estimated_bytes
@@ -38,7 +39,6 @@ from crdtmem.crdt.shelved_entries import SHELVING_LABELS, may_shelve
 from crdtmem.crdt.slices import finish
 from crdtmem.crdt.subjects import MADE_FROM
 from crdtmem.crdt.table import Overlay, Table
-from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, ForkDetected, LocalError
 from crdtmem.replica.causal_delivery import NO_TIP, Inbox, OfferResult, Tip, written_elsewhere

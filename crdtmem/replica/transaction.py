@@ -47,6 +47,7 @@ from crdtmem.crdt.entries import (
     ascending,
     unpack_dot,
 )
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.id_records import IdKeeping
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.own_records import REQUIRE_RUN
@@ -59,7 +60,6 @@ from crdtmem.crdt.subjects import (
     subjects_of,
     with_persons,
 )
-from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import Context, is_folded
 from crdtmem.errors import InvalidValue, LimitExceeded, UnknownName
 

@@ -27,7 +27,7 @@ pace. Those that do not fit into it stay in the first.
 *Unread answers* have a limit of their own. Beyond ``unread_bytes``, clients that have read nothing
 for a second are disconnected, those with the most unread bytes first.
 
-*Memory*: above a high-water mark, writes that grow the state are refused (``local.full_node``),
+*Memory*: above a high-water mark, writes that grow the state are refused (``memory.full_node``),
 until memory is below the low-water mark, or has stayed below the high one for ten seconds: a small
 node's caches alone may keep it between the marks. Writes of other replicas wait meanwhile
 (``room``). Near the ceiling the budget shrinks, since a byte in flight may take up to twenty in
@@ -47,7 +47,7 @@ from weakref import WeakValueDictionary
 
 from crdtmem.crdt.batch import SpaceKey
 from crdtmem.errors import Overloaded
-from crdtmem.sync.intake import Room
+from crdtmem.replication.intake import Room
 
 SMALL_BYTES: Final = 64 * 1024
 """A frame of up to this size is always admitted from a client that holds nothing."""
@@ -129,7 +129,7 @@ class OpenRequest(NamedTuple):
 
 
 class Reserve:
-    """What a full node has spent on additions that help to free memory: see ``local.full_node``.
+    """What a full node has spent on additions that help to free memory: see ``memory.full_node``.
 
     Requests, records and empty spaces may each take ``size_bytes``.
     """

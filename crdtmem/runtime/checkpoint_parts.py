@@ -28,12 +28,12 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.chunks import keys_of
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.facts.user_spaces import is_user_space, main_space_of
 from crdtmem.crdt.pack_tables import is_worth_packing, load_packed, may_be_packed, place_packed
 from crdtmem.crdt.packed import Blob, Packed, restored
 from crdtmem.crdt.packing import estimated_bytes
 from crdtmem.crdt.snapshot import encode_table
 from crdtmem.crdt.table import State
-from crdtmem.crdt.user_spaces import is_user_space, main_space_of
 from crdtmem.engine import Engine
 from crdtmem.replica.facts.locator import checksums_of
 from crdtmem.replica.replica import Replica

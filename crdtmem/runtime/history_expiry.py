@@ -25,10 +25,10 @@ from typing import Final, NamedTuple
 from crdtmem.crdt.batch import SpaceName, decode_batch
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.datatypes import NESTED
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.redaction import LiveDots, redact_batch
 from crdtmem.crdt.slices import sliced
-from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.errors import CrdtmemError, HistoryGap
 from crdtmem.replica.effects import Alarm

@@ -27,13 +27,13 @@ from crdtmem.crdt.entries import unpack_dot
 from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.errors import Closed, CrdtmemError
 from crdtmem.replica.effects import Alarm, FillHistory
+from crdtmem.replication.messages import HistoryAnswer, HistoryPart, HistoryRequest
+from crdtmem.replication.session import PeerSession
 from crdtmem.runtime.checkpoints import Checkpointer
 from crdtmem.runtime.executor import Executor, InStore, Pause, Procedure
 from crdtmem.runtime.history_source import PAGE_BYTES, has_erasure_due, redactions_hash
 from crdtmem.runtime.hole_filler import HoleFiller, MarkerCopy, Redactions
 from crdtmem.runtime.holes import Hole, read_holes
-from crdtmem.sync.messages import HistoryAnswer, HistoryPart, HistoryRequest
-from crdtmem.sync.session import PeerSession
 
 BYTES_PER_S: Final = 8 << 20
 

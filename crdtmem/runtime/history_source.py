@@ -22,13 +22,13 @@ from crdtmem.engine import Engine
 from crdtmem.errors import CrdtmemError, LimitExceeded
 from crdtmem.replica.effects import Alarm, ReadHistory
 from crdtmem.replica.install_snapshot import Kind
+from crdtmem.replication.messages import HistoryAnswer, HistoryPart, HistoryRequest
 from crdtmem.runtime.compaction import read_compacted, read_slice
 from crdtmem.runtime.executor import Executor, InStore, Procedure
 from crdtmem.runtime.history_cuts import read_beginning
 from crdtmem.runtime.history_expiry import SpaceBeginnings, read_space_beginnings
 from crdtmem.store import LogRecord, Store
 from crdtmem.store.base import KIND_BATCH, content_digest
-from crdtmem.sync.messages import HistoryAnswer, HistoryPart, HistoryRequest
 
 PAGE_BYTES: Final = 512 << 10
 _PAGE_SLICES: Final = 20

@@ -22,15 +22,16 @@ from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.datatypes.codes import DOCUMENT, FACT
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.dot_bitmap import DotBitmap
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.policy import ERASURES_SPACE
 from crdtmem.crdt.redaction import SurvivingDots, is_redacted, redact_batch
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.snapshot import decode_header
-from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.errors import InvalidValue, MalformedFrame
 from crdtmem.replica.install_snapshot import Assembler, Installation, Kind
 from crdtmem.replica.subjects.eraser import LATE
+from crdtmem.replication.messages import HistoryPart
 from crdtmem.runtime.checkpoints import Checkpointer
 from crdtmem.runtime.compaction import (
     Compacted,
@@ -53,7 +54,6 @@ from crdtmem.runtime.history_expiry import (
 from crdtmem.runtime.holes import Hole, note_hole, read_holes
 from crdtmem.store import LogRecord, Store
 from crdtmem.store.base import KIND_BATCH, KIND_MARKER, content_digest
-from crdtmem.sync.messages import HistoryPart
 
 Redactions = Sequence[tuple[SpaceName, VersionVector]]
 """The beginnings of a source's spaces: see ``history_expiry.SpaceBeginnings``."""

@@ -24,7 +24,7 @@ from crdtmem.errors import CrdtmemError
 from crdtmem.replica.effects import Alarm
 from crdtmem.replica.transaction import Operation, Options, Transaction
 from crdtmem.runtime.asyncio_runtime import Runtime
-from crdtmem.runtime.turns import Turns
+from crdtmem.runtime.slices import Slicer
 
 LOST_WRITES: Final = "lost writes"
 """The event of a database failover that has lost writes, which the status shows as a note too."""
@@ -68,7 +68,7 @@ def _is_revoked(record: Record) -> bool:
     return type(record.value) is dict and record.value.get("revoked_us") is not None
 
 
-async def repeat_lost(runtime: Runtime, turns: Turns, records: Sequence[Record]) -> int:
+async def repeat_lost(runtime: Runtime, slicer: Slicer, records: Sequence[Record]) -> int:
     """Write the records that the replica lacks, and return their number.
 
     No read shows the erased data afterwards. Raises the errors of a commit.
@@ -93,20 +93,20 @@ async def repeat_lost(runtime: Runtime, turns: Turns, records: Sequence[Record])
         from crdtmem.runtime.subjects.requests import pseudonymize_authors
 
         own = {one.id: thaw(lost[ERASURE + one.id].value) for one in erasures}
-        await copy_erasures(runtime, turns, erasures, own)
+        await copy_erasures(runtime, slicer, erasures, own)
         replica = runtime.engine.replica
         while runtime.engine.eraser.has_work or replica.has_work or replica.flight is not None:
             runtime.check_open()
             await asyncio.sleep(_POLL_S)
-        await turns.run(pseudonymize_authors(runtime.engine))
+        await slicer.run(pseudonymize_authors(runtime.engine))
     return len(lost)
 
 
 class LostErasures:
     """Carries the records from a replica whose store was set back to the one that succeeds it."""
 
-    def __init__(self, runtime: Runtime, turns: Turns) -> None:
-        self._runtime, self._turns = runtime, turns
+    def __init__(self, runtime: Runtime, slicer: Slicer) -> None:
+        self._runtime, self._slicer = runtime, slicer
         self._records: list[Record] = []
 
     def keep(self) -> None:
@@ -125,7 +125,7 @@ class LostErasures:
             # Peers send the records that they hold.
             if engine.replica.writable and engine.membership.state_wait.is_over:
                 try:
-                    count = await repeat_lost(runtime, self._turns, self._records)
+                    count = await repeat_lost(runtime, self._slicer, self._records)
                 except CrdtmemError as error:
                     if failure != (failure := error.code):
                         words = f"lost erasures and revocations wait to be repeated: {error}"

@@ -22,7 +22,7 @@ from crdtmem.replica.fact_move import FactMove, Step, Survey
 from crdtmem.replica.transaction import Committed, Transaction
 from crdtmem.runtime.admission import AdmissionControl
 from crdtmem.runtime.asyncio_runtime import Runtime
-from crdtmem.runtime.turns import Turns
+from crdtmem.runtime.slices import Slicer
 
 Report = Callable[[int, int | None, Sequence[str]], Awaitable[None]]
 """Takes the arguments of ``MoveProgress``."""
@@ -38,7 +38,7 @@ class MoveRun:
     def __init__(
         self,
         runtime: Runtime,
-        turns: Turns,
+        slicer: Slicer,
         admission: AdmissionControl | None,
         main_space: SpaceName,
     ) -> None:
@@ -47,9 +47,9 @@ class MoveRun:
                 f"{space_text(main_space)} cannot have a space for each user below it",
                 hint="name the space that programs write facts to",
             )
-        self._runtime, self._turns, self._admission, self._main_space = (
+        self._runtime, self._slicer, self._admission, self._main_space = (
             runtime,
-            turns,
+            slicer,
             admission,
             main_space,
         )
@@ -57,7 +57,7 @@ class MoveRun:
 
     async def count(self) -> MovedFacts:
         """Return what a move would do, by the facts that this replica holds."""
-        survey = await self._turns.run(self._move.survey())
+        survey = await self._slicer.run(self._move.survey())
         return MovedFacts(survey.movable, len(survey.ids), survey.without_user, survey.movable)
 
     async def run(self, backend: InternalBackend, report: Report) -> MovedFacts:
@@ -66,7 +66,7 @@ class MoveRun:
         move, answer = self._move, None
         steps = move.steps()
         while True:
-            step = await self._turns.run(_next_step(steps, answer))
+            step = await self._slicer.run(_next_step(steps, answer))
             if isinstance(step, Survey):
                 return MovedFacts(move.moved, len(move.users), step.without_user, step.movable)
             if isinstance(step, VersionVector):

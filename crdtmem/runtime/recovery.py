@@ -38,6 +38,7 @@ from crdtmem.replica.effects import Alarm
 from crdtmem.replica.install_snapshot import Assembler
 from crdtmem.replica.replica import Identity
 from crdtmem.replica.subjects.eraser import LATE
+from crdtmem.replication.session import DEFAULT_SYNC, SyncConfig
 from crdtmem.runtime.checkpoint_parts import load_summaries, load_summarized, with_summaries
 from crdtmem.runtime.checkpoints import decode_carried
 from crdtmem.runtime.compaction import read_compacted
@@ -59,7 +60,6 @@ from crdtmem.store import Checkpoint, LogRecord, Store
 from crdtmem.store.base import KIND_MARKER
 from crdtmem.store.identity_check import FROM_BACKUP
 from crdtmem.store.streams.table import EventTable
-from crdtmem.sync.session import DEFAULT_SYNC, SyncConfig
 
 EARLIER: Final = "earlier ids"
 """The metadata with the former ids of this same store: see ``NodeInfo.earlier_ids``."""

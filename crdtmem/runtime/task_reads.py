@@ -30,7 +30,7 @@ from crdtmem.replica.tasks import (
 )
 from crdtmem.replica.wait_queue import not_caught_up
 from crdtmem.runtime.asyncio_runtime import Runtime
-from crdtmem.runtime.turns import Turns
+from crdtmem.runtime.slices import Slicer
 
 _PAGE_BYTES: Final = 4 * 1024 * 1024
 """A page ends with the task that takes it beyond this size."""
@@ -39,9 +39,9 @@ _PAGE_BYTES: Final = 4 * 1024 * 1024
 class LocalTaskReads:
     """The reads of ``api.backend.TaskReads`` at a replica in this process."""
 
-    def __init__(self, runtime: Runtime, turns: Turns) -> None:
+    def __init__(self, runtime: Runtime, slicer: Slicer) -> None:
         self._runtime = runtime
-        self._turns = turns
+        self._slicer = slicer
         self._waiting: dict[SpaceKey, list[asyncio.Future[None]]] = {}
         self._waits = 0
 
@@ -60,7 +60,7 @@ class LocalTaskReads:
         self._runtime.check_alive()
         engine = self._runtime.engine
         name, now_us = engine.replica.names.space(space), self._runtime.date_us()
-        return await self._turns.run(engine.task_index.counts(engine.state, name, now_us))
+        return await self._slicer.run(engine.task_index.counts(engine.state, name, now_us))
 
     async def all_counts(
         self, among: Callable[[SpaceName], bool] | None = None
@@ -91,7 +91,9 @@ class LocalTaskReads:
     async def workers(self, space: SpaceName) -> dict[str, Any]:
         """Return the live workers of a queue, and its kinds: see ``workers_report``."""
         self._runtime.check_alive()
-        return await self._turns.run(self._workers(self._runtime.engine.replica.names.space(space)))
+        return await self._slicer.run(
+            self._workers(self._runtime.engine.replica.names.space(space))
+        )
 
     def _workers(self, space: SpaceName) -> Generator[None, None, dict[str, Any]]:
         engine, home, now_us = self._runtime.engine, self._home, self._runtime.date_us()
@@ -117,7 +119,7 @@ class LocalTaskReads:
         """Return at most ``limit`` tasks behind the key ``after``, in a ``state`` or in any."""
         self._runtime.check_alive()
         name = self._runtime.engine.replica.names.space(space)
-        return await self._turns.run(self._page(name, state, after, limit))
+        return await self._slicer.run(self._page(name, state, after, limit))
 
     def _page(
         self, space: SpaceName, state: str, after: str, limit: int

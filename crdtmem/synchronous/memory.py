@@ -38,7 +38,7 @@ class SyncMemory(SyncMemoryProtocol):
     @classmethod
     def open(cls, store_url: str | PathLike[str], **options: Any) -> Self:
         """Open an embedded memory, with the arguments and errors of ``Memory.open``."""
-        from crdtmem.memory import Memory
+        from crdtmem.memory.memory import Memory
 
         return cls._start(lambda: Memory.open(store_url, **options))
 

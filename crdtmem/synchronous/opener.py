@@ -33,7 +33,7 @@ class Opener:
 
     async def _open(self) -> Client:
         if self.is_volatile:
-            from crdtmem.memory import Memory
+            from crdtmem.memory.memory import Memory
 
             # It has the same methods, and tests need no file.
             return cast("Client", await Memory.open(self._urls[0], **self._options))

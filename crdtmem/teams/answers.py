@@ -13,9 +13,9 @@ from typing import Final
 from crdtmem.api.facts import Assembled
 from crdtmem.api.session import Session
 from crdtmem.api.undo.run import Undone
+from crdtmem.crdt.facts.turns import ANSWER
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.text.timestamps import Moment, microseconds
-from crdtmem.crdt.turns import ANSWER
 from crdtmem.crdt.version_vector import AnyContext
 from crdtmem.errors import NotCaughtUp
 from crdtmem.learning.turns import ANSWERS

@@ -18,8 +18,8 @@ from crdtmem.api.facts.judging import PairJudge
 from crdtmem.api.jobs.job import ItemFailed, Job
 from crdtmem.api.session import Session
 from crdtmem.common.callbacks import run_callback
-from crdtmem.crdt.findings import SETTLED
-from crdtmem.crdt.verdicts import COMPATIBLE, CONFLICTS, REPLACES, SAME
+from crdtmem.crdt.facts.findings import SETTLED
+from crdtmem.crdt.facts.verdicts import COMPATIBLE, CONFLICTS, REPLACES, SAME
 from crdtmem.learning.authors import PreferredAuthor
 from crdtmem.learning.extractor import Extractor
 from crdtmem.learning.jobs import job_of

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.findings import is_team_space
+from crdtmem.crdt.facts.findings import is_team_space
 from crdtmem.crdt.text.counted import counted
 from crdtmem.teams.lines import agent_text
 from crdtmem.teams.topic import Topic, count_agents

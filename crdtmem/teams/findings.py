@@ -22,8 +22,8 @@ from crdtmem.crdt.codec import check_label
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM, content_of
 from crdtmem.crdt.entries import EVIDENCE, Stamp, parse_dot
-from crdtmem.crdt.fact_ids import normalised
-from crdtmem.crdt.findings import (
+from crdtmem.crdt.facts.fact_ids import normalised
+from crdtmem.crdt.facts.findings import (
     FINDER,
     FINDING,
     FINDINGS_PER_SIBLING,
@@ -33,13 +33,13 @@ from crdtmem.crdt.findings import (
     Mark,
     id_from,
 )
-from crdtmem.crdt.sides import chosen_half_life_ms
+from crdtmem.crdt.facts.sides import chosen_half_life_ms
+from crdtmem.crdt.facts.tally import followed_by
+from crdtmem.crdt.facts.turns import text_digest
+from crdtmem.crdt.facts.verdicts import COMPATIBLE, CONFLICTS, REPLACED_BY
+from crdtmem.crdt.facts.votes import Vote, vote_of_claim
 from crdtmem.crdt.subjects import with_persons
-from crdtmem.crdt.tally import followed_by
-from crdtmem.crdt.turns import text_digest
-from crdtmem.crdt.verdicts import COMPATIBLE, CONFLICTS, REPLACED_BY
 from crdtmem.crdt.version_vector import Observed
-from crdtmem.crdt.votes import Vote, vote_of_claim
 from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, SiblingLimit, UnknownName
 from crdtmem.replica.transaction import Committed, Operation, Options, Transaction, WriteOptions
 from crdtmem.teams.prompts import TeamPrompt, build_prompt

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from crdtmem.api.facts.quoting import quoted_name, quoted_note, quoted_text
-from crdtmem.crdt.findings import SETTLED
-from crdtmem.crdt.sides import FIRST_SIDES
+from crdtmem.crdt.facts.findings import SETTLED
+from crdtmem.crdt.facts.sides import FIRST_SIDES
 from crdtmem.crdt.text.counted import counted
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.teams.topic import Finding, Topic, count_agents

@@ -16,7 +16,7 @@ from crdtmem.crdt.codec import freeze
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.entries import ORIGIN, SEQUENCE_BITS, UNDOES, Entry, Stamp, pack_dot, parse_dot
-from crdtmem.crdt.findings import mark_in
+from crdtmem.crdt.facts.findings import mark_in
 from crdtmem.errors import HistoryGap
 from crdtmem.replica.log_page import cursor_text
 

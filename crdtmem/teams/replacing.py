@@ -12,11 +12,11 @@ from collections.abc import Container, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from crdtmem.crdt.sides import succeeded
+from crdtmem.crdt.facts.sides import succeeded
+from crdtmem.crdt.facts.tally import overruled_by
+from crdtmem.crdt.facts.votes import Vote
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.succession import lifetime
-from crdtmem.crdt.tally import overruled_by
-from crdtmem.crdt.votes import Vote
 from crdtmem.replica.transaction import Options
 from crdtmem.teams.topic import Claimed
 

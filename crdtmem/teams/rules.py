@@ -20,9 +20,9 @@ from crdtmem.api.facts.fact_settler import FactSettler
 from crdtmem.api.jobs.job import Job
 from crdtmem.api.settling import Contest
 from crdtmem.crdt.datatypes.fact import CLAIM
-from crdtmem.crdt.findings import Mark, ids_in
+from crdtmem.crdt.facts.findings import Mark, ids_in
+from crdtmem.crdt.facts.votes import Vote, counted, vote_of_claim
 from crdtmem.crdt.text.wording import spelling_of
-from crdtmem.crdt.votes import Vote, counted, vote_of_claim
 from crdtmem.replica.read_results import EntryView, describe
 from crdtmem.replica.transaction import Operation
 from crdtmem.teams.findings import Findings

@@ -10,7 +10,7 @@ from crdtmem.api.facts.claim_input import Said
 from crdtmem.api.facts.judging import PairJudge
 from crdtmem.api.places import space_name
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.findings import TEAMS, is_team_name
+from crdtmem.crdt.facts.findings import TEAMS, is_team_name
 from crdtmem.errors import InvalidValue
 
 Rule = Callable[[Fact], Awaitable[Said | None] | Said | None]

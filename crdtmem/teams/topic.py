@@ -1,4 +1,4 @@
-"""Defines ``Topic``: the findings on one question, in the sides that ``crdt.sides`` has ordered."""
+"""Defines ``Topic``: the findings on one question, as ordered by ``crdt.facts.sides``."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from typing import Any, Final, NamedTuple
 
 from crdtmem.api.facts.fact import Claim, Fact
 from crdtmem.crdt.datatypes.fact import ALWAYS, with_provenance
-from crdtmem.crdt.findings import UNMARKED
-from crdtmem.crdt.sides import Record, Side, is_dispute
+from crdtmem.crdt.facts.findings import UNMARKED
+from crdtmem.crdt.facts.sides import Record, Side, is_dispute
+from crdtmem.crdt.facts.tally import Tally, leading_rule, rules_among
+from crdtmem.crdt.facts.votes import Vote, Voter
 from crdtmem.crdt.succession import MOST_SUPPORTERS
-from crdtmem.crdt.tally import Tally, leading_rule, rules_among
 from crdtmem.crdt.version_vector import Observed
-from crdtmem.crdt.votes import Vote, Voter
 from crdtmem.replica.facts.teams import resolved
 
 _OF_CLAIM: Final = [one.name for one in fields(Claim)]

@@ -17,12 +17,12 @@ from crdtmem.api.team_survey import Listed, version_of
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.entries import UNDOES, parse_dot
-from crdtmem.crdt.moves import as_original
-from crdtmem.crdt.sides import Record
-from crdtmem.crdt.tally import overruled_by
-from crdtmem.crdt.verdicts import has_effects
+from crdtmem.crdt.facts.moves import as_original
+from crdtmem.crdt.facts.sides import Record
+from crdtmem.crdt.facts.tally import overruled_by
+from crdtmem.crdt.facts.verdicts import has_effects
+from crdtmem.crdt.facts.votes import Voter, vote_of_claim, votes_of_claims
 from crdtmem.crdt.version_vector import AnyContext
-from crdtmem.crdt.votes import Voter, vote_of_claim, votes_of_claims
 from crdtmem.recall.shared_cache import SharedCache
 from crdtmem.replica.facts.teams import named_resolver
 from crdtmem.replica.read_results import Reading

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from crdtmem.simulated.summary import Summary
 from crdtmem.testing.asgi import asgi_client
 from crdtmem.testing.failures import NotConverged, ProgramFailed, Stuck
 from crdtmem.testing.modules import load
@@ -10,6 +9,7 @@ from crdtmem.testing.regions import Regions
 from crdtmem.testing.reports import report, save_picture, save_summary
 from crdtmem.testing.schedule import Schedule
 from crdtmem.testing.steps import Fault, Request, Turn
+from crdtmem.testing.world.summary import Summary
 
 __all__ = [
     "Fault",

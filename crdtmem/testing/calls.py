@@ -24,7 +24,6 @@ from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
 from crdtmem.crdt.own_records import CHANNELS, THREADS
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.transaction import Committed, Transaction
-from crdtmem.simulated.event_heap import EventHeap
 from crdtmem.synchronous.loops import carry_out
 from crdtmem.testing.call_texts import (
     answer_text,
@@ -40,6 +39,7 @@ from crdtmem.testing.call_texts import (
 from crdtmem.testing.method_texts import call_text, is_reading, is_removing
 from crdtmem.testing.origins import Origin, origin_of_caller, short
 from crdtmem.testing.process import CURRENT, Process
+from crdtmem.testing.world.event_heap import EventHeap
 
 __tracebackhide__ = True  # pytest shows only the frames of the application.
 

@@ -17,7 +17,6 @@ from crdtmem.client.node_clock import NodeClock
 from crdtmem.client.simulation import SCHEME, SIMULATIONS, region_of
 from crdtmem.client.transport import UnixCarrier
 from crdtmem.errors import LocalError
-from crdtmem.simulated.network import Link, Network
 from crdtmem.testing.calls import CallLog
 from crdtmem.testing.clocks import SimulatedTime
 from crdtmem.testing.copies import copy_of_client, copy_of_shared, follow
@@ -29,6 +28,7 @@ from crdtmem.testing.pipes import RETRANSMIT_US, End, NodeCarrier
 from crdtmem.testing.process import IS_OFF_LOOP, Process, calling_program, context_of
 from crdtmem.testing.thread_stand_ins import THREADS
 from crdtmem.testing.threads.jobs import scheduler_of_caller
+from crdtmem.testing.world.network import Link, Network
 
 
 class Gateway:

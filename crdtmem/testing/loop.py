@@ -28,7 +28,6 @@ from crdtmem.api.working import Attempt
 from crdtmem.common.daemon_threads import DaemonThreads, fulfil
 from crdtmem.common.event_loops import OWN_LOOPS
 from crdtmem.errors import Closed, Unreachable
-from crdtmem.simulated.event_heap import EventHeap
 from crdtmem.synchronous.reach import outside_blocking_call
 from crdtmem.testing.origins import Origin, origin_of_caller
 from crdtmem.testing.process import CURRENT, IS_OFF_LOOP, calling_program, outside_process
@@ -36,6 +35,7 @@ from crdtmem.testing.remains import SILENCE
 from crdtmem.testing.threads.jobs import Scheduler
 from crdtmem.testing.threads.pools import Pool
 from crdtmem.testing.unhandled import UnhandledErrors
+from crdtmem.testing.world.event_heap import EventHeap
 
 _FREE_TURNS: Final = 5_000
 """After so many turns without a pause, turns take time, so that polling by ``sleep(0)`` ends."""

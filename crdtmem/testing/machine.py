@@ -18,7 +18,7 @@ from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.features import FEATURES
 from crdtmem.membership.members import announcement_operation
 from crdtmem.membership.node_info import NodeInfo
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.rpc.connection import ControlService
 from crdtmem.node.thread_upkeep import tend_threads
 from crdtmem.recall.embedders.choice import ModelChoice
@@ -29,15 +29,15 @@ from crdtmem.replica.transaction import Transaction
 from crdtmem.runtime.history_fetch import HistoryFetch
 from crdtmem.runtime.recovery import open_engine
 from crdtmem.runtime.replica_id_change import draw_replica_id
-from crdtmem.simulated.devices import Clock, Device
-from crdtmem.simulated.geography import Geography
-from crdtmem.simulated.measurement import Measurement
-from crdtmem.simulated.network import Network, Stream
 from crdtmem.store.memory import open_memory_store
 from crdtmem.testing.journal import CommitEntry
 from crdtmem.testing.node_service import node_service
 from crdtmem.testing.process import Process
 from crdtmem.testing.runtime import VirtualRuntime
+from crdtmem.testing.world.devices import Clock, Device
+from crdtmem.testing.world.geography import Geography
+from crdtmem.testing.world.measurement import Measurement
+from crdtmem.testing.world.network import Network, Stream
 
 _JOIN_US: Final = 60_000_000
 _SYNC_US: Final = 1_000

@@ -9,7 +9,7 @@ from typing import Any, Final
 from crdtmem.errors import ConfigError
 from crdtmem.hosting.host import client_verbs
 from crdtmem.hosting.inspection import Inspection
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.access.audit import Audit
 from crdtmem.node.access.gate import Gate
 from crdtmem.node.access.reads import DailyReads

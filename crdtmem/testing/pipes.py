@@ -14,8 +14,8 @@ from contextvars import Context
 from typing import Any, Final
 
 from crdtmem.node.rpc.server import SocketCarrier
-from crdtmem.simulated.network import Link
 from crdtmem.testing.loop import VirtualLoop
+from crdtmem.testing.world.network import Link
 
 LOCAL_US: Final = 100
 RETRANSMIT_US: Final = 200_000

@@ -16,7 +16,7 @@ from contextvars import Context, ContextVar
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-from crdtmem.simulated.devices import Clock
+from crdtmem.testing.world.devices import Clock
 
 CURRENT: Final[ContextVar[Process | None]] = ContextVar("process", default=None)
 """The process of the running code."""

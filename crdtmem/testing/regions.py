@@ -13,18 +13,12 @@ from typing import Any, Final, Protocol, Self, cast
 
 from crdtmem.client.client import Client, connect
 from crdtmem.common.event_loops import is_own_loop, running_loop
-from crdtmem.crdt.findings import is_team_space
+from crdtmem.crdt.facts.findings import is_team_space
 from crdtmem.crdt.space_names import parse_space
 from crdtmem.errors import InvalidValue, LocalError, UnknownName
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.recall.embedders.choice import ModelChoice
 from crdtmem.runtime.maintenance import space_digests
-from crdtmem.simulated.event_heap import EventHeap
-from crdtmem.simulated.geography import Figures, Geography
-from crdtmem.simulated.measurement import Measurement
-from crdtmem.simulated.network import Network
-from crdtmem.simulated.summary import Summary
-from crdtmem.simulated.trace import Trace
 from crdtmem.synchronous.memory import SyncClient
 from crdtmem.synchronous.shared import Shared
 from crdtmem.testing.calls import CallLog
@@ -38,6 +32,12 @@ from crdtmem.testing.process import Process, calling_program
 from crdtmem.testing.remains import unwind
 from crdtmem.testing.reports import report
 from crdtmem.testing.runtime import refuse_program
+from crdtmem.testing.world.event_heap import EventHeap
+from crdtmem.testing.world.geography import Figures, Geography
+from crdtmem.testing.world.measurement import Measurement
+from crdtmem.testing.world.network import Network
+from crdtmem.testing.world.summary import Summary
+from crdtmem.testing.world.trace import Trace
 
 _DAY_MS: Final = 86_400_000
 _EXACT_MS: Final = 300_000

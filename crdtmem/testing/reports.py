@@ -12,14 +12,14 @@ from os import PathLike
 from pathlib import Path
 from typing import Any, Final, Protocol
 
-from crdtmem.simulated.event_heap import EPOCH_US
-from crdtmem.simulated.summary import Summary
-from crdtmem.simulated.summary_page import summary_page
-from crdtmem.simulated.timeline import draw_timeline
-from crdtmem.simulated.trace import Record, Trace
 from crdtmem.testing.calls import RESPONSE, SETTLE, STREAM_WORK, Call, CallLog
 from crdtmem.testing.journal import CommitEntry, FaultEntry
 from crdtmem.testing.missed_writes import Miss, misses_of
+from crdtmem.testing.world.event_heap import EPOCH_US
+from crdtmem.testing.world.summary import Summary
+from crdtmem.testing.world.summary_page import summary_page
+from crdtmem.testing.world.timeline import draw_timeline
+from crdtmem.testing.world.trace import Record, Trace
 
 _FAULTS: Final = 10
 _CALLS: Final = 20

@@ -16,11 +16,11 @@ from crdtmem.replica.effects import Alarm, Effect
 from crdtmem.replica.group_commit import Flight
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.executor import Done
-from crdtmem.simulated.devices import Clock, Device
-from crdtmem.simulated.event_heap import EventHeap
 from crdtmem.store import Store
 from crdtmem.testing.loop import InlineExecutor
 from crdtmem.testing.process import calling_program
+from crdtmem.testing.world.devices import Clock, Device
+from crdtmem.testing.world.event_heap import EventHeap
 
 _ANSWER_US: Final = 200
 """The time from a commit to its answer. A crash in between keeps a write whose call fails."""

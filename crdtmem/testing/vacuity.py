@@ -14,9 +14,9 @@ from typing import Any, Final
 
 from crdtmem.api.tasks.tasks import Task, Tasks
 from crdtmem.api.working import TRANSIENT
+from crdtmem.crdt.facts.turns import LEARNING
 from crdtmem.crdt.space_names import space_text
-from crdtmem.crdt.turns import LEARNING
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.replica.tasks import SPACE_LABEL
 from crdtmem.testing.failures import ProgramFailed
 from crdtmem.testing.machine import Machine

@@ -11,11 +11,11 @@ from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.bounded import BoundedCounterType
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import ERASES, SEQUENCE_BITS, SEQUENCE_MASK, Stamp, unpack_dot
+from crdtmem.crdt.facts.turns import MARKER
 from crdtmem.crdt.id_records import is_record
 from crdtmem.crdt.policy import ERASURES_SPACE, SYSTEM_SPACE, policy_key
 from crdtmem.crdt.streams.fields import CUTS
 from crdtmem.crdt.table_index import RIGHTS_LABEL
-from crdtmem.crdt.turns import MARKER
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.membership.rescue import RESCUE_PREFIX
 from crdtmem.replica.retried_writes import RETRY_PREFIX

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from crdtmem.simulated.network import Link
+from crdtmem.testing.world.network import Link
 from gossip.effects import Deliver, MemberChanged
 from gossip.messages import Record, State
 from gossip.pool.swim import Swim

@@ -18,9 +18,9 @@ from crdtmem.errors import CrdtmemError, StoreError
 from crdtmem.replica.effects import Alarm
 from crdtmem.replica.install_snapshot import Installation, Kind
 from crdtmem.replica.read_results import SpaceReader, entries_of_place
+from crdtmem.replication.snapshot_receive import _WRONG_DIGEST
 from crdtmem.runtime.recovery import rederive
-from crdtmem.simulated.event_heap import EPOCH_US
-from crdtmem.sync.snapshot_receive import _WRONG_DIGEST
+from crdtmem.testing.world.event_heap import EPOCH_US
 from simulations.checkers.base import (
     Checker,
     SampledChecker,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from crdtmem.errors import CrdtmemError
-from crdtmem.simulated.network import Stream
+from crdtmem.testing.world.network import Stream
 from simulations.checkers.base import Checker
 from simulations.node import Machine
 

@@ -7,9 +7,15 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.text.counted import size_text
-from crdtmem.simulated.delays import Delays
-from crdtmem.simulated.grouping import MOST_NAMED, Figure, Group, region_groups, standing_out
-from crdtmem.simulated.summary import Table, aligned, seconds_text, summary_tables, telling_figures
+from crdtmem.testing.world.delays import Delays
+from crdtmem.testing.world.grouping import MOST_NAMED, Figure, Group, region_groups, standing_out
+from crdtmem.testing.world.summary import (
+    Table,
+    aligned,
+    seconds_text,
+    summary_tables,
+    telling_figures,
+)
 from simulations.deployment.description import Deployment, listed
 from simulations.deployment.month import LEAST_CALM_S
 from simulations.deployment.run import Outcome

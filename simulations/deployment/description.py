@@ -11,7 +11,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, Self
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError, model_validator
 
 from crdtmem.api.moments import parse_duration
-from crdtmem.api.text_files import text_of
+from crdtmem.common.text_files import text_of
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.errors import CrdtmemError
 from crdtmem.replica.transaction import WriteOptions

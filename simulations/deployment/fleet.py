@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final
 
-from crdtmem.simulated.geography import USUAL_MS, Geography
-from crdtmem.simulated.network import Link
+from crdtmem.testing.world.geography import USUAL_MS, Geography
+from crdtmem.testing.world.network import Link
 from simulations.cluster_setup import await_mesh, found_by_mesh
 from simulations.deployment.description import Deployment
 from simulations.environment import NODE_DEFAULTS

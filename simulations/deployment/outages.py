@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from crdtmem.simulated.catch_up import CatchUp
-from crdtmem.simulated.measurement import Measurement
+from crdtmem.testing.world.catch_up import CatchUp
+from crdtmem.testing.world.measurement import Measurement
 from simulations.deployment.description import Deployment, Outage
 from simulations.deployment.fleet import SETTLING_S, Fleet
 from simulations.deployment.month import MonthLedger, Phase

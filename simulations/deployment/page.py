@@ -7,8 +7,8 @@ from html import escape
 from typing import Final
 
 from crdtmem.crdt.text.counted import size_text
-from crdtmem.simulated.summary import seconds_text
-from crdtmem.simulated.summary_page import page_html, plots_html, table_html
+from crdtmem.testing.world.summary import seconds_text
+from crdtmem.testing.world.summary_page import page_html, plots_html, table_html
 from simulations.deployment.comparison import Comparison, bytes_by_kind, rough_text, write_figures
 from simulations.deployment.traffic import KINDS
 

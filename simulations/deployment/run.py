@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from crdtmem.simulated.delays import Delays
-from crdtmem.simulated.measurement import Measurement
-from crdtmem.simulated.summary import Summary
+from crdtmem.testing.world.delays import Delays
+from crdtmem.testing.world.measurement import Measurement
+from crdtmem.testing.world.summary import Summary
 from simulations.deployment.description import Deployment
 from simulations.deployment.fleet import Fleet
 from simulations.deployment.month import MonthLedger

@@ -11,8 +11,8 @@ from collections import Counter, deque
 from collections.abc import Mapping
 from typing import Final
 
-from crdtmem.simulated.network import Network, Stream
-from crdtmem.sync import messages
+from crdtmem.replication import messages
+from crdtmem.testing.world.network import Network, Stream
 
 VALUES, ACKNOWLEDGEMENTS, GOSSIP, HANDSHAKES, CONTROL = KINDS = (
     "values", "acknowledgements", "gossip", "handshakes", "control",

@@ -15,8 +15,8 @@ from typing import Any, Final
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.errors import CrdtmemError, DurabilityTimeout
 from crdtmem.replica.transaction import Committed, Transaction
-from crdtmem.simulated.delays import Delays
-from crdtmem.simulated.measurement import Measurement
+from crdtmem.testing.world.delays import Delays
+from crdtmem.testing.world.measurement import Measurement
 from simulations.deployment.agents import RecordedAgents, as_written_at
 from simulations.deployment.description import Deployment
 from simulations.deployment.fleet import Fleet

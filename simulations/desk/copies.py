@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from crdtmem.api.export import to_json
+from crdtmem.api.transfer.export import to_json
 from crdtmem.crdt.datatypes import DATATYPES
 from simulations.desk.app import SPACE, Desk
 from simulations.desk.database import SCHEMA, Database

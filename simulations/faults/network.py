@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Mapping
 from random import Random
 from typing import Any, Final
 
-from crdtmem.simulated.network import Link
+from crdtmem.testing.world.network import Link
 from simulations.errors import BadPlan
 from simulations.faults.base import Arguments, Fault, Lasting, Shape, later
 from simulations.world import SECOND, World

@@ -24,7 +24,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final
 
-from crdtmem.api.importing.formats import read_events
+from crdtmem.api.transfer.importing.formats import read_events
 from simulations.client_steps import Step
 from simulations.workloads.base import Workload, moments, operation, write
 from simulations.workloads.text_editing import read_editing

@@ -17,7 +17,7 @@ from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
 from crdtmem.api.facts.replies import place_of
-from crdtmem.crdt.turns import RESENT
+from crdtmem.crdt.facts.turns import RESENT
 from crdtmem.testing import Fault, Regions, Schedule, Turn
 from crdtmem.testing.strategies import schedules
 from tests.integrations.service import FACTS, KEYS, MESSAGES, TOWN, Service

@@ -13,12 +13,12 @@ import pytest
 from crdtmem import AgentMemory, Memory, Policy
 from crdtmem.agent import imported_turns
 from crdtmem.agent.imported_turns import import_turns
-from crdtmem.api.export import to_json
 from crdtmem.api.facts import Fact
-from crdtmem.api.importing.formats import read_events
-from crdtmem.api.importing.writing import ImportTotals, import_events
+from crdtmem.api.transfer.export import to_json
+from crdtmem.api.transfer.importing.formats import read_events
+from crdtmem.api.transfer.importing.writing import ImportTotals, import_events
 from crdtmem.errors import InvalidValue, QuotaExceeded
-from tests.api.importing.event_files import write_lines
+from tests.api.transfer.importing.event_files import write_lines
 
 APRIL_S = 1_680_516_000
 ALLERGY = ("user", "I am allergic to peanuts.")

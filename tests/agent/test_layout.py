@@ -7,8 +7,8 @@ import pytest
 from crdtmem import AgentMemory, Policy, connect
 from crdtmem.client.connection import NodeConnection
 from crdtmem.crdt.datatypes.codes import FACT
-from crdtmem.crdt.user_groups import group_of
-from crdtmem.crdt.user_spaces import user_space
+from crdtmem.crdt.facts.user_groups import group_of
+from crdtmem.crdt.facts.user_spaces import user_space
 from crdtmem.testing import Regions
 from tests.support import inside
 from tests.support.keyed import make_key

@@ -14,7 +14,7 @@ from crdtmem.agent.link import MemoryLink
 from crdtmem.agent.message_store import MessageStore
 from crdtmem.api.facts.holds import NAMED, Hold, holds_of
 from crdtmem.api.facts.long_messages import PART_CHARACTERS
-from crdtmem.crdt.turns import text_digest
+from crdtmem.crdt.facts.turns import text_digest
 from crdtmem.learning.edits import Edits
 from crdtmem.testing import Regions
 from tests.integrations.remembered import erase, stored

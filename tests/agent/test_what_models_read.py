@@ -12,7 +12,7 @@ import pytest
 from crdtmem import AgentMemory, Fact, InvalidValue, Memory, ModelExtractor, Shared
 from crdtmem.api.facts.messages import message_of
 from crdtmem.api.streams.prompts import rebuilt_prompt
-from crdtmem.crdt.turns import NO_TURNS, USER_TURN
+from crdtmem.crdt.facts.turns import NO_TURNS, USER_TURN
 
 WALK = "".join(
     [f"On day {n} the path climbed through bracken and past old walls.\n" for n in range(70)]

@@ -9,7 +9,7 @@ import pytest
 
 from crdtmem import Policy
 from crdtmem.errors import Closed, InvalidValue
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.support.memories import fresh_url, with_memory
 
 
@@ -33,7 +33,7 @@ def test_get_of_plain_value_builds_no_reading() -> None:
         assert reading.call_count == 0
 
     # An earlier test may have set up tracing, and a traced read builds a reading for its span.
-    with patch("crdtmem.memory.tracer", return_value=None):
+    with patch("crdtmem.memory.memory.tracer", return_value=None):
         with_memory(fresh_url(), body)
 
 

@@ -14,7 +14,7 @@ from crdtmem.api.space import Space
 from crdtmem.client.client import connect
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.replica.transaction import Committed
 from tests.support.memories import fresh_url, with_memory
 from tests.support.served_memory import play, served

@@ -12,7 +12,7 @@ from crdtmem.crdt.datatypes.codes import MAP
 from crdtmem.crdt.entries import ORIGIN
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.errors import InvalidValue
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.replica.transaction import Operation, Options, Transaction
 from tests.support.faces import FACES, open_face
 from tests.support.memories import fresh_url, with_memory

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from crdtmem import Memory
-from crdtmem.api.export import to_json
-from crdtmem.api.importing.formats import read_events
-from crdtmem.api.importing.writing import import_events
+from crdtmem.api.transfer.export import to_json
+from crdtmem.api.transfer.importing.formats import read_events
+from crdtmem.api.transfer.importing.writing import import_events
 from crdtmem.testing import Regions
-from tests.api.importing.event_files import write_lines
+from tests.api.transfer.importing.event_files import write_lines
 from tests.support.memories import opened
 
 _LARGE = "x" * 1_100_000

@@ -13,8 +13,8 @@ import pytest
 
 import crdtmem
 from crdtmem import InvalidValue, Memory, SyncMemory, latest_per_key
-from crdtmem.api.copy_memory import copy_memory
 from crdtmem.api.streams import subscription as subscriptions
+from crdtmem.api.transfer.copy_memory import copy_memory
 from crdtmem.crdt.subjects import MANY_SUBJECTS, with_persons
 from crdtmem.integrations.bridge.sink import AS, Sink
 from crdtmem.integrations.bridge.source import SourceItem, SourcePage

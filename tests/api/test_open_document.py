@@ -13,7 +13,7 @@ from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes import document as document_module
 from crdtmem.crdt.datatypes.document import COMPACT_AT_COUNT
 from crdtmem.errors import LimitExceeded
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.replica.transaction import Operation, Transaction
 from tests.support.memories import fresh_url, with_memory
 from tests.support.regions import Regions, in_regions

@@ -10,8 +10,8 @@ import pytest
 
 from crdtmem import attach_sync
 from crdtmem.api import past_prolongations
-from crdtmem.api.importing.formats import read_events
-from crdtmem.api.importing.writing import import_events
+from crdtmem.api.transfer.importing.formats import read_events
+from crdtmem.api.transfer.importing.writing import import_events
 from crdtmem.api.undo import keys
 from crdtmem.testing import Regions
 

@@ -11,7 +11,7 @@ from crdtmem import Policy, SyncMemory
 from crdtmem.api.session import MemoryBase
 from crdtmem.client.client import connect
 from crdtmem.errors import InvalidValue
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.testing import Regions
 from tests.support.cluster import clients_of, converge, make_cluster
 from tests.support.memories import fresh_url, with_memory

@@ -10,7 +10,7 @@ import pycrdt
 import pytest
 
 from crdtmem import HistoryGap, InvalidValue, Memory
-from crdtmem.api.export import record_transaction
+from crdtmem.api.transfer.export import record_transaction
 from tests.api.erasures import is_erasure_complete, words_left
 from tests.support.memories import opened
 from tests.support.waiting import eventually_answered

@@ -10,7 +10,7 @@ import pytest
 from crdtmem.client.client import connect
 from crdtmem.crdt.policy import Policy
 from crdtmem.errors import Forbidden
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.support.keyed import make_key
 from tests.support.serving import Served, run
 

@@ -30,14 +30,14 @@ from crdtmem.crdt.batch import Batch
 from crdtmem.replica.causal_delivery import OfferResult
 from crdtmem.replica.effects import Effect
 from crdtmem.replica.group_commit import Flight
-from crdtmem.sync.session import DEFAULT_SYNC
+from crdtmem.replication.session import DEFAULT_SYNC
 from gossip.config import LAN
 from gossip.messages import State
 from gossip.regions.topology import ALL_TO_ALL, Standing, peers_to_stream
 from simulations.region_latency import one_way_us
 from tests.bench.report import Row
 from tests.gossip.pool_world import SECOND, World
-from tests.sync.host import Cluster, Stream, SyncNode
+from tests.replication.host import Cluster, Stream, SyncNode
 
 DETECTED_S: Final = 5.0
 """How long the mesh needs to find a machine dead."""

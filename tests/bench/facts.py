@@ -28,7 +28,7 @@ import psutil
 from crdtmem.api.facts import Facts
 from crdtmem.api.session import MemoryBase
 from crdtmem.client.client import connect
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.bench.clocks import Timing, pin, timed
 from tests.bench.report import Row
 from tests.bench.service_peers import a_node

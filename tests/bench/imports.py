@@ -15,10 +15,10 @@ import time
 from pathlib import Path
 from typing import Any, Final
 
-from crdtmem.api.export import to_json
-from crdtmem.api.importing.formats import read_events
-from crdtmem.api.importing.writing import import_events
-from crdtmem.memory import Memory
+from crdtmem.api.transfer.export import to_json
+from crdtmem.api.transfer.importing.formats import read_events
+from crdtmem.api.transfer.importing.writing import import_events
+from crdtmem.memory.memory import Memory
 from tests.bench.report import Row
 from tests.bench.shapes import PER_TRANSACTION
 

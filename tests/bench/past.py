@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from crdtmem.crdt.version_vector import Context
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.bench import subject
 from tests.bench.clocks import Timing, timed
 from tests.bench.shapes import PER_TRANSACTION, SHAPES

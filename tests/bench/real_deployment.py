@@ -34,7 +34,7 @@ from crdtmem import Context, NotCovered
 from crdtmem.client.client import Client, connect
 from crdtmem.errors import NotCaughtUp
 from crdtmem.node.peers.keyring import create_ring
-from crdtmem.simulated.event_heap import EventHeap
+from crdtmem.testing.world.event_heap import EventHeap
 from simulations.deployment.description import Deployment, Outage, read_deployment
 from simulations.deployment.run import DeploymentRun
 from simulations.errors import BadPlan

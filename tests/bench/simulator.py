@@ -24,7 +24,7 @@ from typing import Any
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.errors import CrdtmemError
 from crdtmem.replica.transaction import Transaction
-from crdtmem.sync.session import SyncConfig
+from crdtmem.replication.session import SyncConfig
 from simulations.environment import WorldConfig
 from simulations.node import Machine
 from simulations.region_latency import REGIONS

@@ -54,7 +54,7 @@ from typing import Any, Final
 import psutil
 
 from crdtmem.errors import ConfigError
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.bench.clocks import pin
 from tests.bench.kafka_peer import a_kafka, missing
 from tests.bench.report import Row

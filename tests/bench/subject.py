@@ -18,11 +18,11 @@ from typing import Any
 from crdtmem.crdt.batch import decode_batch
 from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.version_vector import Context
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
+from crdtmem.replication.framing import encode_frame
+from crdtmem.replication.messages import Batches
 from crdtmem.runtime.asyncio_runtime import BatchQueue
 from crdtmem.runtime.process_tuning import own_process
-from crdtmem.sync.framing import encode_frame
-from crdtmem.sync.messages import Batches
 from tests.bench.clocks import Timing, timed
 from tests.bench.shapes import Shape
 from tests.support.batches import listen

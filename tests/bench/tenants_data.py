@@ -19,8 +19,8 @@ from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import BatchHeader, ReplicaTable, encode_batch
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.fact import CLAIM, FactType
-from crdtmem.crdt.fact_ids import fact_id, normalised
-from crdtmem.crdt.user_spaces import user_space
+from crdtmem.crdt.facts.fact_ids import fact_id, normalised
+from crdtmem.crdt.facts.user_spaces import user_space
 from crdtmem.store import open_store
 from crdtmem.store.base import LogRecord
 

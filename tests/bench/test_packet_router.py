@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from crdtmem.simulated.event_heap import EventHeap
-from crdtmem.simulated.network import Link
+from crdtmem.testing.world.event_heap import EventHeap
+from crdtmem.testing.world.network import Link
 from tests.bench.packet_router import _Queue
 
 

@@ -14,8 +14,8 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 from crdtmem.api.facts.claim_input import CheckedStatement
+from crdtmem.crdt.facts.turns import ASKED, MESSAGE, text_digest
 from crdtmem.crdt.own_records import COMPARING, FINDER_CURSOR
-from crdtmem.crdt.turns import ASKED, MESSAGE, text_digest
 from crdtmem.learning.turn_facts import MARK
 from crdtmem.learning.turns import ANSWERS
 from tests.bench.turns_data import Turn, fact_in, turn_of

@@ -20,7 +20,7 @@ from typing import Any
 
 import psutil
 
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.runtime.checkpoints import Checkpointer
 from tests.bench import past, subject
 from tests.bench.clocks import collections_watched, pin, timed

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from crdtmem.api import export
+from crdtmem.api.transfer import export
 from tests.cli.conftest import Run
 
 TURN = '{"id": 1, "speaker": "Ann", "text": "I went to the museum."}\n'

@@ -114,7 +114,12 @@ def test_client_of_a_node_imports_no_engine_or_pycrdt(tmp_path: Path, named_by: 
     with NodeProcess(tmp_path) as node:
         (tmp_path / "store.sock").symlink_to(node.socket)
         modules = imported(CLIENT, getattr(node, named_by))
-    engine = {"crdtmem.engine", "crdtmem.hosting.host", "crdtmem.memory", "crdtmem.sync"}
+    engine = {
+        "crdtmem.engine",
+        "crdtmem.hosting.host",
+        "crdtmem.memory.memory",
+        "crdtmem.replication",
+    }
     assert "crdtmem.client.client" in modules
     assert late(modules, ALWAYS_LATE | engine) == set()
 

@@ -10,7 +10,7 @@ import pytest
 
 from crdtmem.client.client import connect
 from crdtmem.errors import CrdtmemError, Defect, Overloaded, ReplicaHalted
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.handlers.memory import memory_verbs
 from crdtmem.node.handlers.request import Handler, VerbRequest
 from tests.support.relays import hurried

@@ -25,7 +25,7 @@ from crdtmem.errors import (
     MalformedFrame,
     Unreachable,
 )
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.handlers.request import Handler, VerbRequest
 from tests.support.cluster import free_ports
 from tests.support.processes import NodeProcess

@@ -59,16 +59,16 @@ def test_node_sends_keep_alives_until_a_walk_ends(
             connect(place.url, timeout_ms=3_600_000) as client,
         ):
             await place.memory.session(about="ada").space("notes").put("city", "Rome")
-            run = place.memory.turns.run
+            run = place.memory.slicer.run
 
             async def run_after_keep_alives(work: Any) -> Any:
                 assert [await events.get(), await events.get()] == [None, None]
-                monkeypatch.setattr(place.memory.turns, "run", run)
+                monkeypatch.setattr(place.memory.slicer, "run", run)
                 return await run(work)
 
-            monkeypatch.setattr(place.memory.turns, "run", run_after_keep_alives)
+            monkeypatch.setattr(place.memory.slicer, "run", run_after_keep_alives)
             assert await _WALKS[verb](client)
-            assert place.memory.turns.run is run
+            assert place.memory.slicer.run is run
 
     play(scenario)
 

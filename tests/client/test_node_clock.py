@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from crdtmem.api.backend import NodeTime
-from crdtmem.api.checkpoints.threads import Threads
+from crdtmem.api.langgraph.threads import Threads
 from crdtmem.cli import main
 from crdtmem.client.client import Client, connect
 from crdtmem.client.node_clock import NodeClock

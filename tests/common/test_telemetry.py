@@ -13,7 +13,7 @@ from crdtmem.agent.agent_memory import AgentMemory
 from crdtmem.client.client import Client, connect
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import ConditionFailed
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.support.capabilities import needs
 from tests.support.serving import Served, serving
 

@@ -14,12 +14,12 @@ from typing import Any
 import pytest
 
 from crdtmem import Forbidden, InvalidValue, Observed, Policy, SyncMemory, connect_sync
-from crdtmem.api.export import to_json
+from crdtmem.api.transfer.export import to_json
 from crdtmem.node.peers.keyring import create_ring, load_ring
 from crdtmem.version import PREVIOUS_RELEASE
 from crdtmem.version import PREVIOUS_RELEASE as OLD
 from crdtmem.version import __version__ as NEW  # noqa: N812
-from tests.api.importing.event_files import write_lines
+from tests.api.transfer.importing.event_files import write_lines
 from tests.compatibility.released_node import BOTH_WAYS, joining, node_of, run_python
 from tests.compatibility.snapshot_joins import wait_for_equal_digests
 from tests.compatibility.stores.writing import write_all

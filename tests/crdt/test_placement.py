@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from crdtmem import ConfigError, InvalidValue
 from crdtmem.crdt.entries import shard_of_replica
+from crdtmem.crdt.facts.user_spaces import user_space
 from crdtmem.crdt.placement import Placement, id_in_shard
 from crdtmem.crdt.shard_map import Site
-from crdtmem.crdt.user_spaces import user_space
 from crdtmem.node.shards.shard_file import ShardFile, Split, read_shard_file, write_shard_file
 
 PLACE = Placement.from_value({"": [0], "app": [0, 1], "app/big": [1, 2], "eu": 3})

@@ -35,9 +35,9 @@ from crdtmem.replica.install_snapshot import (
     dots_from_flat,
     flat_dots,
 )
+from tests.replication.host import Cluster, SyncNode, dump
 from tests.support.depth import deep, examples
 from tests.support.seeds import seeds
-from tests.sync.host import Cluster, SyncNode, dump
 
 
 def join_states(local: State, snapshot: State) -> Merge:

@@ -13,14 +13,14 @@ from typing import Any
 import pytest
 
 from crdtmem import Memory
-from crdtmem.api.export import digest_of, export_records, to_json
+from crdtmem.api.transfer.export import digest_of, export_records, to_json
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.codes import FACT, MAP, REGISTER
+from crdtmem.crdt.facts.user_spaces import user_space
 from crdtmem.crdt.pack_tables import pack_table
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.slices import SLICE
 from crdtmem.crdt.table import State
-from crdtmem.crdt.user_spaces import user_space
 from crdtmem.errors import HistoryGap
 from crdtmem.integrations.bridge.memory_pages import key_pages
 from crdtmem.integrations.bridge.target import Selection

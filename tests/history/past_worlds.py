@@ -24,7 +24,7 @@ from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import HistoryGap, LocalError
 from crdtmem.history import log_index, log_indexer, shared_slices, sorted_runs, time_travel
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.replica.clock_votes import FAR_US
 from crdtmem.replica.install_snapshot import Installation, Kind
 from crdtmem.replica.read_results import Reading

@@ -14,7 +14,7 @@ from crdtmem.crdt.entries import unpack_dot
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import Closed, HistoryGap, InvalidValue, NotCovered, UnknownName
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.history.past_worlds import KEY, PastWorld, small_index
 from tests.support.kernel_node import NOW_US, SPACE
 from tests.support.memories import REGISTER, crash, fresh_url, opened, with_memory

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from crdtmem.api.versions import KeyHistory, Version
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.entries import pack_dot
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.history.past_worlds import KEY, PastWorld, small_index
 from tests.support.depth import deep, examples, quick_first
 from tests.support.kernel_node import SPACE

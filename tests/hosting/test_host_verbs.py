@@ -6,7 +6,7 @@ import asyncio
 import re
 
 from crdtmem.hosting.host import client_verbs
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.support.capabilities import ROOT
 
 _SENDERS = "call|events|_answer|_items|_first_part"

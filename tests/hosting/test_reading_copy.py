@@ -10,7 +10,7 @@ import pytest
 from crdtmem import SyncMemory, attach_sync
 from crdtmem.errors import StoreReadOnly
 from crdtmem.store.restore import restore
-from tests.regressions.places import homes, member
+from tests.support.homes import homes, member
 from tests.support.store_commands import command
 
 pytestmark = pytest.mark.slow

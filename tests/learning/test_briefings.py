@@ -12,7 +12,7 @@ from crdtmem import AgentMemory, ModelExtractor, NewFact, connect
 from crdtmem.api.facts import Fact
 from crdtmem.api.facts.briefing import BriefingRequest, ReviewRequest
 from crdtmem.api.wire.briefings import FIELDS, MOST_TEXTS
-from crdtmem.crdt.turns import NO_TURNS, USER_TURN
+from crdtmem.crdt.facts.turns import NO_TURNS, USER_TURN
 from crdtmem.errors import Forbidden, MalformedFrame
 from crdtmem.learning import turn_facts
 from crdtmem.learning.briefings import briefing_of, review_of

@@ -10,7 +10,7 @@ import pytest
 from crdtmem import InvalidValue, ModelExtractor, Policy
 from crdtmem.api.facts.messages import Message
 from crdtmem.api.facts.model_calls import CallBudget
-from crdtmem.crdt.turns import NO_TURNS
+from crdtmem.crdt.facts.turns import NO_TURNS
 from crdtmem.learning import concurrent_facts
 from crdtmem.learning.authors import PreferredAuthor
 from crdtmem.learning.counts import Learned

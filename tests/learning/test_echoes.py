@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crdtmem.api.facts import Fact
-from crdtmem.crdt.turns import ASSISTANT_TURN, ORIGINS, USER_TURN
+from crdtmem.crdt.facts.turns import ASSISTANT_TURN, ORIGINS, USER_TURN
 from crdtmem.learning.echoes import repeated_by, tells
 
 EPILEPSY, OSLO = "The user has epilepsy.", "The user lives in Oslo."

@@ -19,7 +19,7 @@ from crdtmem.integrations.mcp.graph import KnowledgeGraph
 from crdtmem.learning import forgetting
 from crdtmem.learning.learner import Learner
 from crdtmem.learning.turns import store_turn
-from crdtmem.local.sweeper import Sweeper
+from crdtmem.memory.sweeper import Sweeper
 from crdtmem.replica.transaction import Operation, Transaction
 from crdtmem.testing import Regions
 from tests.support import serving

@@ -11,7 +11,7 @@ import pytest
 from crdtmem import Memory, ModelExtractor, NewFact, Policy, Unreachable
 from crdtmem.api.facts.long_messages import PART_CHARACTERS
 from crdtmem.api.facts.messages import Message
-from crdtmem.crdt.turns import NO_TURNS
+from crdtmem.crdt.facts.turns import NO_TURNS
 from crdtmem.learning import known_facts, learner
 from crdtmem.learning.learner import Learner
 from crdtmem.learning.turn_facts import TurnFacts

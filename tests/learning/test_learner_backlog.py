@@ -16,8 +16,8 @@ from crdtmem.api.facts.messages import Message
 from crdtmem.api.facts.model_calls import CallBudget
 from crdtmem.api.facts.repetitions import same_groups
 from crdtmem.api.jobs.job import Job
-from crdtmem.crdt.turns import NO_TURNS, USER_TURN
-from crdtmem.crdt.verdicts import MOST_VERDICTS
+from crdtmem.crdt.facts.turns import NO_TURNS, USER_TURN
+from crdtmem.crdt.facts.verdicts import MOST_VERDICTS
 from crdtmem.learning.authors import PreferredAuthor
 from crdtmem.learning.backlog import Backlog
 from crdtmem.learning.concurrent_facts import ConcurrentFacts

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 from crdtmem import AgentMemory, InvalidValue, NewFact, Unreachable
-from crdtmem.crdt.turns import NO_TURNS
+from crdtmem.crdt.facts.turns import NO_TURNS
 from crdtmem.testing import Regions
 
 

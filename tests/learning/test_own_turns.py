@@ -10,8 +10,8 @@ import pytest
 
 from crdtmem import AgentMemory, DurabilityTimeout, NewFact, Unreachable, connect
 from crdtmem.api.tasks.tasks import Tasks
-from crdtmem.crdt.turns import NO_TURNS
-from crdtmem.crdt.user_spaces import main_space_of
+from crdtmem.crdt.facts.turns import NO_TURNS
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.learning.turn_worker import TurnWorker
 from crdtmem.replica.tasks import claimed
 from crdtmem.testing import Regions

@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 
 from crdtmem import AgentMemory, NewFact
-from crdtmem.crdt.turns import NO_TURNS
+from crdtmem.crdt.facts.turns import NO_TURNS
 from crdtmem.learning.learner import Learner
 from crdtmem.learning.presence import has_learner, serve, spaces_with_turns
 from crdtmem.testing import Regions

@@ -16,7 +16,7 @@ from statistics import mean
 import pytest
 
 from crdtmem import AgentMemory, connect_sync
-from crdtmem.crdt.turns import USER_TURN
+from crdtmem.crdt.facts.turns import USER_TURN
 from tests.recall.conversations import conversations
 from tests.support.processes import NodeProcess
 from tests.support.scripted_model import ScriptedModel

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from crdtmem import AgentMemory, InvalidValue, NewFact, Policy
-from crdtmem.api.export import record_transaction
 from crdtmem.api.facts.fact import began_us
+from crdtmem.api.transfer.export import record_transaction
+from crdtmem.crdt.facts.turns import LEARNED, NO_TURNS, text_digest
 from crdtmem.crdt.limits import Limits
-from crdtmem.crdt.turns import LEARNED, NO_TURNS, text_digest
 from crdtmem.testing import Regions
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from crdtmem.crdt.turns import USER_TURN
+from crdtmem.crdt.facts.turns import USER_TURN
 from crdtmem.learning.remembering import with_text
 from crdtmem.replica.facts.rows import SENTENCE
 from tests.support.memories import fresh_url, with_memory

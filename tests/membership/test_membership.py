@@ -18,9 +18,9 @@ from crdtmem.membership.members import (
 )
 from crdtmem.membership.membership import Membership
 from crdtmem.membership.node_info import NodeInfo
+from tests.replication.sessions import SECOND, hello_of
 from tests.support.kernel_node import KernelNode, operation
 from tests.support.sketches import batch
-from tests.sync.sessions import SECOND, hello_of
 
 KEY = "ab" * 32
 

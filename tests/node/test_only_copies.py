@@ -13,12 +13,12 @@ from crdtmem import Memory
 from crdtmem.cli import _root
 from crdtmem.errors import ConditionFailed, NotCovered
 from crdtmem.history.announcements import announcement_of
-from crdtmem.local.only_copies import Inquiry
+from crdtmem.memory.only_copies import Inquiry
 from crdtmem.node.gap_record import OwnHistory
 from crdtmem.node.handlers.cluster import members_of, reachable_members
 from crdtmem.node.health.findings import not_ready
 from crdtmem.node.node import Node
-from crdtmem.sync.stream_gaps import EventGaps
+from crdtmem.replication.stream_gaps import EventGaps
 from tests.support.inside import alarms, cluster, run, settings_of, start, started
 from tests.support.shard_fleet import PATIENCE_MS
 from tests.support.snapshot_joins import announced, call, erased, until_gap_is_known

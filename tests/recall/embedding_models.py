@@ -13,7 +13,7 @@ import pytest
 
 from crdtmem.api.facts import Facts, Recalled
 from crdtmem.errors import Unreachable
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.recall import indexer
 from crdtmem.recall.embedders import make_embedder, sentences
 from crdtmem.recall.embedders.base import FunctionEmbedder

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdtmem.crdt.user_spaces import user_space
+from crdtmem.crdt.facts.user_spaces import user_space
 from crdtmem.recall.answer_cache import OVERHEAD_BYTES, AnswerCache, CacheUsage, EncodedAnswer, Name
 
 SPACE = ("team",)

@@ -9,8 +9,8 @@ import pytest
 
 from crdtmem import Memory, Policy
 from crdtmem.crdt.datatypes.fact import FactType
+from crdtmem.crdt.facts.user_spaces import user_space
 from crdtmem.crdt.pack_tables import pack_table
-from crdtmem.crdt.user_spaces import user_space
 from crdtmem.recall import column_files, index_keeper, indexer, space_index, text_columns
 from crdtmem.recall.embedders.static import StaticEmbedder
 from crdtmem.recall.index_folders import COLUMNS_MAGIC

@@ -12,7 +12,7 @@ import pytest
 
 from crdtmem import Memory, Policy
 from crdtmem.api.facts.prompts.requests import CandidateRequests
-from crdtmem.crdt.turns import ASSISTANT_TURN, USER_TURN
+from crdtmem.crdt.facts.turns import ASSISTANT_TURN, USER_TURN
 from crdtmem.recall import likeness, prompt_ranking, space_index
 from crdtmem.recall.vector_index import VectorIndex
 from crdtmem.replica.facts.views import FactViews

@@ -9,7 +9,7 @@ import pytest
 
 from crdtmem.api.facts.search_query import RecallQuery
 from crdtmem.crdt.policy import Policy
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.recall.cues import CHANGE, OWN, WISH, marks_of, wanted
 from crdtmem.recall.embedders import make_embedder
 from crdtmem.recall.scoring import DAY_US, DEFAULT_WEIGHTS

@@ -10,9 +10,9 @@ import pytest
 
 from crdtmem import Memory
 from crdtmem.crdt.datatypes.fact import FactType
+from crdtmem.crdt.facts.turns import USER_TURN
+from crdtmem.crdt.facts.user_spaces import user_space
 from crdtmem.crdt.pack_tables import pack_table
-from crdtmem.crdt.turns import USER_TURN
-from crdtmem.crdt.user_spaces import user_space
 from crdtmem.recall.fact_cache import FactCache
 from crdtmem.replica.facts.views import FactViews
 from tests.support.inside import run

@@ -17,7 +17,7 @@ from crdtmem.api.facts.search_query import RecallQuery
 from crdtmem.api.wire.framing import decode_body, encode_body
 from crdtmem.api.wire.queries import encode_recall_query
 from crdtmem.errors import InvalidValue, Unreachable
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.handlers import facts as fact_handlers
 from crdtmem.node.handlers.handler_call import VerbCall
 from crdtmem.recall import indexer

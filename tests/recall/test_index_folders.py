@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from crdtmem.api.facts import Facts
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.recall import index_scrubber
 from crdtmem.recall.vector_files import load_vectors
 from tests.recall.embedding_models import MODELS, Model, blind, count_all_as_large, told

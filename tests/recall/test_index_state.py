@@ -10,7 +10,7 @@ import pytest
 from crdtmem import Memory
 from crdtmem.api.facts.kinds import KINDS, of_kind
 from crdtmem.crdt.datatypes.fact import WISH
-from crdtmem.crdt.turns import NO_TURNS, USER_TURN
+from crdtmem.crdt.facts.turns import NO_TURNS, USER_TURN
 from crdtmem.recall.query_terms import question_words
 from crdtmem.replica.facts.index import FactIndex
 from tests.support.inside import run

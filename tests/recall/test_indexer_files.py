@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.recall import index_scrubber
 from tests.recall.embedding_models import blind, count_all_as_large
 from tests.support.fact_samples import facts_of

@@ -11,7 +11,7 @@ import pytest
 
 from crdtmem import Memory, Policy
 from crdtmem.crdt.datatypes.codes import FACT
-from crdtmem.crdt.user_spaces import user_space
+from crdtmem.crdt.facts.user_spaces import user_space
 from crdtmem.recall.language_check import LanguageCheck, is_mostly_foreign
 from tests.support.memories import with_memory
 

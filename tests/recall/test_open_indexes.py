@@ -13,7 +13,7 @@ import pytest
 
 from crdtmem.api.facts import Facts
 from crdtmem.crdt.policy import Policy
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.recall import index_scrubber, open_indexes, text_columns
 from tests.recall.embedding_models import MODELS, TEXTS, blind, count_all_as_large, remember, told
 from tests.support.fact_samples import facts_of

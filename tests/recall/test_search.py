@@ -20,7 +20,7 @@ from hypothesis.stateful import (
 from crdtmem.api.facts.search_query import RecallPage, RecallQuery
 from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.policy import Policy
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.recall.embedders.base import FunctionEmbedder
 from crdtmem.recall.search import SearchService
 from crdtmem.recall.space_index import Hit

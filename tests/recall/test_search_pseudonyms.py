@@ -9,7 +9,7 @@ import pytest
 from crdtmem.api.facts.search_query import RecallHit, RecallQuery
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.subjects import PSEUDONYM
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.recall.embedders.base import FunctionEmbedder
 from crdtmem.recall.indexer import RecallIndexer
 from crdtmem.replica.subjects.erased import ErasedSubjects

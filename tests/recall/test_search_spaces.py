@@ -10,10 +10,10 @@ import pytest
 
 from crdtmem.api.facts import Facts, Recalled
 from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.facts.user_spaces import user_space
 from crdtmem.crdt.pack_tables import pack_table
 from crdtmem.crdt.policy import Policy
-from crdtmem.crdt.user_spaces import user_space
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.recall import space_index
 from crdtmem.recall.shortlist import Shortlist
 from tests.recall.embedding_models import MODELS, Model, blind

@@ -15,7 +15,7 @@ from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.entries import VECTOR, as_siblings
 from crdtmem.crdt.limits import Limits
 from crdtmem.errors import Closed, InvalidValue
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.recall.embedders.base import FunctionEmbedder
 from crdtmem.replica.transaction import Operation, Options, Transaction
 from tests.recall.embedding_models import TEXTS, Model, count_all_as_large, letters, told

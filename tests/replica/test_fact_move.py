@@ -14,9 +14,9 @@ from crdtmem import ConditionFailed, InvalidValue, Limits, Memory, MovedFacts, P
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.entries import MOVED, SUBJECTS
-from crdtmem.crdt.moves import MOVING, OF_MOVE
-from crdtmem.crdt.turns import MARKER
-from crdtmem.crdt.user_spaces import is_user_space, user_space
+from crdtmem.crdt.facts.moves import MOVING, OF_MOVE
+from crdtmem.crdt.facts.turns import MARKER
+from crdtmem.crdt.facts.user_spaces import is_user_space, user_space
 from crdtmem.replica import fact_move
 from crdtmem.replica.changes import Part
 from crdtmem.replica.transaction import Operation, Options, Transaction, WriteOptions

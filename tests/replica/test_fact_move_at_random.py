@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
-from crdtmem.crdt.moves import MOVING
+from crdtmem.crdt.facts.moves import MOVING
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
 from crdtmem.crdt.slices import finish
 from crdtmem.crdt.version_vector import VersionVector

@@ -10,7 +10,7 @@ import pytest
 from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.version_vector import Observed
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.replica import followed_filters, lazy_order
 from crdtmem.replica.facts.index import FactQuery
 from crdtmem.replica.read_results import SpaceReader
@@ -128,7 +128,7 @@ def test_facts_are_counted_as_a_scan_finds_them(monkeypatch: pytest.MonkeyPatch)
             for query in chance.sample(queries, 4):
                 reader = SpaceReader(moment, replica.policy(("facts",)))
                 work = replica.facts.matching(("facts",), query, lambda reader=reader: reader)
-                expected = await memory.turns.run(work)
+                expected = await memory.slicer.run(work)
                 assert await memory.count_facts(("facts",), query) == len(expected)
 
     with_memory(fresh_url(), scene)

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from crdtmem import SyncMemory
-from crdtmem.api.export import record_transaction
+from crdtmem.api.transfer.export import record_transaction
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.prolonging import LIFETIME, MOST_LIFETIMES, MOST_LONGER_SPANS, PROLONGS, WHOLE_KEY
 from crdtmem.replica.transaction import WriteOptions

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from crdtmem.api.export import export_records, from_json, record_transaction, to_json
+from crdtmem.api.transfer.export import export_records, from_json, record_transaction, to_json
 from crdtmem.crdt.version_vector import VersionVector
 from tests.replica.exchanges import change, exchange, fleet
 from tests.support.depth import examples

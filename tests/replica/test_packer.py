@@ -10,8 +10,8 @@ import pytest
 
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM
+from crdtmem.crdt.facts.user_spaces import user_space
 from crdtmem.crdt.table import Table
-from crdtmem.crdt.user_spaces import user_space
 from crdtmem.replica import packer
 from crdtmem.replica.packer import weight_of
 from crdtmem.replica.transaction import Transaction

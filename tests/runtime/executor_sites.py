@@ -28,14 +28,14 @@ from crdtmem.membership.node_info import NodeInfo
 from crdtmem.replica.effects import Disconnect, Effect, Persist, Send
 from crdtmem.replica.group_commit import Flight
 from crdtmem.replica.transaction import Transaction
+from crdtmem.replication.framing import encode_frame
+from crdtmem.replication.messages import Hello
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.checkpoints import Checkpointer
 from crdtmem.runtime.executor import Executor
 from crdtmem.runtime.maintenance import Services
 from crdtmem.runtime.recovery import open_engine
 from crdtmem.store import Store, open_store
-from crdtmem.sync.framing import encode_frame
-from crdtmem.sync.messages import Hello
 from simulations.executor import Ticket, VirtualExecutor
 from simulations.node import Machine
 from simulations.world import World

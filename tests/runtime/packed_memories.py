@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.support.waiting import Scenario
 
 

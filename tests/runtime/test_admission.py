@@ -10,8 +10,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from crdtmem.errors import Overloaded
+from crdtmem.replication.intake import Room
 from crdtmem.runtime.admission import SMALL_BYTES, AdmissionControl, Bounds, Share
-from crdtmem.sync.intake import Room
 from tests.support.depth import examples
 
 BUDGET = Bounds(in_flight_operations=100, in_flight_bytes=1_000_000)

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Closed, HistoryGap, LimitExceeded
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.replica.changes import Lagging, Part
 from crdtmem.runtime import change_feed
 from tests.support.depth import examples

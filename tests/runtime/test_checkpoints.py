@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from crdtmem.errors import HistoryGap
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.runtime import history_cuts
 from crdtmem.runtime.checkpoint_due import LOG_BYTES, CheckpointDue
 from crdtmem.runtime.checkpoints import Checkpointer

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.runtime import asyncio_runtime
 from crdtmem.runtime.commit_pace import CommitPace
 from crdtmem.store.sqlite import database as sqlite_database

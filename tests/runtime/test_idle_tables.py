@@ -8,7 +8,7 @@ import pytest
 
 from crdtmem import Memory, Policy
 from crdtmem.crdt.datatypes.codes import FACT
-from crdtmem.crdt.user_spaces import user_space
+from crdtmem.crdt.facts.user_spaces import user_space
 from crdtmem.errors import ConfigError
 from crdtmem.replica import packer
 from crdtmem.runtime import allowance, idle_tables

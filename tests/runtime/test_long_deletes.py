@@ -13,7 +13,7 @@ from crdtmem.api.space import Space
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.limits import Limits
 from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, Overloaded, UnknownName
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.replica.transaction import (
     Committed,
     Operation,

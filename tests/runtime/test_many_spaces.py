@@ -14,7 +14,7 @@ import pytest
 from crdtmem.crdt import pack_tables
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.policy import HIDDEN_SPACES, Policy
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.access.grant import Grant, Role
 from crdtmem.node.handlers import store as store_handlers
 from crdtmem.node.handlers.store import memory_status, verify_closed

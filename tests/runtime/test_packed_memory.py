@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from crdtmem.crdt.pack_tables import may_be_packed
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.replica.effects import Rederive, Retire
 from tests.runtime.packed_memories import checkpoint, play
 from tests.support.waiting import eventually

@@ -9,9 +9,9 @@ import pytest
 
 from crdtmem import Memory, Policy
 from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.facts.user_spaces import user_space
 from crdtmem.crdt.pack_tables import pack_table
 from crdtmem.crdt.slices import finish
-from crdtmem.crdt.user_spaces import user_space
 from crdtmem.replica.facts import users as fact_users
 
 _APP = ("app",)

@@ -7,8 +7,8 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 
 from crdtmem import Memory
+from crdtmem.crdt.facts.verdicts import Rulings
 from crdtmem.crdt.table import State
-from crdtmem.crdt.verdicts import Rulings
 from tests.support.memories import fresh_url, with_memory
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from crdtmem.api.wire.feeds import encode_part
 from crdtmem.api.wire.framing import decode_body, encode_body
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.replica.changes import Change, Lagging
 from crdtmem.runtime import change_feed, shared_changes
 from crdtmem.runtime.change_feed import Feed

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from crdtmem.errors import Closed, ConfigError, Defect, StoreCorrupt
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.runtime import shelf as shelf_module
 from crdtmem.runtime.allowance import DEFAULT_BYTES, Squeeze, default_bytes
 from crdtmem.runtime.shelf import DiskShelf, Extents

@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from crdtmem.simulated.congestion import RoundTrip, Window
-from crdtmem.simulated.network import Stream
+from crdtmem.testing.world.congestion import RoundTrip, Window
+from crdtmem.testing.world.network import Stream
 from tests.simulations.wires import MS, Pair
 
 pytestmark = pytest.mark.smoke

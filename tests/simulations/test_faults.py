@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from crdtmem.simulated.network import Link
+from crdtmem.testing.world.network import Link
 from simulations.faults import FAULTS, Shape, heal_all
 from simulations.faults.base import is_held_elsewhere
 from simulations.plan import Injection, Place, Plan

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from crdtmem.simulated.devices import Clock
-from crdtmem.simulated.event_heap import EPOCH_US
+from crdtmem.testing.world.devices import Clock
+from crdtmem.testing.world.event_heap import EPOCH_US
 from simulations.kernel import Kernel
 from tests.simulations.small_worlds import SmallWorld
 

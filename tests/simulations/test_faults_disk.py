@@ -7,9 +7,9 @@ from random import Random
 import pytest
 
 from crdtmem.errors import StoreError, StoreFailed, StoreFull
-from crdtmem.simulated.devices import Device
 from crdtmem.store import LogRecord
 from crdtmem.store.memory import MemoryStore
+from crdtmem.testing.world.devices import Device
 
 pytestmark = pytest.mark.smoke
 

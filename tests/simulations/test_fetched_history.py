@@ -12,10 +12,10 @@ from crdtmem.crdt.datatypes.codes import DOCUMENT, REGISTER
 from crdtmem.crdt.redaction import is_redacted
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import HistoryGap
+from crdtmem.replication.messages import HistoryAnswer, HistoryPart
 from crdtmem.runtime import checkpoints, history_fetch, history_source, hole_filler
 from crdtmem.runtime.history_cuts import HistoryCuts, read_beginning
 from crdtmem.runtime.holes import read_holes
-from crdtmem.sync.messages import HistoryAnswer, HistoryPart
 from simulations.node_services import finish
 from simulations.random_plans import draw_plan
 from simulations.runner import run

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from crdtmem.simulated.event_heap import EPOCH_US
+from crdtmem.testing.world.event_heap import EPOCH_US
 from simulations.kernel import Kernel
 
 pytestmark = pytest.mark.smoke

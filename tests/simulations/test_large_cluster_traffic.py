@@ -6,7 +6,7 @@ import pytest
 
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.replica.transaction import Transaction
-from crdtmem.sync import acknowledgements, broadcast_tree, replica_names, session
+from crdtmem.replication import acknowledgements, broadcast_tree, replica_names, session
 from simulations.executor import Ticket
 from simulations.random_plans import draw_plan
 from simulations.runner import run

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.replica.transaction import Transaction
-from crdtmem.sync.anti_entropy import vector_hash
+from crdtmem.replication.anti_entropy import vector_hash
 from tests.simulations.mesh_worlds import mesh_of, world_of
 
 

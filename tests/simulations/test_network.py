@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from crdtmem.simulated.network import Link
+from crdtmem.testing.world.network import Link
 from tests.simulations.wires import MS, SECOND, Ear, Pair, flips, times_ms
 
 pytestmark = pytest.mark.smoke

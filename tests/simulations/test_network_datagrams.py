@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from crdtmem.simulated.network import Link
+from crdtmem.testing.world.network import Link
 from tests.simulations.wires import MS, Pair, flips
 
 pytestmark = pytest.mark.smoke

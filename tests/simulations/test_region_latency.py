@@ -6,7 +6,7 @@ from itertools import combinations
 
 import pytest
 
-from crdtmem.simulated.geography import LOCAL_US
+from crdtmem.testing.world.geography import LOCAL_US
 from simulations.region_latency import REGIONS, one_way_us
 
 

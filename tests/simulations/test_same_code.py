@@ -15,17 +15,17 @@ import crdtmem.membership.durability
 import crdtmem.membership.garbage_collection
 import crdtmem.membership.members
 import crdtmem.membership.membership
-import crdtmem.memory
+import crdtmem.memory.memory
 import crdtmem.replica.causal_delivery
 import crdtmem.replica.replica
+import crdtmem.replication.synchronizer
 import crdtmem.runtime.checkpoints
 import crdtmem.runtime.executor
 import crdtmem.runtime.maintenance
 import crdtmem.runtime.recovery
 import crdtmem.store.memory
-import crdtmem.sync.synchronizer
 from crdtmem.runtime.asyncio_runtime import Runtime
-from crdtmem.simulated.devices import DeviceFaults
+from crdtmem.testing.world.devices import DeviceFaults
 from simulations.executor import VirtualExecutor
 from tests.simulations.ground import put_and_wait, world_of
 
@@ -50,7 +50,7 @@ def test_simulated_node_consists_of_production_classes() -> None:
     assert type(engine.replica) is crdtmem.replica.replica.Replica
     assert type(engine.replica.inbox) is crdtmem.replica.causal_delivery.Inbox
     assert type(engine.state) is crdtmem.crdt.table.State
-    assert type(engine.sync) is crdtmem.sync.synchronizer.Sync
+    assert type(engine.sync) is crdtmem.replication.synchronizer.Sync
     assert type(engine.membership) is crdtmem.membership.membership.Membership
     assert type(engine.epoch) is crdtmem.membership.members.Epoch
     assert type(engine.collector) is crdtmem.membership.garbage_collection.Collector
@@ -65,7 +65,7 @@ def test_machines_recover_with_production_code() -> None:
 
     assert vars(node)["open_engine"] is crdtmem.runtime.recovery.open_engine
     assert vars(node)["write_flight"] is crdtmem.runtime.executor.write_flight
-    assert vars(crdtmem.memory)["open_engine"] is crdtmem.runtime.recovery.open_engine
+    assert vars(crdtmem.memory.memory)["open_engine"] is crdtmem.runtime.recovery.open_engine
 
 
 def test_virtual_executor_overrides_only_listed_methods() -> None:

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from crdtmem.simulated.event_heap import EPOCH_US
-from crdtmem.simulated.trace import Record
+from crdtmem.testing.world.event_heap import EPOCH_US
+from crdtmem.testing.world.trace import Record
 from simulations import report
 from simulations.__main__ import main
 from simulations.elle import Operation, histories, operations, to_edn, to_json

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from crdtmem.simulated import trace as module
-from crdtmem.simulated.trace import Record, Trace
+from crdtmem.testing.world import trace as module
+from crdtmem.testing.world.trace import Record, Trace
 
 pytestmark = pytest.mark.smoke
 

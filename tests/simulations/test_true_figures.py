@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from crdtmem.sync.session import SyncConfig
+from crdtmem.replication.session import SyncConfig
 from simulations.scenarios import SCENARIOS
 from simulations.simulated_stage import run_scenario
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from crdtmem.simulated.network import Network, Stream
-from crdtmem.simulated.trace import Trace
+from crdtmem.testing.world.network import Network, Stream
+from crdtmem.testing.world.trace import Trace
 from simulations.kernel import Kernel
 
 MS = 1_000

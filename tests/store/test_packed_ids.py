@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from crdtmem import StoreCorrupt, SyncMemory
 from crdtmem.crdt.codec import pack
-from crdtmem.crdt.fact_ids import fact_id, successors
+from crdtmem.crdt.facts.fact_ids import fact_id, successors
 from crdtmem.crdt.streams.event import EventRow
 from crdtmem.store import LogRecord, Store, open_store
 from crdtmem.store.packed_ids import MARK, packed, unpacked

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.runtime.asyncio_runtime import BatchQueue
 
 

@@ -33,10 +33,10 @@ from crdtmem.replica.effects import (
 )
 from crdtmem.replica.group_commit import Flight
 from crdtmem.replica.transaction import Committed, Operation, Transaction
+from crdtmem.replication.session import DEFAULT_SYNC, SyncConfig
 from crdtmem.runtime.find_copies import CopySearch
 from crdtmem.runtime.recovery import open_engine
 from crdtmem.store import LogRecord, MemoryDisk, MemoryStore, open_memory_store
-from crdtmem.sync.session import DEFAULT_SYNC, SyncConfig
 
 SPACE = ("notes",)
 START_US = 1_700_000_000_000_000

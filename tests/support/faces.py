@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from crdtmem.client.client import connect
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.synchronous import Shell, SyncMemory
 from tests.node.http.http_memory import HttpMemory
 from tests.support.processes import NodeProcess

@@ -8,7 +8,7 @@ import pytest
 
 from crdtmem import Policy
 from crdtmem.api.facts import Fact, Facts
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.support.memories import fresh_url, opened
 
 

@@ -19,7 +19,7 @@ from crdtmem.crdt.entries import pack_dot
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import HistoryGap, StoreFailed
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.replica.changes import Lagging, Part
 from crdtmem.runtime import change_feed
 from crdtmem.runtime.change_feed import Feed

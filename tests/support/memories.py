@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from crdtmem.crdt.datatypes import DATATYPES
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.store import FaultPlan, MemoryStore
 from tests.support.waiting import Scenario, eventually
 

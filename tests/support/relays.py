@@ -13,7 +13,7 @@ from aiohttp import web
 from crdtmem.api.wire.framing import FrameDecoder
 from crdtmem.client.client import Client
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.handlers.memory import memory_verbs, quick_verbs
 from crdtmem.node.handlers.request import Handler
 from crdtmem.node.http.connection import HttpConnections

@@ -14,7 +14,7 @@ from urllib.parse import quote
 import aiohttp
 from yarl import URL
 
-from crdtmem.api.export import from_json
+from crdtmem.api.transfer.export import from_json
 from crdtmem.node.http import HttpFace
 from crdtmem.node.node import Node
 from crdtmem.node.settings_loader import load_settings

@@ -209,4 +209,4 @@ async def changes_until(feed: Any, number: int) -> list[Any]:
 async def erase_at_one_shard(node: Node, person: str, **options: Any) -> str:
     """Do what a client's erasure does at a node while the other shards are away."""
     said = {"reason": "asked", "requested_by": "", **options}
-    return await erase_subject(node.runtime, node.memory.turns, person, **said)
+    return await erase_subject(node.runtime, node.memory.slicer, person, **said)

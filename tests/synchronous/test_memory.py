@@ -19,7 +19,7 @@ import pytest
 from crdtmem import Shared, connect_sync
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Closed, ConfigError, CrdtmemError, NotCovered, Unreachable
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.synchronous import SyncMemory
 from crdtmem.synchronous.leases import Lease
 from tests.support import inside

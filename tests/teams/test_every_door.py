@@ -8,7 +8,7 @@ import random
 import pytest
 
 from crdtmem import AgentMemory, ConditionFailed, Limits, Memory, Policy, SiblingLimit
-from crdtmem.crdt.findings import mark_in
+from crdtmem.crdt.facts.findings import mark_in
 from crdtmem.teams.findings import Findings
 from tests.support.depth import deep
 

@@ -38,8 +38,10 @@ def test_changed_file_leads_to_its_tests(tmp_path: Path, changed: str, found: li
 
 def test_limit_keeps_specific_tests_and_returns_the_rest(tmp_path: Path) -> None:
     create(tmp_path / "tests/api", *(f"test_{n:03}.py" for n in range(MOST_FILES)))
-    create(tmp_path / "tests", "sync/test_own.py", "mcp/test_tools.py", "mcp/requirements.txt")
-    changed = "crdtmem/api/other.py", "crdtmem/mcp/tools.py", "crdtmem/sync/own.py"
+    create(
+        tmp_path / "tests", "replication/test_own.py", "mcp/test_tools.py", "mcp/requirements.txt"
+    )
+    changed = "crdtmem/api/other.py", "crdtmem/mcp/tools.py", "crdtmem/replication/own.py"
     taken, left_out = choose(tmp_path, changed)
     assert (taken[0].stem, len(taken)) == ("test_own", MOST_FILES)
     assert [path.stem for path in left_out] == ["test_tools", f"test_{MOST_FILES - 1:03}"]

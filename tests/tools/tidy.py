@@ -7,8 +7,8 @@ because a check that cannot fail is a defect.
 
 Functions are short so that they fit on a screen, and ``except`` is narrow so that no error
 vanishes. Folders of tests mirror the source so that tests are found by path, and no module imports
-a file of tests, so that each can change alone. A fixed defect leaves a test in
-``tests/regressions``, and comments say why, not what; nothing checks these two conventions.
+a file of tests, so that each can change alone. A fixed defect leaves a test in the folder of its
+subject, and comments say why, not what; nothing checks these two conventions.
 
 Source: TigerBeetle's ``tidy`` and httpx's test of its exported members.
 """
@@ -35,7 +35,7 @@ FUNCTION_LINES = 70
 PURE = frozenset({
     "common.html_tables",
     "coordination", "crdt", "engine", "errors", "hosting.postgres.testimony", "membership",
-    "replica", "sync", "version",
+    "replica", "replication", "version",
 })  # fmt: skip
 
 # The edge of the mesh: the rest of it is a pure machine.
@@ -56,7 +56,9 @@ _EDGE = frozenset({
     "__main__", "cli", "client", "memory", "node", "runtime.asyncio_runtime",
     "runtime.memory_pressure", "synchronous", "common.wall_clock",
 })  # fmt: skip
-_PURE_BY_EXCEPTION = frozenset({"node.peers.sealed_connection", "node.peers.topology"})
+_PURE_BY_EXCEPTION = frozenset({
+    "memory.full_node", "node.peers.sealed_connection", "node.peers.topology",
+})  # fmt: skip
 
 # What a pure module may not import: the world, and libraries that only the edge needs.
 _WORLD = frozenset({
@@ -78,7 +80,7 @@ KINDS_OF_TESTS = frozenset({
     "bench", "compatibility", "deploy", "end_to_end", "integrations.crewai",
     "integrations.folder.with_extra", "integrations.hosts",
     "integrations.integrity", "integrations.mem0", "integrations.semantic",
-    "product_model", "regressions", "simulations", "support", "tools",
+    "product_model", "simulations", "support", "tools",
 })  # fmt: skip
 
 # Put together, so that this file does not offend against itself.

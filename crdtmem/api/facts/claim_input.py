@@ -16,7 +16,7 @@ from crdtmem.api.facts.kinds import checked_kind
 from crdtmem.crdt.codec import plain
 from crdtmem.crdt.datatypes.fact import KIND, SCOPES, scopes_in
 from crdtmem.crdt.entries import CONFIDENCE, EVIDENCE, SUBJECTS
-from crdtmem.crdt.fact_ids import fact_id, identity_parts
+from crdtmem.crdt.facts.fact_ids import fact_id, identity_parts
 from crdtmem.crdt.text.look_alikes import typed_forms
 from crdtmem.crdt.text.spelling import other_forms, same_text
 from crdtmem.crdt.text.timestamps import Moment, as_text, microseconds

@@ -1,4 +1,4 @@
-"""Applies ``crdt.sides`` to claims in the forms in which callers read them."""
+"""Applies ``crdt.facts.sides`` to claims in the forms in which callers read them."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from typing import Any
 from crdtmem.api.facts.fact import Claim
 from crdtmem.crdt.codec import freeze
 from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, Stamp, parse_dot
-from crdtmem.crdt.sides import sides_of
-from crdtmem.crdt.votes import vote_of_claim
+from crdtmem.crdt.facts.sides import sides_of
+from crdtmem.crdt.facts.votes import vote_of_claim
 
 
 def by_support(claims: Iterable[Claim]) -> list[Claim]:

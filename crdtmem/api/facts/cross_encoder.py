@@ -18,8 +18,8 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
-from crdtmem.api.facts.hub_models import from_hub
 from crdtmem.errors import UnknownName
+from crdtmem.models.hub_models import from_hub
 
 EXAMPLE: Final = "cross-encoder/ms-marco-MiniLM-L6-v2"
 """The cross-encoder that the benchmark measures, and that messages suggest."""

@@ -20,9 +20,16 @@ from crdtmem.api.facts.reader import FactsRead
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM, CLAIM_NAMES
+from crdtmem.crdt.facts.turns import (
+    ASSISTANT_TURN,
+    CUT,
+    ORIGINS,
+    origins_in,
+    repeated_in,
+    text_digest,
+)
 from crdtmem.crdt.subjects import with_persons
 from crdtmem.crdt.text.sentences import sentences_of, spaced_sentences
-from crdtmem.crdt.turns import ASSISTANT_TURN, CUT, ORIGINS, origins_in, repeated_in, text_digest
 from crdtmem.replica.transaction import Operation, Options
 
 

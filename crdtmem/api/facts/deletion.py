@@ -31,12 +31,12 @@ from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.facts.verdicts import ending, withdrawals
 from crdtmem.crdt.datatypes.fact import CLAIM_NAMES, SCOPES, FactType, with_provenance
 from crdtmem.crdt.entries import parse_dot
-from crdtmem.crdt.findings import FINDING, Mark, is_team_space
-from crdtmem.crdt.moves import as_original
+from crdtmem.crdt.facts.findings import FINDING, Mark, is_team_space
+from crdtmem.crdt.facts.moves import as_original
+from crdtmem.crdt.facts.turns import SPEAKERS
+from crdtmem.crdt.facts.verdicts import REPLACED_BY, SAME
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.subjects import is_refused_as_erased
-from crdtmem.crdt.turns import SPEAKERS
-from crdtmem.crdt.verdicts import REPLACED_BY, SAME
 from crdtmem.errors import (
     ConditionFailed,
     CrdtmemError,

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from crdtmem.api.facts.fact import Fact
 from crdtmem.common.callbacks import run_callback
-from crdtmem.crdt.fact_ids import citation
+from crdtmem.crdt.facts.fact_ids import citation
 from crdtmem.errors import InvalidValue
 
 MOST_EVIDENCE: Final = 64

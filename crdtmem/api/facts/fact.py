@@ -11,8 +11,8 @@ from crdtmem.api.facts.kinds import stored_kind
 from crdtmem.common.html_tables import Row, Tabular
 from crdtmem.common.thawed import thawed
 from crdtmem.crdt.entries import parse_dot
+from crdtmem.crdt.facts.verdicts import CONFLICTS, REPLACED_BY
 from crdtmem.crdt.text.timestamps import as_text
-from crdtmem.crdt.verdicts import CONFLICTS, REPLACED_BY
 from crdtmem.crdt.version_vector import Context, Observed
 
 _LINES_SHOWN: Final = 20

@@ -28,7 +28,7 @@ from crdtmem.api.settling import (
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.fact import CLAIM, CONTENT, FactType, content_of
 from crdtmem.crdt.entries import SUBJECTS, parse_dot
-from crdtmem.crdt.verdicts import REPLACES
+from crdtmem.crdt.facts.verdicts import REPLACES
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.read_results import EntryView

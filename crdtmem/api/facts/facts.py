@@ -58,20 +58,20 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import plain
 from crdtmem.crdt.datatypes.fact import CONTENT, KIND, FactType, claim_digest, content_of, repeats
 from crdtmem.crdt.entries import EVIDENCE, SUBJECTS, parse_dot
-from crdtmem.crdt.fact_ids import (
+from crdtmem.crdt.facts.fact_ids import (
     CITATION_PREFIX,
     SUCCESSOR,
     identity_parts,
     is_id_of_statement,
     is_same_statement,
 )
-from crdtmem.crdt.fact_ids import fact_id as fact_id_of
-from crdtmem.crdt.findings import SETTLES, is_team_space
+from crdtmem.crdt.facts.fact_ids import fact_id as fact_id_of
+from crdtmem.crdt.facts.findings import SETTLES, is_team_space
+from crdtmem.crdt.facts.turns import SPEAKERS
+from crdtmem.crdt.facts.verdicts import COMPATIBLE, RELATIONS, REPLACES, SAME
 from crdtmem.crdt.succession import REVISION, is_beyond_period, is_earlier, is_outdated
 from crdtmem.crdt.text.spelling import same_text
 from crdtmem.crdt.text.timestamps import as_text
-from crdtmem.crdt.turns import SPEAKERS
-from crdtmem.crdt.verdicts import COMPATIBLE, RELATIONS, REPLACES, SAME
 from crdtmem.crdt.version_vector import (
     AnyObserved,
     Context,

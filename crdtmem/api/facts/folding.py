@@ -15,9 +15,9 @@ from crdtmem.api.facts.hits import Recalled, recalled_from
 from crdtmem.api.facts.search_query import HITS_AT_MOST, RecallHit, RecallPage, RecallQuery
 from crdtmem.api.facts.shared_fact import own_fact
 from crdtmem.api.facts.trusted_answers import kept_hits
-from crdtmem.crdt.fact_ids import citation
-from crdtmem.crdt.turns import SPEAKERS
-from crdtmem.crdt.verdicts import REPLACED_BY, VERDICTS
+from crdtmem.crdt.facts.fact_ids import citation
+from crdtmem.crdt.facts.turns import SPEAKERS
+from crdtmem.crdt.facts.verdicts import REPLACED_BY, VERDICTS
 
 _Part = tuple[str, Sequence[str] | None]
 """The id of a fact and the turns that may join it; ``None`` if it is a turn."""

@@ -20,7 +20,7 @@ from crdtmem.api.facts.notes import Notes
 from crdtmem.api.facts.orphans import Going, Orphan
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.facts.rejections import rejections_of
-from crdtmem.crdt.turns import CARRIED, USER_TURN
+from crdtmem.crdt.facts.turns import CARRIED, USER_TURN
 
 NAMED: Final = "named"
 """The reason of the hold on the memory that ``forget`` was called for."""

@@ -15,7 +15,7 @@ from crdtmem.api.facts.long_messages import first_part_of
 from crdtmem.api.facts.notes import Notes
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.facts.replies import place_of
-from crdtmem.crdt.turns import MESSAGE, SPEAKERS, USER_TURN
+from crdtmem.crdt.facts.turns import MESSAGE, SPEAKERS, USER_TURN
 from crdtmem.replica.transaction import Operation
 
 _LEAST_MARKED_US: Final = 86_400_000_000

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
-from crdtmem.crdt.fact_ids import fact_id
+from crdtmem.crdt.facts.fact_ids import fact_id
 from crdtmem.crdt.folds import awaited_context
 from crdtmem.crdt.own_records import JUDGE_LEASE
 from crdtmem.crdt.version_vector import Context

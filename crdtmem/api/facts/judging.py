@@ -23,7 +23,7 @@ from crdtmem.api.shards.tenants import backend_of
 from crdtmem.common.callbacks import run_callback
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
-from crdtmem.crdt.verdicts import COMPATIBLE, CONFLICTS, JUDGED, RELATIONS, REPLACES
+from crdtmem.crdt.facts.verdicts import COMPATIBLE, CONFLICTS, JUDGED, RELATIONS, REPLACES
 from crdtmem.errors import (
     ConditionFailed,
     HistoryGap,

@@ -1,4 +1,4 @@
-"""Finds the space with a user's facts: the named one, or the user's group (``crdt.user_groups``).
+"""Finds the space with a user's facts: the named one, or a group (``crdt.facts.user_groups``).
 
 Nothing records that a space is spread but its groups, so every store, export and backup shows it.
 Invariant: a user who has facts stays where they are. A new user gets a group if the space is
@@ -20,8 +20,8 @@ from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.facts import Facts
 from crdtmem.api.shards.tenants import placement_of, tenant_of
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.facts.user_groups import group_of, groups_of
 from crdtmem.crdt.space_names import space_text
-from crdtmem.crdt.user_groups import group_of, groups_of
 from crdtmem.errors import CrdtmemError, Forbidden
 
 _MOST_LABELS: Final = 8

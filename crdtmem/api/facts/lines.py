@@ -13,8 +13,8 @@ from crdtmem.api.facts.long_messages import BEGINNING, beginning_of, first_part_
 from crdtmem.api.facts.outdated_turns import changes_of
 from crdtmem.api.facts.quoting import quoted_name, quoted_note, quoted_text
 from crdtmem.api.facts.shared_fact import once_per_fact
+from crdtmem.crdt.facts.turns import EXTRACTOR, SPEAKERS, offset_us_in
 from crdtmem.crdt.text.timestamps import as_text
-from crdtmem.crdt.turns import EXTRACTOR, SPEAKERS, offset_us_in
 
 QUOTED_LETTERS: Final = 300
 MOST_QUOTED: Final = 3

@@ -27,9 +27,8 @@ from typing import Any, Final
 from crdtmem.api.facts.fact import Claim, Fact
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.facts.replies import replies_to
-from crdtmem.crdt.fact_ids import cited_facts, fact_id
-from crdtmem.crdt.text.sentences import sentences_of
-from crdtmem.crdt.turns import (
+from crdtmem.crdt.facts.fact_ids import cited_facts, fact_id
+from crdtmem.crdt.facts.turns import (
     ASSISTANT_TURN,
     LEARNED,
     MOST_LISTED,
@@ -39,7 +38,8 @@ from crdtmem.crdt.turns import (
     learned_key,
     listed_in,
 )
-from crdtmem.crdt.verdicts import SAME
+from crdtmem.crdt.facts.verdicts import SAME
+from crdtmem.crdt.text.sentences import sentences_of
 
 SPARED: Final = "spared"
 """The name, in the record of a turn's deletion, of the ids of the learned facts that stay."""

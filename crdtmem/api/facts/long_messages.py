@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from crdtmem.api.facts.fact import Fact
-from crdtmem.crdt.turns import PART, SPEAKERS
+from crdtmem.crdt.facts.turns import PART, SPEAKERS
 
 PART_CHARACTERS: Final = 4_000
 """A longer message becomes several turns, so that a model reads each of them whole."""

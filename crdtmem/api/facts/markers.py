@@ -19,7 +19,7 @@ from crdtmem.api.facts.linked import SPARED, SPARED_REPLIES
 from crdtmem.api.facts.notes import Notes
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.crdt.datatypes.fact import SCOPES
-from crdtmem.crdt.turns import MARKER, SPEAKERS, listed_in
+from crdtmem.crdt.facts.turns import MARKER, SPEAKERS, listed_in
 from crdtmem.replica.transaction import Operation
 
 _SPARED_LETTERS: Final = 10

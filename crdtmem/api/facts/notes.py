@@ -13,7 +13,7 @@ from typing import Any
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.crdt.datatypes.codes import SET
 from crdtmem.crdt.entries import Entry
-from crdtmem.crdt.fact_ids import fact_id
+from crdtmem.crdt.facts.fact_ids import fact_id
 from crdtmem.crdt.subjects import with_persons
 from crdtmem.replica.transaction import Operation, Options
 

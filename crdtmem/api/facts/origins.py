@@ -17,8 +17,8 @@ from typing import Any
 
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.reader import FactsRead
-from crdtmem.crdt.fact_ids import cited_facts
-from crdtmem.crdt.turns import ALSO_ASKED, ASKED, ASSISTANT_TURN, ORIGINS, TOLD, origins_in
+from crdtmem.crdt.facts.fact_ids import cited_facts
+from crdtmem.crdt.facts.turns import ALSO_ASKED, ASKED, ASSISTANT_TURN, ORIGINS, TOLD, origins_in
 
 
 def asked_ids(fact: Fact) -> list[str]:

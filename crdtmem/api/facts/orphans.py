@@ -35,9 +35,9 @@ from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.versions import Version
 from crdtmem.crdt.datatypes.fact import CLAIM, DECISION, FactType, scopes_in
 from crdtmem.crdt.entries import UNDOES, Entry, parse_dot
-from crdtmem.crdt.fact_ids import citation
-from crdtmem.crdt.turns import LEARNED_FIELD, NO_TURNS, ORIGINS, listed_in, origins_in
-from crdtmem.crdt.verdicts import REPLACED_BY
+from crdtmem.crdt.facts.fact_ids import citation
+from crdtmem.crdt.facts.turns import LEARNED_FIELD, NO_TURNS, ORIGINS, listed_in, origins_in
+from crdtmem.crdt.facts.verdicts import REPLACED_BY
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import HistoryGap, InvalidToken, UnknownName
 

@@ -13,8 +13,8 @@ import logging
 from typing import Final
 
 from crdtmem.api.facts.reader import FactsRead
+from crdtmem.crdt.facts.user_groups import group_of
 from crdtmem.crdt.space_names import space_text
-from crdtmem.crdt.user_groups import group_of
 from crdtmem.errors import CrdtmemError
 
 _LOOK_S: Final = 0.5

@@ -20,8 +20,8 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from crdtmem.api.facts.fact import Claim, Fact, Verdict
-from crdtmem.crdt.fact_ids import CITATION_PREFIX
-from crdtmem.crdt.turns import (
+from crdtmem.crdt.facts.fact_ids import CITATION_PREFIX
+from crdtmem.crdt.facts.turns import (
     ASSISTANT_TURN,
     LEARNED,
     ORIGINS,
@@ -31,7 +31,7 @@ from crdtmem.crdt.turns import (
     repeated_in,
     text_digest,
 )
-from crdtmem.crdt.verdicts import (
+from crdtmem.crdt.facts.verdicts import (
     JUDGED,
     REPLACED_BY,
     REPLACES,

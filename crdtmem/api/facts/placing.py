@@ -1,4 +1,4 @@
-"""Finds the id under which a statement without a key is added: see ``crdt.fact_ids``.
+"""Finds the id under which a statement without a key is added: see ``crdt.facts.fact_ids``.
 
 That is the id of the fact that makes this statement, or else a free one; never that of a fact with
 another statement. The search depends only on the stored facts, so regions that hold the same facts
@@ -10,7 +10,13 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from crdtmem.crdt.fact_ids import SUCCESSOR, comparable, fact_id, is_same_statement, successors
+from crdtmem.crdt.facts.fact_ids import (
+    SUCCESSOR,
+    comparable,
+    fact_id,
+    is_same_statement,
+    successors,
+)
 
 if TYPE_CHECKING:
     from crdtmem.replica.read_results import Reading

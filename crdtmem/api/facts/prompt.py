@@ -51,11 +51,11 @@ from crdtmem.api.facts.trusted_answers import trusted_answers
 from crdtmem.api.taken_back import without_undone
 from crdtmem.common.thawed import thawed
 from crdtmem.crdt.codec import plain
-from crdtmem.crdt.fact_ids import citation
+from crdtmem.crdt.facts.fact_ids import citation
+from crdtmem.crdt.facts.turns import SPEAKERS
+from crdtmem.crdt.facts.verdicts import CONFLICTS, REPLACED_BY, SAME
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.text.timestamps import as_text
-from crdtmem.crdt.turns import SPEAKERS
-from crdtmem.crdt.verdicts import CONFLICTS, REPLACED_BY, SAME
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
 

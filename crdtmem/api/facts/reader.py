@@ -35,13 +35,13 @@ from crdtmem.common.html_tables import Results, table
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import MAX_DEPTH, plain, plain_recursively
 from crdtmem.crdt.datatypes.fact import FactType
-from crdtmem.crdt.moves import first_position
+from crdtmem.crdt.facts.moves import first_position
+from crdtmem.crdt.facts.turns import SPEAKERS
+from crdtmem.crdt.facts.verdicts import has_effects
 from crdtmem.crdt.scopes import has_scopes, is_within
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.text.timestamps import microseconds
-from crdtmem.crdt.turns import SPEAKERS
-from crdtmem.crdt.verdicts import has_effects
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.errors import InvalidValue, LimitExceeded, UnknownName
 from crdtmem.replica.changes import Lagging

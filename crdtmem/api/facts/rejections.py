@@ -12,8 +12,8 @@ from typing import NamedTuple
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
 from crdtmem.api.facts.notes import Notes
 from crdtmem.api.facts.reader import FactsRead
-from crdtmem.crdt.fact_ids import fact_id
-from crdtmem.crdt.turns import text_digest
+from crdtmem.crdt.facts.fact_ids import fact_id
+from crdtmem.crdt.facts.turns import text_digest
 
 
 class Rejection(NamedTuple):

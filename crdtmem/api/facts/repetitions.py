@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from crdtmem.api.facts.fact import Fact
-from crdtmem.crdt.verdicts import SAME
+from crdtmem.crdt.facts.verdicts import SAME
 
 
 def same_groups(facts: Iterable[Fact]) -> dict[str, str]:

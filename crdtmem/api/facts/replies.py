@@ -16,7 +16,7 @@ from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.long_messages import first_part_in
 from crdtmem.api.facts.origins import answers_to, asked_ids, naming
 from crdtmem.api.facts.reader import FactsRead
-from crdtmem.crdt.turns import ASSISTANT_TURN, MESSAGE, TURNS
+from crdtmem.crdt.facts.turns import ASSISTANT_TURN, MESSAGE, TURNS
 from crdtmem.replica.facts.rows import EARLIEST
 
 _TURNS_AT_ONCE: Final = 8

@@ -35,8 +35,8 @@ from crdtmem.api.facts.hits import Recalled, Recollection, unfolded
 from crdtmem.api.facts.search_query import WEAK
 from crdtmem.api.facts.trusted_answers import kept_hits
 from crdtmem.common.callbacks import run_callback
+from crdtmem.crdt.facts.verdicts import REPLACES, SAME
 from crdtmem.crdt.slices import sliced
-from crdtmem.crdt.verdicts import REPLACES, SAME
 from crdtmem.errors import InvalidValue
 
 type Reranker = (

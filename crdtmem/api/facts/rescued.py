@@ -16,7 +16,7 @@ from crdtmem.api.facts.linked import cited_ids, held, highest_trust, is_learned
 from crdtmem.api.facts.origins import asked_ids, origin_ids
 from crdtmem.api.facts.orphans import deletions_of
 from crdtmem.api.facts.reader import FactsRead
-from crdtmem.crdt.turns import SPEAKERS
+from crdtmem.crdt.facts.turns import SPEAKERS
 
 
 class Outcome(NamedTuple):

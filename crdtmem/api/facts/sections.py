@@ -18,7 +18,7 @@ from crdtmem.api.facts.fact import began_us, has_ended
 from crdtmem.api.facts.lines import Line
 from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.crdt.datatypes.fact import ALWAYS
-from crdtmem.crdt.turns import SPEAKERS
+from crdtmem.crdt.facts.turns import SPEAKERS
 
 STANDING: Final = "Standing facts:"
 FACTS: Final = "Possibly relevant facts:"

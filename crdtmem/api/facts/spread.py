@@ -1,7 +1,8 @@
 """``space.spread_facts``: facts whose users are divided among groups, and so among shards.
 
-A call about a user is an ordinary call at that user's group: see ``crdt.user_groups``. A call about
-several users asks their groups and merges the answers; it fails if one of these does not answer.
+A call about a user is an ordinary call at that user's group: see ``crdt.facts.user_groups``. A call
+about several users asks their groups and merges the answers; it fails if one of these does not
+answer.
 """
 
 from __future__ import annotations
@@ -19,8 +20,8 @@ from crdtmem.api.facts.hits import Recalled, Recollection
 from crdtmem.api.facts.reader import Found, place_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import plain, plain_recursively
+from crdtmem.crdt.facts.user_groups import group_of, groups_of
 from crdtmem.crdt.slices import sliced
-from crdtmem.crdt.user_groups import group_of, groups_of
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.replica.facts.index import check_scopes
 from crdtmem.replica.facts.views import Position

@@ -26,7 +26,7 @@ from crdtmem.api.facts.search_query import HITS_AT_MOST
 from crdtmem.api.versions import Version
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM, DECISION
-from crdtmem.crdt.turns import (
+from crdtmem.crdt.facts.turns import (
     ASKED_FIELD,
     ASSISTANT_TURN,
     LEARNED_FIELD,
@@ -35,7 +35,7 @@ from crdtmem.crdt.turns import (
     listed_in,
     origins_in,
 )
-from crdtmem.crdt.verdicts import REPLACED_BY
+from crdtmem.crdt.facts.verdicts import REPLACED_BY
 from crdtmem.crdt.version_vector import AnyContext
 
 CONTINUED: Final = "continued"

@@ -1,4 +1,4 @@
-"""Reads and writes verdicts through a backend: see ``crdt.verdicts`` for their form and rule."""
+"""Reads and writes verdicts through a backend; ``crdt.facts.verdicts`` has their form and rule."""
 
 from __future__ import annotations
 
@@ -14,8 +14,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import claim_digest
 from crdtmem.crdt.entries import parse_dot
-from crdtmem.crdt.subjects import with_persons
-from crdtmem.crdt.verdicts import (
+from crdtmem.crdt.facts.verdicts import (
     COMPATIBLE,
     CONFLICTS,
     HIDDEN,
@@ -30,6 +29,7 @@ from crdtmem.crdt.verdicts import (
     allowed,
     opposite,
 )
+from crdtmem.crdt.subjects import with_persons
 from crdtmem.replica.transaction import Operation, Options
 
 if TYPE_CHECKING:

@@ -12,10 +12,10 @@ from typing import Any, Final, NamedTuple
 from crdtmem.api.backend import InternalBackend
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
+from crdtmem.crdt.facts.turns import text_digest
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.table_index import JOBS_LABEL
 from crdtmem.crdt.text.counted import counted
-from crdtmem.crdt.turns import text_digest
 from crdtmem.replica.transaction import Operation, Options
 
 MOST_ITEMS: Final = 1_000

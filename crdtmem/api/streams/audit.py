@@ -18,11 +18,11 @@ from crdtmem.api.listing import keys_of
 from crdtmem.api.streams.views import order_key
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import parse_dot, unpack_dot
-from crdtmem.crdt.fact_ids import cited_facts
+from crdtmem.crdt.facts.fact_ids import cited_facts
+from crdtmem.crdt.facts.turns import ANSWER, SPEAKERS
 from crdtmem.crdt.fold_index import marks_in
 from crdtmem.crdt.folds import awaited
 from crdtmem.crdt.streams.event import Event
-from crdtmem.crdt.turns import ANSWER, SPEAKERS
 from crdtmem.crdt.version_vector import AnyContext, Context, VersionVector
 from crdtmem.errors import CrdtmemError, HistoryGap, InvalidValue, LimitExceeded, NotCaughtUp
 

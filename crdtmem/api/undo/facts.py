@@ -24,8 +24,8 @@ from crdtmem.api.undo.writes import (
 from crdtmem.api.versions import Version
 from crdtmem.crdt.datatypes.fact import CLAIM, DECISION, KIND_FIELD, is_label, part_of
 from crdtmem.crdt.entries import Field
-from crdtmem.crdt.turns import USER_TURN
-from crdtmem.crdt.verdicts import other_of
+from crdtmem.crdt.facts.turns import USER_TURN
+from crdtmem.crdt.facts.verdicts import other_of
 from crdtmem.replica.place_operations import Place, operation_at
 from crdtmem.replica.transaction import Options
 

@@ -25,7 +25,7 @@ from crdtmem.api.undo.writes import AuthorWrites
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
-from crdtmem.crdt.findings import is_team_space
+from crdtmem.crdt.facts.findings import is_team_space
 from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, Policy, policy_key, policy_space
 from crdtmem.crdt.policy_choices import value_of
 from crdtmem.crdt.text.timestamps import as_text

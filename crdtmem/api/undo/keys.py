@@ -40,7 +40,7 @@ from crdtmem.crdt.datatypes.running_totals import RunningTotals
 from crdtmem.crdt.datatypes.set import AddWinsSet, RemoveWinsSet
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import ORIGIN, UNDOES, Field, pack_dot, parse_dot
-from crdtmem.crdt.findings import is_team_space
+from crdtmem.crdt.facts.findings import is_team_space
 from crdtmem.crdt.prolonging import PastProlongations
 from crdtmem.crdt.streams.fields import EVENT
 from crdtmem.errors import HistoryGap, LimitExceeded

@@ -8,7 +8,7 @@ from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.undo.places import UndoContext
 from crdtmem.api.undo.writes import AuthorWrites, NotUndone, UndoPlan, UndoStep, new_plan
 from crdtmem.crdt.datatypes.fact import CLAIM, FactType
-from crdtmem.crdt.verdicts import other_of
+from crdtmem.crdt.facts.verdicts import other_of
 from crdtmem.replica.transaction import Operation, Options
 
 

@@ -13,7 +13,7 @@ from crdtmem.api.undo.writes import AuthorWrites, UndoPlan, UndoStep
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM
-from crdtmem.crdt.verdicts import JUDGED, REPLACED_BY
+from crdtmem.crdt.facts.verdicts import JUDGED, REPLACED_BY
 
 
 async def plan_withdrawals(

@@ -41,6 +41,7 @@ from crdtmem.crdt.codec import freeze, pack
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import REGISTER, SET
 from crdtmem.crdt.entries import UNDOES
+from crdtmem.crdt.facts.turns import is_marker_key
 from crdtmem.crdt.file_keys import file_of, is_file_key
 from crdtmem.crdt.own_records import BRIDGES
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_space
@@ -50,7 +51,6 @@ from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.table_index import REQUEST_PREFIX, TASK_PREFIX
 from crdtmem.crdt.text.counted import counted
 from crdtmem.crdt.text.timestamps import Moment
-from crdtmem.crdt.turns import is_marker_key
 from crdtmem.errors import (
     ConditionFailed,
     Forbidden,

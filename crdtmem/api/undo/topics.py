@@ -18,7 +18,7 @@ from typing import Any, Final
 from crdtmem.api.undo.places import FieldHistory, UndoContext
 from crdtmem.api.undo.writes import AuthorWrites, origin_of, same_value, writes_undone_by
 from crdtmem.api.versions import Version
-from crdtmem.crdt.findings import FINDING, SETTLED, finder_in, ids_in, mark_in
+from crdtmem.crdt.facts.findings import FINDING, SETTLED, finder_in, ids_in, mark_in
 
 _MOST_REPLACED: Final = 10_000
 """How many of the claims that other agents have written and replaced are kept for the replay."""

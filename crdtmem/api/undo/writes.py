@@ -24,7 +24,7 @@ from crdtmem.crdt.entries import (
     parse_dot,
     unpack_dot,
 )
-from crdtmem.crdt.findings import finder_in, for_copy
+from crdtmem.crdt.facts.findings import finder_in, for_copy
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidToken
 from crdtmem.replica.read_results import EntryView

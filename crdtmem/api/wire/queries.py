@@ -25,8 +25,8 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.edits import marks_in
 from crdtmem.crdt.entries import SEQUENCE_MASK, pack_dot, unpack_dot
+from crdtmem.crdt.facts.verdicts import REPLACES, VERDICTS
 from crdtmem.crdt.scopes import lacks_user
-from crdtmem.crdt.verdicts import REPLACES, VERDICTS
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import ConditionFailed
 from crdtmem.replica.facts.index import FactQuery, check_scopes

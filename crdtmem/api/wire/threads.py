@@ -1,4 +1,4 @@
-"""Decodes the reads in an answer to ``thread``: see ``api.checkpoints.read_ahead``."""
+"""Decodes the reads in an answer to ``thread``: see ``api.langgraph.read_ahead``."""
 
 from __future__ import annotations
 

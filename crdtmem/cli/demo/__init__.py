@@ -17,9 +17,9 @@ import tempfile
 import time
 from pathlib import Path
 
-from crdtmem.api.importing.formats import read_events
-from crdtmem.api.importing.known import Planned
-from crdtmem.api.importing.writing import transactions
+from crdtmem.api.transfer.importing.formats import read_events
+from crdtmem.api.transfer.importing.known import Planned
+from crdtmem.api.transfer.importing.writing import transactions
 from crdtmem.cli.demo.agents import MEMORY
 from crdtmem.cli.demo.cluster import REGIONS, Cluster
 from crdtmem.cli.demo.picture import Picture

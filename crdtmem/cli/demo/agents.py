@@ -18,8 +18,8 @@ from typing import Any, Final, NamedTuple
 
 from pycrdt import Doc, Text
 
-from crdtmem.api.importing.known import Planned
 from crdtmem.api.session import OpenTransaction, Session
+from crdtmem.api.transfer.importing.known import Planned
 from crdtmem.cli.demo.ledger import Ledger
 from crdtmem.client.client import Client, connect
 from crdtmem.crdt.datatypes.yjs_updates import client_id

@@ -19,7 +19,7 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from crdtmem.api.export import to_json
+from crdtmem.api.transfer.export import to_json
 from crdtmem.cli.demo.cluster import LINKS, REGIONS
 from crdtmem.cli.demo.report import DemoReport
 from crdtmem.crdt.text.counted import counted

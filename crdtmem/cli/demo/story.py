@@ -13,7 +13,7 @@ from contextlib import AsyncExitStack
 from itertools import islice
 from typing import Any, Final
 
-from crdtmem.api.importing.known import Planned
+from crdtmem.api.transfer.importing.known import Planned
 from crdtmem.cli.demo.agents import TEAMS, Agent, Feeder, contest, set_policies
 from crdtmem.cli.demo.cluster import REGIONS, Cluster, until
 from crdtmem.cli.demo.customer import Customer

@@ -231,7 +231,7 @@ class MapView(ChangeView, Protocol):
 
 
 class TopicRule(Protocol):
-    """How a team's space reads the live claims of a fact that has several: see ``crdt.tally``."""
+    """How a team's space reads a fact with several live claims: see ``crdt.facts.tally``."""
 
     def counted(self, claims: tuple[Entry, ...]) -> tuple[Entry, ...]:
         """Return the claims that no settlement overrules."""

@@ -4,7 +4,7 @@ A fact has one place for its *claims*. A claim is atomic: text, subject, predica
 and source belong to one author's statement and are never mixed. A claim supersedes the claims that
 its author observed, as far as it is about them: see ``crdt.succession``. Each tag, each metadata
 name and the last decision has its own place and merges separately, and so do the verdicts on each
-other fact (see ``crdt.verdicts``).
+other fact (see ``crdt.facts.verdicts``).
 
 If claims differ in content, those with the highest trust count. The resolver that the space's
 policy names for the predicate, else the space's resolver, picks among their values: the object, or
@@ -42,8 +42,20 @@ from crdtmem.crdt.entries import (
     dot_text,
     unpack_dot,
 )
-from crdtmem.crdt.fact_ids import is_id_of_statement, is_same_statement, normalised
-from crdtmem.crdt.moves import first_dot, first_position, is_of_move, without_pending
+from crdtmem.crdt.facts.fact_ids import is_id_of_statement, is_same_statement, normalised
+from crdtmem.crdt.facts.moves import first_dot, first_position, is_of_move, without_pending
+from crdtmem.crdt.facts.turns import MESSAGE, SPEAKERS
+from crdtmem.crdt.facts.verdicts import (
+    COMPATIBLE,
+    CONFLICTS,
+    FIELD_PREFIX,
+    JUDGED,
+    MOST_VERDICTS,
+    VERDICTS,
+    checked_verdict,
+    digest_of,
+    other_of,
+)
 from crdtmem.crdt.resolvers.base import recency
 from crdtmem.crdt.resolvers.support import best_supported_claim
 from crdtmem.crdt.subjects import persons_of
@@ -58,18 +70,6 @@ from crdtmem.crdt.succession import (
     without_outdated,
 )
 from crdtmem.crdt.text.spelling import held_form
-from crdtmem.crdt.turns import MESSAGE, SPEAKERS
-from crdtmem.crdt.verdicts import (
-    COMPATIBLE,
-    CONFLICTS,
-    FIELD_PREFIX,
-    JUDGED,
-    MOST_VERDICTS,
-    VERDICTS,
-    checked_verdict,
-    digest_of,
-    other_of,
-)
 from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, UnknownName
 
 CLAIM: Final = "claim"

@@ -45,7 +45,7 @@ MERGE: Final = "merge"
 """The resolver for which a node records the changes of names: see ``crdt.name_changes``."""
 
 SUPPORT: Final = "support"
-"""The resolver that orders claims as a team does: see ``crdt.sides``."""
+"""The resolver that orders claims as a team does: see ``crdt.facts.sides``."""
 
 _ORDER: Final = "in the order None, bool, number, text, bytes, list, dict"
 _THEN_LATEST: Final = "; the latest wins a tie"

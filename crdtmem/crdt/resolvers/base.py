@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from crdtmem.crdt.entries import Entry
-from crdtmem.crdt.moves import first_position
+from crdtmem.crdt.facts.moves import first_position
 
 Resolve = Callable[[tuple[Entry, ...]], Any]
 

@@ -1,4 +1,4 @@
-"""Guesses from their words how far one statement backs another, for ``crdt.sides``.
+"""Guesses from their words how far one statement backs another, for ``crdt.facts.sides``.
 
 The resolver ``support`` reads with these functions, so a change needs a new version of it.
 """

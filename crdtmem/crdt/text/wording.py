@@ -1,4 +1,4 @@
-"""Reduces a statement to its spelling and its words, by which ``crdt.sides`` compares statements.
+"""Reduces a statement to its spelling and its words, which ``crdt.facts.sides`` compares.
 
 The resolver ``support`` reads with these functions, so a change needs a new version of it.
 """

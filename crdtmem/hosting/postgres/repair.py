@@ -30,7 +30,7 @@ from crdtmem.store.postgres.recent import KEPT_BYTES, KEPT_US, Tail
 
 if TYPE_CHECKING:
     from crdtmem.hosting.postgres.serving import Term
-    from crdtmem.memory import Memory
+    from crdtmem.memory.memory import Memory
     from crdtmem.store.postgres.store import PostgresStore
 
 _Source = Callable[[Mapping[int, int] | None], Awaitable[Answer]]
@@ -88,7 +88,7 @@ class Repair:
         elif vector.dominates(answer.vector):
             return
         await await_evictions(runtime)
-        erasures = await repeat_lost(runtime, self._memory.turns, answer.records)
+        erasures = await repeat_lost(runtime, self._memory.slicer, answer.records)
         if not await runtime.in_store(partial(store.may_take, answer.tail)):
             reason = "an operator has restored it"
         elif not await self._is_anchored(answer.tail):

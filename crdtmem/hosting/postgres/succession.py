@@ -31,7 +31,7 @@ from crdtmem.store.postgres.store import RETURN_S, Found, PostgresStore, Witness
 
 if TYPE_CHECKING:
     from crdtmem.hosting.postgres.serving import Term
-    from crdtmem.memory import Memory
+    from crdtmem.memory.memory import Memory
 
 _POLL_S: Final = 0.02
 _LEAST_WAIT_S: Final = 2.0

@@ -6,7 +6,7 @@ one is made from, or an open memory.
 - ``store`` has ``CrdtStore``. ``batch`` carries out its operations, ``shown`` remembers what a task
   has read, ``item_marks`` names an item's persons, ``large`` splits large items, and
   ``text_index`` embeds their texts.
-- ``saver`` has ``CrdtSaver``. ``api.checkpoints`` reads and deletes its checkpoints, ``listing``
+- ``saver`` has ``CrdtSaver``. ``api.langgraph`` reads and deletes its checkpoints, ``listing``
   lists them, and ``writing`` stores them. ``transcripts`` has the lists of a ``TranscriptChannel``.
 - ``branches`` joins the concurrent runs of a thread for one of the ``callers``, and ``line``
   records that. ``states`` joins each channel, by ``merged_messages``, ``merged_values`` or

@@ -16,9 +16,9 @@ from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from typing import Any, Final
 
-from crdtmem.api.checkpoints.leaves import Leaf
-from crdtmem.api.checkpoints.lineage import JOINED, QUOTED, Ends, Join, Lineage
-from crdtmem.api.checkpoints.threads import (
+from crdtmem.api.langgraph.leaves import Leaf
+from crdtmem.api.langgraph.lineage import JOINED, QUOTED, Ends, Join, Lineage
+from crdtmem.api.langgraph.threads import (
     HISTORIES,
     INTERRUPT,
     TASKS,

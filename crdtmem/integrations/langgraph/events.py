@@ -14,7 +14,7 @@ from langchain_core.runnables.config import var_child_runnable_config
 from langgraph.callbacks import GraphCallbackHandler
 from langgraph.errors import GraphInterrupt
 
-from crdtmem.api.checkpoints.threads import Namespace, Threads
+from crdtmem.api.langgraph.threads import Namespace, Threads
 from crdtmem.crdt.own_records import THREADS
 from crdtmem.errors import Forbidden
 from crdtmem.integrations.langgraph.own_types import graph_calls

@@ -11,9 +11,9 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from crdtmem.api.checkpoints.leaves import RANK, Leaf, Leaves
-from crdtmem.api.checkpoints.lineage import BEGAN, LEFT, rank_of
-from crdtmem.api.checkpoints.threads import Namespace, Record, StoredCheckpoint
+from crdtmem.api.langgraph.leaves import RANK, Leaf, Leaves
+from crdtmem.api.langgraph.lineage import BEGAN, LEFT, rank_of
+from crdtmem.api.langgraph.threads import Namespace, Record, StoredCheckpoint
 from crdtmem.crdt.own_records import GENERATION
 
 LINE: Final = "__pregel_crdtmem_line"

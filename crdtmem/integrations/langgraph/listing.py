@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from langgraph.checkpoint.base import get_checkpoint_id
 
-from crdtmem.api.checkpoints.lineage import rank_of
-from crdtmem.api.checkpoints.threads import PAGE, Namespace, StoredCheckpoint, Threads
+from crdtmem.api.langgraph.lineage import rank_of
+from crdtmem.api.langgraph.threads import PAGE, Namespace, StoredCheckpoint, Threads
 from crdtmem.crdt.slices import sliced
 
 _AT_ONCE: Final = 16

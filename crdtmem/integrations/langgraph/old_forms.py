@@ -4,7 +4,7 @@ A saver pickles with ``pickle_fallback``, and a pickle bypasses the constructor.
 the fields that its class has gained since. A token of 0.4.0 or earlier was no text: it comes back
 with its dots, but without characters.
 
-``api.checkpoints.old_forms`` reads the earlier layouts of a thread.
+``api.langgraph.old_forms`` reads the earlier layouts of a thread.
 """
 
 from __future__ import annotations

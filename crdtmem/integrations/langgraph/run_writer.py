@@ -10,8 +10,8 @@ from __future__ import annotations
 from typing import NamedTuple, NoReturn
 
 from crdtmem.api.backend import NO_ERASURES
-from crdtmem.api.checkpoints.pruning import sweep
-from crdtmem.api.checkpoints.threads import Namespace, Threads
+from crdtmem.api.langgraph.pruning import sweep
+from crdtmem.api.langgraph.threads import Namespace, Threads
 from crdtmem.api.session import Session
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.own_records import CHANNELS, GENERATION, LEAVES, REQUIRE_RUN

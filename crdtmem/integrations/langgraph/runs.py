@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from langchain_core.runnables.config import var_child_runnable_config
 
-from crdtmem.api.checkpoints.threads import Namespace
+from crdtmem.api.langgraph.threads import Namespace
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning, placement_of, with_answering_shards
 from crdtmem.crdt.batch import SpaceName

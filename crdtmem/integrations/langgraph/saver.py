@@ -1,6 +1,6 @@
 """``CrdtSaver``: LangGraph's checkpoints, so that a graph may go on in another process or region.
 
-The saver serializes what ``api.checkpoints`` stores. Its methods without ``await`` work on any
+The saver serializes what ``api.langgraph`` stores. Its methods without ``await`` work on any
 thread that runs no event loop, the others on any loop.
 
 Nothing in a region tells a new thread from one whose checkpoints are still on their way. A message
@@ -35,10 +35,10 @@ from langgraph.checkpoint.base import (
     get_serializable_checkpoint_metadata,
 )
 
-from crdtmem.api.checkpoints import pruning
-from crdtmem.api.checkpoints.copying import copy
-from crdtmem.api.checkpoints.lineage import JOINED, QUOTED, Ends, Lineage, rank_of
-from crdtmem.api.checkpoints.threads import (
+from crdtmem.api.langgraph import pruning
+from crdtmem.api.langgraph.copying import copy
+from crdtmem.api.langgraph.lineage import JOINED, QUOTED, Ends, Lineage, rank_of
+from crdtmem.api.langgraph.threads import (
     Namespace,
     PendingWrite,
     StoredCheckpoint,

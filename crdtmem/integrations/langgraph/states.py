@@ -6,9 +6,9 @@ import zlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from crdtmem.api.checkpoints.leaves import Leaf
-from crdtmem.api.checkpoints.lineage import Join, Lineage, NoBase
-from crdtmem.api.checkpoints.threads import (
+from crdtmem.api.langgraph.leaves import Leaf
+from crdtmem.api.langgraph.lineage import Join, Lineage, NoBase
+from crdtmem.api.langgraph.threads import (
     BRANCH,
     HISTORIES,
     START,

@@ -1,6 +1,6 @@
 """Stores the lists of LangGraph's ``TranscriptChannel``: each checkpoint adds to their end.
 
-``api.checkpoints.transcript_parts`` describes the keys of what a checkpoint adds.
+``api.langgraph.transcript_parts`` describes the keys of what a checkpoint adds.
 
 Each transcript has one writer. Its readers are always told that it has later entries, which may be
 on their way from another region, and LangGraph then continues the list in a fork.
@@ -14,7 +14,7 @@ from urllib.parse import quote
 
 from langgraph.checkpoint.serde import types
 
-from crdtmem.api.checkpoints.transcript_parts import PARTS
+from crdtmem.api.langgraph.transcript_parts import PARTS
 from crdtmem.crdt.codec import pack
 
 # Transcripts are in beta: without these types a graph has no transcripts.

@@ -24,11 +24,11 @@ from typing import Any, Final, NamedTuple
 
 from cachetools import FIFOCache
 
-from crdtmem.api.checkpoints import old_forms
-from crdtmem.api.checkpoints.chains import SHARED_BYTES, Tip, extended, tips_of
-from crdtmem.api.checkpoints.keys import head_key, plain_key
-from crdtmem.api.checkpoints.leaves import Leaf
-from crdtmem.api.checkpoints.threads import (
+from crdtmem.api.langgraph import old_forms
+from crdtmem.api.langgraph.chains import SHARED_BYTES, Tip, extended, tips_of
+from crdtmem.api.langgraph.keys import head_key, plain_key
+from crdtmem.api.langgraph.leaves import Leaf
+from crdtmem.api.langgraph.threads import (
     DELTA_COUNTERS,
     HISTORIES,
     NO_HISTORY,
@@ -44,7 +44,7 @@ from crdtmem.api.checkpoints.threads import (
     packed_writes,
     seeded,
 )
-from crdtmem.api.checkpoints.transcript_parts import PARTS, Transcripts
+from crdtmem.api.langgraph.transcript_parts import PARTS, Transcripts
 from crdtmem.crdt.codec import Frozen, pack
 from crdtmem.crdt.own_records import CHANNELS, GENERATION, LEAVES, THREADS
 from crdtmem.crdt.subjects import persons_of

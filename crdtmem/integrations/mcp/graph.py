@@ -30,8 +30,8 @@ from crdtmem.api.facts.linked import highest_trust
 from crdtmem.api.facts.unforgotten import CONTINUED
 from crdtmem.api.session import OpenTransaction, Session
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.facts.verdicts import SAME
 from crdtmem.crdt.slices import sliced
-from crdtmem.crdt.verdicts import SAME
 from crdtmem.errors import InvalidValue, LimitExceeded, UnknownName
 from crdtmem.learning.forgetting import TEXT_ONLY, forget, is_from_conversation
 from crdtmem.replica.transaction import Options

@@ -34,10 +34,10 @@ from starlette.datastructures import Headers
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from crdtmem.api.export import to_json
 from crdtmem.api.facts.layout import place_of_user
 from crdtmem.api.lost_writes import goes_on
 from crdtmem.api.session import MemoryProtocol, Session
+from crdtmem.api.transfer.export import to_json
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.errors import CrdtmemError
 from crdtmem.integrations.mcp.graph import KnowledgeGraph

@@ -24,7 +24,7 @@ from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.policy import AUDIT_SPACE, SYSTEM_SPACE, policy_space
 from crdtmem.crdt.space_names import parse_space, space_text
 from crdtmem.errors import CrdtmemError, InvalidValue
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.access.audit_retention import AuditRetention, record_of
 from crdtmem.node.access.grant import Grant
 from crdtmem.node.access.key_records import commit_as_node

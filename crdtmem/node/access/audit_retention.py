@@ -22,7 +22,7 @@ from crdtmem.crdt.entries import Entry, as_siblings
 from crdtmem.crdt.policy import AUDIT_SPACE
 from crdtmem.crdt.slices import sliced
 from crdtmem.errors import CrdtmemError
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.access.key_records import commit_as_node
 from crdtmem.node.access.old_forms import expires_before
 from crdtmem.replica.transaction import Operation, Options
@@ -70,7 +70,7 @@ class AuditRetention:
 
     async def settle(self) -> None:
         """Delete the records that are outdated now, and prolong those that expire too early."""
-        operations = await self._memory.turns.run(self._changes(self.kept_us()))
+        operations = await self._memory.slicer.run(self._changes(self.kept_us()))
         for part in sliced(operations, _OPERATIONS_PER_COMMIT):
             await commit_as_node(self._memory, part)
 

@@ -25,7 +25,7 @@ from cachetools import FIFOCache
 from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.coordination.tasks import TaskHome
 from crdtmem.errors import ConfigError, InvalidValue, Unauthenticated
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.access.grant import Grant, Role
 from crdtmem.node.access.key_records import MOST_KEYS, KeyRecord, KeyRecords
 from crdtmem.node.access.rates import Rate, written_bytes

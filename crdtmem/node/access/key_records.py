@@ -26,7 +26,7 @@ from crdtmem.crdt.entries import Entry, as_siblings
 from crdtmem.crdt.policy import API_KEY_PREFIX, SYSTEM_SPACE
 from crdtmem.crdt.slices import sliced
 from crdtmem.errors import InvalidValue, LimitExceeded, UnknownName
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.access.grant import KINDS, Grant, Role
 from crdtmem.node.access.tokens import digest_of, draw_token, id_of
 from crdtmem.replica.transaction import Committed, Operation, Transaction, check_space

@@ -20,7 +20,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from crdtmem.api.text_files import encoding_of
+from crdtmem.common.text_files import encoding_of
 from crdtmem.errors import ConfigError
 from crdtmem.node.secret_files import world_access_error
 from crdtmem.system.files import open_file

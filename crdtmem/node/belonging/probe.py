@@ -19,8 +19,8 @@ from crdtmem.common.wall_clock import now_us
 from crdtmem.errors import RemoteError
 from crdtmem.node.peers.connections import PeerConnection
 from crdtmem.node.settings import Settings, parse_address
-from crdtmem.sync.framing import FrameReader
-from crdtmem.sync.messages import Hello
+from crdtmem.replication.framing import FrameReader
+from crdtmem.replication.messages import Hello
 from gossip.errors import AuthenticationFailed, GossipError
 from gossip.wire.keyring import Keyring
 from gossip.wire.sealed_streams import EMBEDDER, SALT_BYTES, StreamSeal

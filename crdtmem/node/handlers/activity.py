@@ -23,7 +23,7 @@ from crdtmem.crdt.subjects import is_by_erasure
 from crdtmem.crdt.table_index import REQUEST_PREFIX, TASK_PREFIX
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.membership.members import replica_text
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.handlers.request import Handler, VerbRequest, handlers_of
 from crdtmem.node.handlers.shard_guard import shown_spaces
 from crdtmem.replica.changes import visible_segments

@@ -21,8 +21,8 @@ from crdtmem.api.wire.values import require
 from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ConditionFailed, InvalidValue, NotCovered
-from crdtmem.local.only_copies import Inquiry, names_of, require_no_loss
 from crdtmem.membership.members import Epoch, replica_text
+from crdtmem.memory.only_copies import Inquiry, names_of, require_no_loss
 from crdtmem.node.handlers.request import Handler, VerbRequest, handlers_of
 from crdtmem.node.held_history import HeldHistory
 from crdtmem.node.only_copies import loss_without, quarantined_writes

@@ -15,8 +15,8 @@ from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.coordination.departure import Departed
 from crdtmem.errors import ConditionFailed, CrdtmemError
 from crdtmem.history.announcements import announcement_of
-from crdtmem.local.only_copies import Inquiry, Loss
 from crdtmem.membership.members import replica_text
+from crdtmem.memory.only_copies import Inquiry, Loss
 from crdtmem.node.handlers.cluster import hand_over, reachable_members, wait_until
 from crdtmem.node.only_copies import loss_without, quarantined_writes
 

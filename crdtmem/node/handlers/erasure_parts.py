@@ -14,7 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from crdtmem.api.wire.verbs import VERBS
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.handlers.request import Handler, VerbRequest, Work, handlers_of
 from crdtmem.runtime.subjects.receipts import erasures_of
 from crdtmem.runtime.subjects.requests import signed_receipt

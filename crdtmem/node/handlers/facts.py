@@ -24,7 +24,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.version_vector import Context
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.access.grant import Grant, may_see
 from crdtmem.node.handlers.prompt_queue import PromptQueue
 from crdtmem.node.handlers.request import (
@@ -102,7 +102,7 @@ class _FactVerbs:
         def reader() -> SpaceReader:
             return SpaceReader(self._memory.now_us(), replica.policy(name))
 
-        counting = self._memory.turns.run(replica.facts.scopes(name, most, reader))
+        counting = self._memory.slicer.run(replica.facts.scopes(name, most, reader))
         return [astuple(held) for held in await self._patiently(request, space, counting)]
 
     async def _patiently[T](

@@ -30,7 +30,7 @@ from typing import Any, Final
 
 from crdtmem.api.backend import NO_ERASURES
 from crdtmem.api.conflicts import open_conflicts
-from crdtmem.api.export import export_records
+from crdtmem.api.transfer.export import export_records
 from crdtmem.api.wire.feeds import encode_part
 from crdtmem.api.wire.framing import ANSWER_BYTES, WideNumbers, encode_body, wide
 from crdtmem.api.wire.long_answers import pack_log_page, pack_reading
@@ -68,8 +68,8 @@ from crdtmem.crdt.version_vector import (
 )
 from crdtmem.errors import CrdtmemError, LimitExceeded, MalformedFrame, NotCovered
 from crdtmem.history.written_keys import AuthorWrites, Key
-from crdtmem.local.lone_store import explained, refuse_if_lost
-from crdtmem.memory import Memory
+from crdtmem.memory.lone_store import explained, refuse_if_lost
+from crdtmem.memory.memory import Memory
 from crdtmem.node.access.covered_parts import CoveredParts
 from crdtmem.node.access.grant import Grant
 from crdtmem.node.access.lasting_writes import cancel_when_key_ends
@@ -278,7 +278,7 @@ class _MemoryVerbs:
         """Commit a transaction of many steps, and serve other requests while it is decoded."""
         memory = self._memory
         if _have_many_steps(sent[-1]):
-            transaction = await memory.turns.run(decode_in_slices(sent))
+            transaction = await memory.slicer.run(decode_in_slices(sent))
         else:
             transaction = await memory.runtime.compute(partial(decode_transaction, sent))
         if request.grant is not None:
@@ -286,7 +286,7 @@ class _MemoryVerbs:
         check_task_writes(
             transaction, memory.engine, request.grant, request.has_left, self._memory.now_us()
         )
-        needs = await memory.turns.run(needs_in_slices(transaction))
+        needs = await memory.slicer.run(needs_in_slices(transaction))
         if not (self._has_joined(Context(needs)) and self._has_joined(options.after)):
             refuse_if_lost(memory.engine, options.after)
             request.release_admission()
@@ -349,7 +349,7 @@ class _MemoryVerbs:
         if slow:
             await memory.runtime.compute(partial(_freeze, transaction))
         if not finalized and _have_many_steps(transaction.steps):
-            await memory.turns.run(memory.local_writes.finalize_in_slices(transaction))
+            await memory.slicer.run(memory.local_writes.finalize_in_slices(transaction))
             finalized = True
         try:
             committed, deadline_us = await memory.local_writes.written(
@@ -431,7 +431,7 @@ class _MemoryVerbs:
                 request.set_result(replica.read(space, datatype, key, now))
                 return None
             request.pack = self._pack_reading
-            return memory.turns.run(work)
+            return memory.slicer.run(work)
         self._prepare_long_read(request, at_least, as_of)
         return memory.read(
             space, datatype, key, at_least=at_least, as_of=as_of, timeout_ms=timeout_ms
@@ -455,10 +455,10 @@ class _MemoryVerbs:
             request.release_admission()
 
     async def _pack_reading(self, reading: Reading) -> bytearray:
-        return await self._memory.turns.run(pack_reading(reading))
+        return await self._memory.slicer.run(pack_reading(reading))
 
     async def _pack_log_page(self, reading: Reading) -> bytearray:
-        return await self._memory.turns.run(pack_log_page(reading))
+        return await self._memory.slicer.run(pack_log_page(reading))
 
     def member(
         self,
@@ -744,7 +744,7 @@ class _MemoryVerbs:
         limit: int,
     ) -> list[SpaceName]:
         """Return the next spaces that are ``shown``; other requests are served in between."""
-        await self._memory.turns.run(self._memory.engine.replica.facts.users.order_spaces())
+        await self._memory.slicer.run(self._memory.engine.replica.facts.users.order_spaces())
         found: list[SpaceName] = []
         while len(found) < limit:
             users = self._memory.engine.replica.facts.users
@@ -813,7 +813,7 @@ class _MemoryVerbs:
         named = [*map(decode_mention, places)]
         request.is_walk = True
         return erase_subject(
-            self._memory.runtime, self._memory.turns, subject,
+            self._memory.runtime, self._memory.slicer, subject,
             reason=reason, requested_by=requested_by, places=named, derived=derived,
             replace=replace, identity=identity, sources=frozenset(sources),
             places_elsewhere=places_elsewhere, keep_doubtful=keep_doubtful,
@@ -826,7 +826,7 @@ class _MemoryVerbs:
         from crdtmem.runtime.subjects.requests import erasure_sources
 
         memory, named = self._memory, [*map(decode_mention, places)]
-        search = erasure_sources(memory.runtime, memory.turns, subject, named, sources)
+        search = erasure_sources(memory.runtime, memory.slicer, subject, named, sources)
         names = await kept_alive(request, search)
         for part in in_parts(names, _NAMES_PER_EVENT):
             await request.emit(part)
@@ -850,13 +850,13 @@ class _MemoryVerbs:
         """Stream all conflicts, and return their number; other requests are served in between."""
         replica, grant = self._memory.engine.replica, request.grant
         name = None if space is None else replica.names.space(space)
-        await self._memory.turns.run(replica.document_conflicts.catch_up(name))
+        await self._memory.slicer.run(replica.document_conflicts.catch_up(name))
         rows = replica.conflicts(
             name, self._memory.now_us(), among=shown_spaces(self._memory, grant)
         )
         found = (encode_conflict(Conflict(*row)) for row in rows)
         count = 0
-        while part := await self._memory.turns.run(_next_part(found, _CONFLICTS_PER_EVENT)):
+        while part := await self._memory.slicer.run(_next_part(found, _CONFLICTS_PER_EVENT)):
             await request.emit(part)
             await asyncio.sleep(0)
             count += len(part)
@@ -871,13 +871,13 @@ class _MemoryVerbs:
     ) -> ConflictPosition | None:
         replica, grant = self._memory.engine.replica, request.grant
         name = None if space is None else replica.names.space(space)
-        await self._memory.turns.run(replica.document_conflicts.catch_up(name))
+        await self._memory.slicer.run(replica.document_conflicts.catch_up(name))
         rows = replica.conflicts(
             name, self._memory.now_us(), after, shown_spaces(self._memory, grant)
         )
         found = map(encode_conflict, open_conflicts(Conflict(*row) for row in rows))
         # A part ends at the limit or at its size in bytes; a further conflict means another page.
-        part = await self._memory.turns.run(_next_part(found, limit))
+        part = await self._memory.slicer.run(_next_part(found, limit))
         if not part:
             return None
         more = next(found, None) is not None

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from crdtmem.api.recall_notes import ranking_notes
 from crdtmem.common.store_urls import is_postgres
 from crdtmem.common.wall_clock import elapsed_us
-from crdtmem.local.only_copies import evict
+from crdtmem.memory.only_copies import evict
 from crdtmem.node.access.grant import Grant, Role
 from crdtmem.node.handlers.cluster import (
     held_history,

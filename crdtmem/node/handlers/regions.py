@@ -12,8 +12,8 @@ from crdtmem.coordination.task_homes import members_by_age
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.errors import ConditionFailed
-from crdtmem.local.only_copies import evict
 from crdtmem.membership.members import replica_text
+from crdtmem.memory.only_copies import evict
 from crdtmem.node.handlers.cluster import held_history, members_of
 from crdtmem.node.peers.liveness import silent_regions
 from crdtmem.replica.tasks import SPACE_LABEL, latest_task
@@ -44,11 +44,11 @@ async def region_reports(node: NodeParts, name: str) -> list[dict[str, Any]]:
     regions = sorted(known & ({name} if name else silent_regions(rows).keys()))
     if not regions:
         return []
-    tasks = await node.memory.turns.run(_open_tasks_by_home(engine, node.runtime.date_us()))
+    tasks = await node.memory.slicer.run(_open_tasks_by_home(engine, node.runtime.date_us()))
     history, erased, reports = held_history(node, rows), engine.replica.erased, []
     for region in regions:
         members = _members_in(region, rows)
-        rights = await node.memory.turns.run(_rights_by_budget(engine, list(members)))
+        rights = await node.memory.slicer.run(_rights_by_budget(engine, list(members)))
         reports.append({
             "region": region,
             "members": [

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from crdtmem.api.wire.values import encode_context
 from crdtmem.crdt.version_vector import Context
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.access.grant import Grant
 from crdtmem.node.handlers.request import Handler, VerbRequest, handlers_of
 from crdtmem.node.handlers.shard_guard import shown_spaces
@@ -43,7 +43,7 @@ class _SelectVerbs:
     async def _pack(self, answer: tuple[Page, Context]) -> bytearray:
         from crdtmem.api.wire.selections import pack_page
 
-        return await self._memory.turns.run(pack_page(*answer))
+        return await self._memory.slicer.run(pack_page(*answer))
 
     def count(self, request: VerbRequest, body: Any) -> None:
         request.is_walk = True

@@ -14,7 +14,7 @@ from crdtmem.api.wire.values import decode_space
 from crdtmem.api.wire.verbs import VERBS
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_space
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.access.grant import Grant, may_see
 from crdtmem.node.handlers.erasure_parts import ConnectAsNode, with_erasure_parts
 from crdtmem.node.handlers.request import Handler, Quick, VerbRequest

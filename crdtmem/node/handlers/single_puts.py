@@ -17,7 +17,7 @@ from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.streams.fields import STREAM
 from crdtmem.crdt.streams.publication import event_parts
 from crdtmem.errors import CrdtmemError
-from crdtmem.local.writes import RESERVED_IDS
+from crdtmem.memory.writes import RESERVED_IDS
 from crdtmem.replica.staging.single import Put
 from crdtmem.replica.tasks import SPACE_LABEL
 from crdtmem.replica.transaction import OPERATION_ID_BYTES, TRUST_RANGE, check_space

@@ -25,7 +25,7 @@ from crdtmem.api.wire.values import decode_write_options, require
 from crdtmem.api.wire.verbs import VERBS
 from crdtmem.crdt.batch import Batch
 from crdtmem.errors import Closed, CrdtmemError
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.access.rules import READS
 from crdtmem.node.handlers.request import LATER, Handler, Quick, VerbRequest
 from crdtmem.replica.wait_queue import not_a_member, not_covered

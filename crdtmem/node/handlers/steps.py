@@ -18,7 +18,7 @@ from crdtmem.api.wire.values import checked, decode_committed, encode_committed,
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.version_vector import Context
 from crdtmem.learning.steps import run_step
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.handlers.handler_call import VerbCall
 from crdtmem.node.handlers.request import ConnectedRequest
 from crdtmem.replica.transaction import Committed, Transaction

@@ -39,7 +39,7 @@ from crdtmem.store.restore import verify_copy
 
 if TYPE_CHECKING:
     from crdtmem.crdt.table import State
-    from crdtmem.memory import Memory
+    from crdtmem.memory.memory import Memory
     from crdtmem.replica.replica import Replica
     from crdtmem.runtime.asyncio_runtime import Runtime
 
@@ -242,7 +242,7 @@ async def memory_status(
     footprint = footprint or Footprint(memory)
     await footprint.measure()
     tasks = await counts_by_space(memory) or {}
-    conflicts = await memory.turns.run(_count_conflicts(memory, grant))
+    conflicts = await memory.slicer.run(_count_conflicts(memory, grant))
     runtime, engine = memory.runtime, memory.engine
     replica, epoch = engine.replica, engine.epoch
     state = replica.state

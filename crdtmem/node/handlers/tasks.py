@@ -11,7 +11,7 @@ from typing import Any
 
 from crdtmem.api.wire.values import encode_context, require
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.handlers.request import Handler, VerbRequest, Work, handlers_of
 from crdtmem.node.handlers.shard_guard import shown_spaces
 from crdtmem.node.task_counts import most_urgent

@@ -1,4 +1,4 @@
-"""Answers ``thread``: the reads with which a LangGraph run begins (``api.checkpoints.read_ahead``).
+"""Answers ``thread``: the reads with which a LangGraph run begins (``api.langgraph.read_ahead``).
 
 The verb is checked as a read of the space with the records. The thread's other spaces are read by
 the caller's own handlers, so its API key and the audit log apply. Any client may have written a
@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from crdtmem.api.checkpoints.chains import tips_of
-from crdtmem.api.checkpoints.leaves import Leaves
+from crdtmem.api.langgraph.chains import tips_of
+from crdtmem.api.langgraph.leaves import Leaves
 from crdtmem.api.wire.values import encode_folded, encode_reading, require
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
@@ -19,7 +19,7 @@ from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.own_records import CHANNELS, LEAVES, THREADS
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.subjects import persons_of
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.handlers.handler_call import VerbCall
 from crdtmem.node.handlers.request import ConnectedRequest
 from crdtmem.replica.paging import weigh

@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from crdtmem.node.peers.connections import PeerConnections
     from crdtmem.node.peers.gossip_mesh import MeshMember
     from crdtmem.node.peers.liveness import Liveness
+    from crdtmem.replication.session import PeerSession
     from crdtmem.runtime.asyncio_runtime import Runtime
-    from crdtmem.sync.session import PeerSession
 
 _LAG_US: Final = 60_000_000
 _MISSING_US: Final = 30_000_000

@@ -16,7 +16,7 @@ from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.crdt.text.counted import receiving_text
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import StoreError
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.footprint import Footprint
 from crdtmem.node.health.alarms import CRITICAL, AlarmBoard, Finding
 from crdtmem.node.health.lag_clock import LagClock

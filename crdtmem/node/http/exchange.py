@@ -47,8 +47,8 @@ from pydantic import ValidationError
 
 from crdtmem.api.backend import ChangeFeed, InternalBackend
 from crdtmem.api.call_keys import CallKey
-from crdtmem.api.export import value_of_json
 from crdtmem.api.moments import parse_as_of
+from crdtmem.api.transfer.export import value_of_json
 from crdtmem.api.wire.values import decode_context, encode_context, encode_write_options
 from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.crdt.batch import SpaceName
@@ -740,11 +740,11 @@ class HttpExchange:
         """Return the encoding of a long value; other requests are served in between."""
         from crdtmem.node.http.negotiation import encode_in_slices
 
-        return await self.face.node.memory.turns.run(encode_in_slices(plain, msgpack=msgpack))
+        return await self.face.node.memory.slicer.run(encode_in_slices(plain, msgpack=msgpack))
 
     async def reading_as_value(self, reading: Reading, *, siblings: bool) -> dict[str, Any]:
         """Return a long reading as a plain dict; other requests are served in between."""
-        return await self.face.node.memory.turns.run(reading.as_value_in_slices(siblings=siblings))
+        return await self.face.node.memory.slicer.run(reading.as_value_in_slices(siblings=siblings))
 
     async def reply_reading(
         self, reading: Reading, *, siblings: bool, paged: bool = False

@@ -23,7 +23,7 @@ from typing import Any, Final
 import pydantic_core
 from pydantic import TypeAdapter, ValidationError
 
-from crdtmem.api.export import is_tagged, to_json
+from crdtmem.api.transfer.export import is_tagged, to_json
 from crdtmem.api.wire.framing import decode_body, encode_body
 from crdtmem.api.wire.long_answers import pack_in_slices
 from crdtmem.crdt.codec import is_long

@@ -44,7 +44,7 @@ from crdtmem.errors import (
     Overloaded,
     Unauthenticated,
 )
-from crdtmem.local.lone_store import explained
+from crdtmem.memory.lone_store import explained
 from crdtmem.node.access.gate import LOOK_S, Credential, Gate, no_key_yet
 from crdtmem.node.access.owner import OwnerCheck, no_owner_error
 from crdtmem.node.access.tokens import KEY_PREFIX
@@ -186,7 +186,7 @@ class HttpFace:
         # The first page lists spaces, and need not wait until they are sorted.
         memory = self.node.memory
         ordering = memory.engine.replica.facts.users.order_spaces()
-        memory.runtime.spawn(memory.turns.run_when_free(ordering))
+        memory.runtime.spawn(memory.slicer.run_when_free(ordering))
         if self.certificate is not None:
             self._load_certificate()
             self.node.gate.watch_files(self._load_certificate)

@@ -34,7 +34,7 @@ from pydantic import Field
 
 from crdtmem.api.wire.verbs import VERBS
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.user_spaces import main_space_of
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.errors import CrdtmemError
 from crdtmem.node.access.grant import Grant, may_see
 from crdtmem.node.http.exchange import HEADERS, HttpExchange

@@ -24,7 +24,7 @@ import zlib
 from collections.abc import Sequence
 from typing import Any, Final
 
-from crdtmem.api.export import to_json
+from crdtmem.api.transfer.export import to_json
 from crdtmem.crdt.codec import freeze, pack, unpack
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import Dot, parse_dot

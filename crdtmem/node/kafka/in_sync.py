@@ -12,7 +12,7 @@ import logging
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
-from crdtmem.local.writes import answered
+from crdtmem.memory.writes import answered
 from gossip.messages import State
 
 if TYPE_CHECKING:

@@ -38,7 +38,7 @@ from crdtmem.runtime.streams.read_ahead import PagesAhead
 from crdtmem.runtime.streams.reader import BEYOND_ALL, stream_version
 
 if TYPE_CHECKING:
-    from crdtmem.memory import Memory
+    from crdtmem.memory.memory import Memory
     from crdtmem.store.streams.table import EventTable
 
 LOOKED_BACK: Final = 20_000

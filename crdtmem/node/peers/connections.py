@@ -1,10 +1,10 @@
 """Dials, accepts and closes the connections to peers, and carries out the engine's effects on them.
 
-``sync`` decides everything about replication. This module reports to the engine when a connection
+``replication`` makes all decisions. This module reports to the engine when a connection
 opens, receives bytes or ends, and carries out ``Send`` and ``Disconnect``. Each target has a task
 that dials it, and dials again after a doubling, jittered pause. Targets are the peers of the
-settings, and the members that ``topology`` chooses. If two nodes dial each other, ``sync`` keeps
-one of the connections, and the other dialler waits until a connection ends.
+settings, and the members that ``topology`` chooses. If two nodes dial each other, ``replication``
+keeps one of the connections, and the other dialler waits until a connection ends.
 
 Both sides of a connection begin with a hello (``sealed_connection``). A connection is
 announced to the engine only after the peer has proven that it holds a key of the cluster. The first
@@ -35,9 +35,9 @@ from crdtmem.errors import ConfigError, CrdtmemError, Overloaded, Unreachable
 from crdtmem.node.peers.sealed_connection import RECORD_BYTES, SealedConnection
 from crdtmem.node.settings import Settings, parse_address
 from crdtmem.replica.effects import Disconnect, Send
+from crdtmem.replication.handshake import DUPLICATE, LINK_FULL
+from crdtmem.replication.session import SessionInfo
 from crdtmem.runtime.asyncio_runtime import Runtime
-from crdtmem.sync.handshake import DUPLICATE, LINK_FULL
-from crdtmem.sync.session import SessionInfo
 from gossip.errors import GossipError
 from gossip.transport.tcp import connect, stop_accepting
 from gossip.wire.keyring import Keyring

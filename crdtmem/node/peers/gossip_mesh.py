@@ -37,8 +37,8 @@ from crdtmem.node.peers.topology import MESH_MEMORY, ConnectionPlanner
 from crdtmem.node.secret_files import ring_path
 from crdtmem.node.settings import Settings, parse_address
 from crdtmem.replica.effects import Alarm
-from crdtmem.sync.anti_entropy import published_hash
-from crdtmem.sync.session import PROTOCOL_VERSIONS, certain_offset_us
+from crdtmem.replication.anti_entropy import published_hash
+from crdtmem.replication.session import PROTOCOL_VERSIONS, certain_offset_us
 from crdtmem.version import __version__
 from gossip.config import Config
 from gossip.driver import Driver, steady_us

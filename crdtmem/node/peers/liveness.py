@@ -21,7 +21,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from crdtmem.sync.session import SyncConfig
+from crdtmem.replication.session import SyncConfig
 from gossip.messages import State
 
 PROBES: Final = "probes"

@@ -22,8 +22,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
-from crdtmem.sync.broadcast_tree import relay_rank
-from crdtmem.sync.link_load import LinkLoad, PeerLoad
+from crdtmem.replication.broadcast_tree import relay_rank
+from crdtmem.replication.link_load import LinkLoad, PeerLoad
 
 FIRST_PEERS: Final = 2
 """The connections that a node opens whatever its link carries: a relay, and its replacement."""

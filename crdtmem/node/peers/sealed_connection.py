@@ -3,9 +3,9 @@
 Pure: a node's sockets and the simulator's streams both run it, and only move its bytes.
 
 Records are small, so that the receiver opens a part of a large frame as soon as it has arrived.
-Bulk frames wait in their lane (``sync.lanes``) while the socket is full. The socket should then
-hold little that it has not sent, since urgent frames wait behind that, and yet enough to keep a
-fast link busy between two turns of the event loop. So ``unsent_bytes`` follows the time that the
+Bulk frames wait in their lane (``replication.lanes``) while the socket is full. The socket should
+then hold little that it has not sent, since urgent frames wait behind that, and yet enough to keep
+a fast link busy between two turns of the event loop. So ``unsent_bytes`` follows the time that the
 socket takes to drain.
 """
 
@@ -14,7 +14,7 @@ from __future__ import annotations
 from typing import Final
 
 from crdtmem.replica.effects import Send
-from crdtmem.sync.lanes import PIECE_BYTES, BulkLane
+from crdtmem.replication.lanes import PIECE_BYTES, BulkLane
 from gossip.wire.sealed_streams import StreamSeal
 
 RECORD_BYTES: Final = PIECE_BYTES + 64

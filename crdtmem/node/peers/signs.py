@@ -11,8 +11,8 @@ from gossip.messages import State
 from gossip.pool.member_table import MemberView
 
 if TYPE_CHECKING:
+    from crdtmem.replication.session import PeerSession
     from crdtmem.runtime.asyncio_runtime import Runtime
-    from crdtmem.sync.session import PeerSession
 
 
 def signs_of(

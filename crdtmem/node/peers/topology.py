@@ -22,7 +22,7 @@ returns.
   forwards may lie beyond its cut. So the node then also dials a few members that stay, the lowest
   ids, which the other survivors choose too. No idle connection is closed meanwhile.
 * A *double* is another node under this replica id, from a copied store. It is dialled, and the
-  handshake decides which of the two keeps the id (see ``crdtmem.sync.handshake``).
+  handshake decides which of the two keeps the id (see ``crdtmem.replication.handshake``).
 
 Invariants: there are at most ``detours`` detours and one double; only members that are alive or
 suspect are dialled; connections to members that have left are closed; a connection to a replica
@@ -37,7 +37,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from crdtmem.node.peers.pacing import UNPACED_PEERS, ConnectionPacer, Pace
-from crdtmem.sync.link_load import LinkLoad
+from crdtmem.replication.link_load import LinkLoad
 from gossip.messages import State
 from gossip.pool.member_table import MemberView
 from gossip.regions.topology import ALL_TO_ALL

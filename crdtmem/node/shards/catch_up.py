@@ -31,7 +31,7 @@ from crdtmem.errors import (
     Forbidden,
     NotCovered,
 )
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.access.audit import Audit
 from crdtmem.node.access.gate import Gate
 from crdtmem.node.access.key_records import commit_as_node
@@ -400,7 +400,7 @@ class ShardCatchUp:
         returned = self._returned[1] if self._returned[0] == digest else set()
         new = [erasure_of(ERASURE + one.name, 0, one.value) for one in records]
         if sought := [one for one in new if one is not None and one.id not in returned]:
-            returned |= await copy_erasures(memory.runtime, memory.turns, sought)
+            returned |= await copy_erasures(memory.runtime, memory.slicer, sought)
         self._returned = digest, returned
         return returned
 

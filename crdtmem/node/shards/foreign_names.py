@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 
-from crdtmem.api.import_notes import NOTE, unpack_note
+from crdtmem.api.transfer.import_notes import NOTE, unpack_note
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.codes import REGISTER
@@ -27,7 +27,7 @@ from crdtmem.crdt.shard_map import Site
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.table_walks import walk
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.access.audit import ELSEWHERE, spaces_in
 from crdtmem.node.access.audit_retention import record_of
 from crdtmem.node.access.key_records import KeyRecords, commit_as_node
@@ -75,8 +75,8 @@ async def make_ready_for(memory: Memory, shard: Shard, sites: Mapping[int, Site]
 async def _forget(memory: Memory, shard: Shard, is_foreign: _IsForeign) -> None:
     state, limits = memory.engine.state, memory.limits
     keys = {one.key_id for one in KeyRecords(memory) if is_foreign(one.spaces or [()])}
-    operations = await memory.turns.run(_audit_changes(state, shard.number, keys, is_foreign))
-    operations += await memory.turns.run(_import_changes(state, shard))
+    operations = await memory.slicer.run(_audit_changes(state, shard.number, keys, is_foreign))
+    operations += await memory.slicer.run(_import_changes(state, shard))
     # Last, since the keys tell which audit records go, also after a crash.
     operations += [
         Operation(SYSTEM_SPACE, REGISTER, API_KEY_PREFIX + key, "delete") for key in keys

@@ -27,7 +27,7 @@ from typing import Any, BinaryIO, Final
 from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.errors import ConditionFailed, NotCovered
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.access.key_records import commit_as_node
 from crdtmem.replica.shard import Handover, Shard
 from crdtmem.runtime.checkpoints import shelve_all

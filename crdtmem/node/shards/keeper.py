@@ -22,7 +22,7 @@ from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.space_names import space_text
 from crdtmem.errors import ConfigError, CrdtmemError
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.access.key_records import commit_as_node
 from crdtmem.node.settings import Settings
 from crdtmem.node.shards.copy_source import is_founder, node_name

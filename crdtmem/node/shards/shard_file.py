@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from crdtmem.api.text_files import text_of
 from crdtmem.client.address import parse_address
+from crdtmem.common.text_files import text_of
 from crdtmem.crdt.placement import Placement, shard_number
 from crdtmem.crdt.shard_map import ShardMap, Site, require_names
 from crdtmem.errors import ConfigError, InvalidValue

@@ -21,7 +21,7 @@ from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.subjects import CHANGED_AT_SOURCE, Erasure
 from crdtmem.crdt.text.spelling import composed
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.access.key_records import KeyRecord, KeyRecords, commit_as_node, encoded_key
 from crdtmem.node.shards.comparison import (
     ERASED,

@@ -35,10 +35,10 @@ import aiohttp
 from crdtmem.common.backoff import Backoff
 from crdtmem.common.event_loops import run_on_new_loop
 from crdtmem.errors import ConfigError, CrdtmemError, InvalidValue, Unreachable
+from crdtmem.models.model_errors import Response
+from crdtmem.models.model_service import ModelService
 from crdtmem.recall.embedders.base import PLAIN_WORD, FunctionEmbedder, versioned
 from crdtmem.recall.embedders.choice import REMOTE
-from crdtmem.recall.model_errors import Response
-from crdtmem.recall.model_service import ModelService
 
 _BATCH: Final = 128
 _REQUEST_BYTES: Final = 256 * 1024

@@ -36,8 +36,8 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
-from crdtmem.api.facts.hub_models import from_hub
 from crdtmem.errors import UnknownName
+from crdtmem.models.hub_models import from_hub
 from crdtmem.recall.embedders.base import FunctionEmbedder, versioned
 from crdtmem.recall.embedders.choice import TRANSFORMERS, ModelChoice
 from crdtmem.runtime.process_tuning import is_own_process

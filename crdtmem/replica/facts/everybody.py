@@ -22,9 +22,9 @@ from cachetools import FIFOCache
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.entries import Slot
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.table import State
-from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.replica.facts.users import UserSpaces
 from crdtmem.replica.facts.views import FactView, FactViews, Lookup, Position
 from crdtmem.replica.read_results import SpaceReader

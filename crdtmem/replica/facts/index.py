@@ -44,16 +44,16 @@ from crdtmem.crdt.codec import freeze, make_fields_plain, pack, thaw
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM, SCOPES
 from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, Siblings, Slot, is_moved
-from crdtmem.crdt.fact_ids import normalised
-from crdtmem.crdt.findings import is_team_space
-from crdtmem.crdt.moves import MOVING, without_pending
+from crdtmem.crdt.facts.fact_ids import normalised
+from crdtmem.crdt.facts.findings import is_team_space
+from crdtmem.crdt.facts.moves import MOVING, without_pending
+from crdtmem.crdt.facts.user_spaces import main_space_of
+from crdtmem.crdt.facts.verdicts import may_conflict
 from crdtmem.crdt.scopes import lacks_user
 from crdtmem.crdt.slices import finish, sliced
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.text.spelling import composed, held_form, other_forms
 from crdtmem.crdt.text.timestamps import microseconds
-from crdtmem.crdt.user_spaces import main_space_of
-from crdtmem.crdt.verdicts import may_conflict
 from crdtmem.errors import InvalidValue, LimitExceeded
 from crdtmem.replica.facts.everybody import NewestOfUsers, UserScan, Viewed, views_in
 from crdtmem.replica.facts.rows import (

@@ -12,10 +12,10 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import shown_claim
 from crdtmem.crdt.entries import Entry, Field
+from crdtmem.crdt.facts.verdicts import VERDICTS
 from crdtmem.crdt.slices import SLICE, sliced
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.table_walks import TableViews
-from crdtmem.crdt.verdicts import VERDICTS
 from crdtmem.replica.facts.users import Place, UserSpaces, lasting_facts, united
 from crdtmem.replica.facts.views import FactViews
 from crdtmem.replica.read_results import SpaceReader

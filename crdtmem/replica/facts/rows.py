@@ -31,12 +31,9 @@ from cachetools import FIFOCache
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.fact import CLAIM, KIND, KIND_FIELD, MESSAGE_FIELD, SCOPES
 from crdtmem.crdt.entries import EVIDENCE, Entry, Slot, as_siblings
-from crdtmem.crdt.fact_ids import normalised
-from crdtmem.crdt.moves import MOVING, first_position
-from crdtmem.crdt.slices import sliced, sorted_in_slices
-from crdtmem.crdt.table import Table
-from crdtmem.crdt.text.spelling import composed
-from crdtmem.crdt.turns import (
+from crdtmem.crdt.facts.fact_ids import normalised
+from crdtmem.crdt.facts.moves import MOVING, first_position
+from crdtmem.crdt.facts.turns import (
     ASKED,
     ASKED_FIELD,
     MESSAGE,
@@ -45,7 +42,10 @@ from crdtmem.crdt.turns import (
     ORIGINS_FIELD,
     SPEAKERS,
 )
-from crdtmem.crdt.verdicts import may_conflict
+from crdtmem.crdt.facts.verdicts import may_conflict
+from crdtmem.crdt.slices import sliced, sorted_in_slices
+from crdtmem.crdt.table import Table
+from crdtmem.crdt.text.spelling import composed
 from crdtmem.replica import lazy_order
 from crdtmem.replica.filters import Choices, required_choices
 from crdtmem.replica.lazy_order import LazyOrder

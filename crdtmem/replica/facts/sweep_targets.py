@@ -13,10 +13,8 @@ from crdtmem.crdt.batch import Segment, SpaceName
 from crdtmem.crdt.datatypes.codes import FACT, SET
 from crdtmem.crdt.datatypes.fact import CLAIM, DECISION, user_of
 from crdtmem.crdt.entries import EVIDENCE, RESCUED, UNDOES, as_siblings, is_moved
-from crdtmem.crdt.fact_ids import cited_facts
-from crdtmem.crdt.slices import sliced
-from crdtmem.crdt.table import State
-from crdtmem.crdt.turns import (
+from crdtmem.crdt.facts.fact_ids import cited_facts
+from crdtmem.crdt.facts.turns import (
     ASKED_FIELD,
     CUT_FIELD,
     MARKER,
@@ -24,7 +22,9 @@ from crdtmem.crdt.turns import (
     SPEAKERS,
     is_marker_key,
 )
-from crdtmem.crdt.user_spaces import main_space_of
+from crdtmem.crdt.facts.user_spaces import main_space_of
+from crdtmem.crdt.slices import sliced
+from crdtmem.crdt.table import State
 from crdtmem.replica.facts.users import Place, UserSpaces, keys_in
 
 Target = tuple[SpaceName, str]

@@ -20,13 +20,13 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import ALWAYS, CLAIM, kind_in, shown_claim
 from crdtmem.crdt.entries import Entry, Siblings
+from crdtmem.crdt.facts.sides import Record
+from crdtmem.crdt.facts.tally import Tally, leading_rule, rules_among
+from crdtmem.crdt.facts.votes import Vote, Voter, votes_of_claims
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.resolvers import SUPPORT
-from crdtmem.crdt.sides import Record
 from crdtmem.crdt.slices import finish
 from crdtmem.crdt.table import State
-from crdtmem.crdt.tally import Tally, leading_rule, rules_among
-from crdtmem.crdt.votes import Vote, Voter, votes_of_claims
 from crdtmem.replica.read_results import SpaceReader
 
 _MOST_TEAMS: Final = 1_024

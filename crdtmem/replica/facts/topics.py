@@ -14,8 +14,8 @@ from typing import Final, NamedTuple
 
 from crdtmem.crdt.datatypes.fact import CLAIM, KIND, metadata_of
 from crdtmem.crdt.entries import Entry, FieldSlots
-from crdtmem.crdt.findings import found_us
-from crdtmem.crdt.moves import first_position
+from crdtmem.crdt.facts.findings import found_us
+from crdtmem.crdt.facts.moves import first_position
 from crdtmem.crdt.scopes import is_within
 from crdtmem.replica.facts.views import is_judged
 from crdtmem.replica.read_results import SpaceReader

@@ -1,4 +1,4 @@
-"""Finds the facts of a main space in its users' spaces: see ``crdt.user_spaces``.
+"""Finds the facts of a main space in its users' spaces: see ``crdt.facts.user_spaces``.
 
 A fact is the union, field by field, of its entries in the main space and in users' spaces. It lies
 in two tables while it is moved, and after a region that had not heard of the policy wrote it too.
@@ -24,10 +24,10 @@ from crdtmem.crdt.chunks import keys_of
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.entries import Slot, as_siblings, as_slot
-from crdtmem.crdt.moves import MOVING
+from crdtmem.crdt.facts.moves import MOVING
+from crdtmem.crdt.facts.user_spaces import is_user_space, main_space_of, user_space
 from crdtmem.crdt.scopes import lacks_user
 from crdtmem.crdt.table import State, Table
-from crdtmem.crdt.user_spaces import is_user_space, main_space_of, user_space
 from crdtmem.replica.facts.locator import Locator, checksums_of
 from crdtmem.replica.filters import named_users
 

@@ -16,9 +16,9 @@ from crdtmem.crdt.datatypes.fact import (
     tags_of,
 )
 from crdtmem.crdt.entries import CONFIDENCE, EVIDENCE, SUBJECTS, Entry, Slot, as_siblings, as_slot
-from crdtmem.crdt.moves import MOVING, first_dot, first_position, without_pending
+from crdtmem.crdt.facts.moves import MOVING, first_dot, first_position, without_pending
+from crdtmem.crdt.facts.verdicts import COMPATIBLE, HIDDEN, Rulings, may_conflict, other_of
 from crdtmem.crdt.scopes import is_within
-from crdtmem.crdt.verdicts import COMPATIBLE, HIDDEN, Rulings, may_conflict, other_of
 from crdtmem.replica.facts.rows import INDEXED
 from crdtmem.replica.facts.users import Finder
 from crdtmem.replica.read_results import SpaceReader
@@ -154,7 +154,7 @@ class FactView:
                 return team.is_contested(self._entries)
             return any(True for _ in _FACT.conflicts(self._shown(), self._reader))
         if name == "conflict":
-            from crdtmem.crdt.sides import are_undisputed_findings
+            from crdtmem.crdt.facts.sides import are_undisputed_findings
 
             if self.look("contested") and not are_undisputed_findings(self._entries):
                 return True

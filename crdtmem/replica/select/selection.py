@@ -30,7 +30,8 @@ from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
 from crdtmem.crdt.datatypes.fact import CLAIM, CLAIM_NAMES
 from crdtmem.crdt.entries import MOVED, Siblings
-from crdtmem.crdt.moves import MOVING
+from crdtmem.crdt.facts.moves import MOVING
+from crdtmem.crdt.facts.user_spaces import is_user_space, main_space_of
 from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.policy import HIDDEN_SPACES, resolver_text
 from crdtmem.crdt.resolvers import require_resolver
@@ -38,7 +39,6 @@ from crdtmem.crdt.slices import SLICE, sliced
 from crdtmem.crdt.table import Table
 from crdtmem.crdt.table_walks import ParsedChunk, passes
 from crdtmem.crdt.text.spelling import composed, other_forms
-from crdtmem.crdt.user_spaces import is_user_space, main_space_of
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.fact_walks import listed_slot, shares_facts, tables_of, tables_of_users
 from crdtmem.replica.filters import named_users

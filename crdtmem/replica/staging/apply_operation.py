@@ -36,7 +36,7 @@ from crdtmem.crdt.entries import (
     NO_METADATA,
     ORIGIN,
 )
-from crdtmem.crdt.findings import FINDINGS_PER_SIBLING, is_team_space
+from crdtmem.crdt.facts.findings import FINDINGS_PER_SIBLING, is_team_space
 from crdtmem.crdt.join import is_fresh
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.own_records import REQUIRE_RUN
@@ -378,7 +378,7 @@ def _for_team(
     if not stage.is_upgraded or operation.name not in ("write", "delete"):
         return operation, siblings
     superseded, limit = known or SupersededDots(), siblings * FINDINGS_PER_SIBLING
-    # The patterns of ``crdt.sides`` take some time to compile.
+    # The patterns of ``crdt.facts.sides`` take some time to compile.
     from crdtmem.replica.staging.team_writes import as_team_write
 
     table = stage.overlay.state.table(operation.space, operation.datatype)

@@ -27,7 +27,7 @@ from crdtmem.crdt.entries import (
     Field,
     Siblings,
 )
-from crdtmem.crdt.findings import FINDING, mark_in
+from crdtmem.crdt.facts.findings import FINDING, mark_in
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.prolonging import (
     prolonged,

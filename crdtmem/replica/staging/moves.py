@@ -1,8 +1,8 @@
 """Stages the two phases of a move to a user's space.
 
-``crdt.moves`` describes the phases. Each function reads the staged state, so the earlier writes of
-the same flight count, and an operation that was planned from an outdated state does less, or
-nothing. ``space`` is always the user's space.
+``crdt.facts.moves`` describes the phases. Each function reads the staged state, so the earlier
+writes of the same flight count, and an operation that was planned from an outdated state does less,
+or nothing. ``space`` is always the user's space.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.entries import NO_METADATA, Entry, Field, Slot, as_siblings
-from crdtmem.crdt.moves import (
+from crdtmem.crdt.facts.moves import (
     MOVING,
     OF_MOVE,
     copy_metadata,
     first_dot,
     pending_copies,
 )
-from crdtmem.crdt.user_spaces import main_space_of
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.replica.staging.stage import TransactionStage
 from crdtmem.replica.staging.user_facts import staged_place
 from crdtmem.replica.transaction import Operation

@@ -21,10 +21,10 @@ from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import is_moved
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy
 from crdtmem.crdt.prolonging import WHOLE_KEY
 from crdtmem.crdt.table import Overlay, Table
-from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.errors import QuotaExceeded
 from crdtmem.replica.group_commit import Flight
 from crdtmem.replica.parked_entries import ParkedEntries

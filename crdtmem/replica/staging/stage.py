@@ -41,12 +41,12 @@ from crdtmem.crdt.entries import (
     Slot,
     Stamp,
 )
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.id_records import record_key
 from crdtmem.crdt.join import has_higher_trust, join_slot
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.policy import IMPORTS_SPACE, Policy
 from crdtmem.crdt.table import Overlay, Table
-from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.errors import LimitExceeded
 from crdtmem.replica.derived_state import Policies
 from crdtmem.replica.facts.users import UserSpaces

@@ -28,7 +28,7 @@ from crdtmem.crdt.datatypes.fact import (
     kind_in,
 )
 from crdtmem.crdt.entries import ORIGIN, UNDOES, Stamp, as_slot
-from crdtmem.crdt.findings import (
+from crdtmem.crdt.facts.findings import (
     FINDING,
     SETTLED,
     SETTLES,
@@ -38,11 +38,11 @@ from crdtmem.crdt.findings import (
     id_from,
     mark_in,
 )
-from crdtmem.crdt.sides import chosen_half_life_ms
+from crdtmem.crdt.facts.sides import chosen_half_life_ms
+from crdtmem.crdt.facts.tally import followed_by, overruled_by, rules_among
+from crdtmem.crdt.facts.votes import Vote, counted, vote_of_claim
 from crdtmem.crdt.succession import lifetime
-from crdtmem.crdt.tally import followed_by, overruled_by, rules_among
 from crdtmem.crdt.text.wording import spelling_of
-from crdtmem.crdt.votes import Vote, counted, vote_of_claim
 from crdtmem.replica.staging.views import StagedView
 from crdtmem.replica.transaction import Operation, Options, Transaction
 

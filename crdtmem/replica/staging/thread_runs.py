@@ -1,7 +1,7 @@
 """Refuses the write of a LangGraph run whose thread was deleted, or that has missed an erasure.
 
 Such a write begins with the step ``REQUIRE_RUN`` on the thread's leaves (see
-``api.checkpoints.leaves``), which stages nothing. It sees the staged state, so no write of the run
+``api.langgraph.leaves``), which stages nothing. It sees the staged state, so no write of the run
 lands behind the marker of a deletion. Only an upgraded cluster knows the step.
 """
 

@@ -1,4 +1,4 @@
-"""Routes the writes of facts to users' spaces: see ``crdt.user_spaces``.
+"""Routes the writes of facts to users' spaces: see ``crdt.facts.user_spaces``.
 
 Callers address the main space. Before a transaction is staged, ``route_facts`` gives each operation
 on a fact the space for its new entries:
@@ -12,7 +12,7 @@ on a fact the space for its new entries:
 An operation that names a user's space itself is left as it is. If other tables hold entries of the
 fact too, the operation works on a ``UnitedStage``: it sees all entries, and its deltas supersede
 each of them in its own table. So conditions, trust and siblings behave as in one table. The same
-stage hides a move (``crdt.moves``) from the operation.
+stage hides a move (``crdt.facts.moves``) from the operation.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.entries import Field, Slot, as_siblings
-from crdtmem.crdt.moves import BESIDE_WRITE, MOVING, as_if_unmoved, first_dot, has_copies
+from crdtmem.crdt.facts.moves import BESIDE_WRITE, MOVING, as_if_unmoved, first_dot, has_copies
+from crdtmem.crdt.facts.turns import ASSISTANT_TURN, OWN_TABLE, USER_TURN
+from crdtmem.crdt.facts.user_spaces import main_space_of, user_space
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.slices import finish
 from crdtmem.crdt.table import Overlay, Table
-from crdtmem.crdt.turns import ASSISTANT_TURN, OWN_TABLE, USER_TURN
-from crdtmem.crdt.user_spaces import main_space_of, user_space
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.facts.index import FactIndex
 from crdtmem.replica.facts.users import Place, UserSpaces, united

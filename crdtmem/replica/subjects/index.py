@@ -39,6 +39,7 @@ from crdtmem.crdt.entries import (
     as_siblings,
     written_us,
 )
+from crdtmem.crdt.facts.user_spaces import is_user_space, main_space_of, user_space
 from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.shelved_entries import Block, block_of, may_shelve
 from crdtmem.crdt.slices import SLICE, sliced
@@ -53,7 +54,6 @@ from crdtmem.crdt.table_walks import (
     place_slices,
 )
 from crdtmem.crdt.text.spelling import composed
-from crdtmem.crdt.user_spaces import is_user_space, main_space_of, user_space
 
 _LEAST_SWEPT: Final = 1_024
 """Fewer marks are not swept."""

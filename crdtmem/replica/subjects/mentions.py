@@ -42,8 +42,10 @@ from crdtmem.crdt.entries import (
     unpack_dot,
     written_us,
 )
-from crdtmem.crdt.fact_ids import citation
-from crdtmem.crdt.moves import as_original, without_pending
+from crdtmem.crdt.facts.fact_ids import citation
+from crdtmem.crdt.facts.moves import as_original, without_pending
+from crdtmem.crdt.facts.user_spaces import main_space_of
+from crdtmem.crdt.facts.verdicts import other_of
 from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.prolonging import is_prolongation
@@ -67,8 +69,6 @@ from crdtmem.crdt.text.written_forms import (
     rewritten_in_slices,
     unescaped_forms,
 )
-from crdtmem.crdt.user_spaces import main_space_of
-from crdtmem.crdt.verdicts import other_of
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.subjects.store_items import DOUBTFUL_ITEMS
 

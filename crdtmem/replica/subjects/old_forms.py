@@ -30,6 +30,7 @@ from crdtmem.crdt.datatypes.set import RemoveWinsSet
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.dot_bitmap import DotBitmap
 from crdtmem.crdt.entries import ERASES, SUBJECTS, UNDOES, Entry, Field, as_siblings, parse_dot
+from crdtmem.crdt.facts.user_spaces import is_user_space, main_space_of, user_space
 from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.streams.event import UNDO
@@ -38,7 +39,6 @@ from crdtmem.crdt.streams.summary import MARKED, is_summary, stream_of
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.table_walks import walk
 from crdtmem.crdt.text.spelling import other_forms
-from crdtmem.crdt.user_spaces import is_user_space, main_space_of, user_space
 from crdtmem.replica.subjects.copies import Copy, CopySearch
 from crdtmem.replica.subjects.mentions import Mention
 from crdtmem.replica.subjects.store_items import Person, is_distinctive

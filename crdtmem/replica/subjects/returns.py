@@ -15,15 +15,15 @@ from crdtmem.crdt.datatypes.codes import DOCUMENT, FACT, REGISTER
 from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import EVIDENCE, Entry, Field, as_siblings, dot_text, written_us
-from crdtmem.crdt.fact_ids import citation
-from crdtmem.crdt.moves import first_dot
+from crdtmem.crdt.facts.fact_ids import citation
+from crdtmem.crdt.facts.moves import first_dot
+from crdtmem.crdt.facts.turns import ANSWER, ASSISTANT_TURN, USER_TURN
+from crdtmem.crdt.facts.verdicts import other_of
 from crdtmem.crdt.prolonging import is_prolongation
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.streams.fields import EVENT
 from crdtmem.crdt.streams.summary import is_summary
 from crdtmem.crdt.table import State
-from crdtmem.crdt.turns import ANSWER, ASSISTANT_TURN, USER_TURN
-from crdtmem.crdt.verdicts import other_of
 from crdtmem.replica.subjects.erased import Found
 from crdtmem.replica.tasks import SPACE_LABEL, latest_request, latest_task
 

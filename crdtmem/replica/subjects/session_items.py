@@ -14,9 +14,9 @@ from typing import Any, Final
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM, user_of
 from crdtmem.crdt.entries import Entry, as_siblings
+from crdtmem.crdt.facts.turns import USER_TURN
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.table import State
-from crdtmem.crdt.turns import USER_TURN
 
 SESSIONS: Final = ("sessions",)
 """The default space of a ``CrdtSession``."""

@@ -15,7 +15,7 @@ from __future__ import annotations
 import copy
 
 from crdtmem.crdt.entries import NO_METADATA
-from crdtmem.crdt.findings import with_finder
+from crdtmem.crdt.facts.findings import with_finder
 from crdtmem.crdt.fold_index import marks_in
 from crdtmem.crdt.folds import Folds
 from crdtmem.crdt.subjects import MADE_FROM

@@ -18,10 +18,10 @@ from typing import Final, NamedTuple
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import SUBJECTS, Entry
+from crdtmem.crdt.facts.turns import LEARNING
 from crdtmem.crdt.subjects import Erasure
 from crdtmem.crdt.table_index import REQUEST_LABELS
 from crdtmem.crdt.text.spelling import composed
-from crdtmem.crdt.turns import LEARNING
 from crdtmem.crdt.user_names import names_user, names_writer
 
 ROOT: Final = "store"

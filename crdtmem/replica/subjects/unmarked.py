@@ -18,13 +18,13 @@ from crdtmem.crdt.datatypes.codes import FACT, LOG, MAP, REGISTER
 from crdtmem.crdt.datatypes.fact import CLAIM, user_of
 from crdtmem.crdt.datatypes.log import canonical_order
 from crdtmem.crdt.entries import Entry, Field, Slot, as_siblings, as_slot
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.subjects import persons_of, with_persons
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.table_walks import TABLES_PER_SLICE, TableViews, walk
-from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.replica import store_values
 from crdtmem.replica.subjects.old_forms import facts_lacking_user, lacks_user
 from crdtmem.replica.subjects.session_items import LARGE, SESSIONS, turns_by_session, unmarked_items

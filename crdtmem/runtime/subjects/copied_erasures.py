@@ -22,17 +22,18 @@ from typing import Any, Final
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import SUBJECTS, Stamp, pack_dot
+from crdtmem.crdt.facts.turns import ANSWER
 from crdtmem.crdt.streams.event import EventRow, event_of, subjects_of_event, time_of
 from crdtmem.crdt.subjects import DOT_BYTES, MANY_SUBJECTS, Erasure, subject_hash
 from crdtmem.crdt.table import State
 from crdtmem.crdt.table_walks import TableViews
-from crdtmem.crdt.turns import ANSWER
 from crdtmem.replica.subjects.copies import Copy
 from crdtmem.replica.subjects.erased import EntryTest, ErasedSubjects, Found, search
 from crdtmem.replica.subjects.returns import SubjectEvent, TaskId, new_dots, task_id, time_of_entry
 from crdtmem.replica.subjects.store_items import Person
 from crdtmem.replica.tasks import SPACE_LABEL
 from crdtmem.runtime.asyncio_runtime import Runtime
+from crdtmem.runtime.slices import Slicer
 from crdtmem.runtime.subjects.logged_entries import entries_of, search_log
 from crdtmem.runtime.subjects.old_forms import unmarked_copies
 from crdtmem.runtime.subjects.requests import (
@@ -48,7 +49,6 @@ from crdtmem.runtime.subjects.unmarked import (
     new_search,
     unmarked_places,
 )
-from crdtmem.runtime.turns import Turns
 from crdtmem.store import LogRecord
 
 _MOST_CACHED: Final = 10_000
@@ -116,7 +116,7 @@ def _places(state: State, is_chosen: EntryTest) -> Generator[None, None, list[Fo
 
 async def copy_erasures(
     runtime: Runtime,
-    turns: Turns,
+    slicer: Slicer,
     erasures: Sequence[Erasure],
     own: Mapping[str, dict[str, Any]] | None = None,
 ) -> set[str]:
@@ -136,15 +136,15 @@ async def copy_erasures(
     def is_marked(_: int, stamp: Stamp) -> bool:
         return bool(survey.note(stamp.metadata.get(SUBJECTS, ())))
 
-    await turns.run(_places(await turns.run(index.about_erased(erasures)), is_marked))
+    await slicer.run(_places(await slicer.run(index.about_erased(erasures)), is_marked))
     # A later erasure of a person removes the data that would hold an earlier one back.
     latest_first = sorted(erasures, key=lambda one: -one.at_us)
-    copy = partial(_copy, runtime, turns, survey)
+    copy = partial(_copy, runtime, slicer, survey)
     return {one.id for one in latest_first if not await copy(one, own[one.id] if own else None)}
 
 
 async def _copy(
-    runtime: Runtime, turns: Turns, survey: _Survey, erasure: Erasure, own: dict[str, Any] | None
+    runtime: Runtime, slicer: Slicer, survey: _Survey, erasure: Erasure, own: dict[str, Any] | None
 ) -> bool:
     """Record one erasure, with the places that a request would have named on this shard.
 
@@ -154,9 +154,9 @@ async def _copy(
     unmarked = new_search(
         runtime.engine, Person.called(name) if name else Person.erased_by(erasure)
     )
-    await add_past_keys(runtime, turns, unmarked)
+    await add_past_keys(runtime, slicer, unmarked)
     old_tasks = await _old_tasks(runtime, erasure) if name else set()
-    named = await _places_of_copies(runtime, turns, erasure, name)
+    named = await _places_of_copies(runtime, slicer, erasure, name)
     if name:
         async for rows in stored_events(runtime, name):
             await survey.note_events(rows, runtime.engine.replica.erased)
@@ -173,12 +173,12 @@ async def _copy(
         for event in survey.events.get(erasure.id, {}).values()
         if not any(erased.is_written_before(one, event.dot) for one in taken)
     ]
-    state = await turns.run(engine.replica.subjects.about_erased([erasure]))
-    await turns.run(unmarked.add_live_entries(state, name or _UNKNOWN_NAME))
-    found = await turns.run(_places(state, is_marked))
-    new = await turns.run(new_dots(state, found, events, old_tasks, erasure.at_us))
+    state = await slicer.run(engine.replica.subjects.about_erased([erasure]))
+    await slicer.run(unmarked.add_live_entries(state, name or _UNKNOWN_NAME))
+    found = await slicer.run(_places(state, is_marked))
+    new = await slicer.run(new_dots(state, found, events, old_tasks, erasure.at_us))
     named += documents_as_places(found)
-    named += await turns.run(unmarked_places(engine, unmarked))
+    named += await slicer.run(unmarked_places(engine, unmarked))
     if erasure.id in erased.erasures:
         return True
     is_too_much = len(new) * DOT_BYTES > engine.limits.value_bytes // 2
@@ -220,7 +220,7 @@ async def _old_tasks(runtime: Runtime, erasure: Erasure) -> set[TaskId]:
 
 
 async def _places_of_copies(
-    runtime: Runtime, turns: Turns, erasure: Erasure, name: str | None
+    runtime: Runtime, slicer: Slicer, erasure: Erasure, name: str | None
 ) -> list[Found]:
     """Return the places of the copies that do not name the subject of an erasure."""
     # Imported here, since it loads the library of documents.
@@ -231,7 +231,7 @@ async def _places_of_copies(
         return is_older and MANY_SUBJECTS in stamp.metadata.get(SUBJECTS, ())
 
     copies = await unmarked_copies(runtime, name) if name else []
-    state = await turns.run(runtime.engine.replica.subjects.about(MANY_SUBJECTS))
-    copies += [Copy(*at[:3]) for at in await turns.run(_places(state, is_of_many))]
+    state = await slicer.run(runtime.engine.replica.subjects.about(MANY_SUBJECTS))
+    copies += [Copy(*at[:3]) for at in await slicer.run(_places(state, is_of_many))]
     views = TableViews(runtime.engine.state)
     return [place_of_copy(views, one) for one in copies]

@@ -16,20 +16,20 @@ from crdtmem.crdt.datatypes.codes import FACT, REGISTER
 from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import Field, as_siblings
+from crdtmem.crdt.facts.user_spaces import main_space_of
+from crdtmem.crdt.facts.verdicts import FIELD_PREFIX
 from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.streams.summary import is_summary, stream_of
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.table_index import TASK_PREFIX
 from crdtmem.crdt.table_walks import TABLES_PER_SLICE, walk
-from crdtmem.crdt.user_spaces import main_space_of
-from crdtmem.crdt.verdicts import FIELD_PREFIX
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.replica.subjects.copies import Copy, CopySearch
 from crdtmem.replica.subjects.mentions import Mention
 from crdtmem.replica.tasks import SPACE_LABEL
 from crdtmem.runtime.asyncio_runtime import Runtime
-from crdtmem.runtime.turns import Turns
+from crdtmem.runtime.slices import Slicer
 from crdtmem.store import Store
 from crdtmem.store.base import KIND_BATCH
 
@@ -37,10 +37,10 @@ _SLICE_RECORDS: Final = 200
 _SLICE_BYTES: Final = 1 << 20
 
 
-async def copies_of(runtime: Runtime, turns: Turns, places: Sequence[Mention]) -> list[Copy]:
+async def copies_of(runtime: Runtime, slicer: Slicer, places: Sequence[Mention]) -> list[Copy]:
     """Return what stems from mentioned places: summaries, results of tasks, verdicts on facts."""
     streams = {(one.space, one.key) for one in places if one.datatype == StreamType.name}
-    found = await turns.run(_summaries(runtime.engine.state, streams))
+    found = await slicer.run(_summaries(runtime.engine.state, streams))
     search = CopySearch(
         (one.space, REGISTER, one.key)
         for one in places
@@ -48,10 +48,10 @@ async def copies_of(runtime: Runtime, turns: Turns, places: Sequence[Mention]) -
     )
     if search.keys:
         await read_log(runtime, search.note_copies, None)
-    return [*found, *search.found, *await _verdicts_on(runtime, turns, places)]
+    return [*found, *search.found, *await _verdicts_on(runtime, slicer, places)]
 
 
-async def _verdicts_on(runtime: Runtime, turns: Turns, places: Sequence[Mention]) -> list[Copy]:
+async def _verdicts_on(runtime: Runtime, slicer: Slicer, places: Sequence[Mention]) -> list[Copy]:
     """Return the fields in which other facts store verdicts on mentioned facts, or once did.
 
     A fact does not know them all: ``compatible`` has no twin. Each has the id of the fact and the
@@ -63,7 +63,7 @@ async def _verdicts_on(runtime: Runtime, turns: Turns, places: Sequence[Mention]
             fields.setdefault(one.space, set()).add(FIELD_PREFIX + one.key)
     if not fields:
         return []
-    found = await turns.run(_fact_fields(runtime.engine.state, fields))
+    found = await slicer.run(_fact_fields(runtime.engine.state, fields))
 
     def note(data: bytes) -> None:
         if FIELD_PREFIX.encode() not in data:

@@ -13,7 +13,12 @@ from functools import partial
 from itertools import chain, takewhile
 from typing import Any, Final
 
-from crdtmem.api.export import Record, event_record, overwritten_records, records_of_search_hit
+from crdtmem.api.transfer.export import (
+    Record,
+    event_record,
+    overwritten_records,
+    records_of_search_hit,
+)
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.codes import FACT
@@ -21,21 +26,22 @@ from crdtmem.crdt.datatypes.document import DocumentType
 from crdtmem.crdt.datatypes.stream import StreamType, begin_of
 from crdtmem.crdt.dot_bitmap import DotBitmap
 from crdtmem.crdt.entries import SUBJECTS, as_siblings, pack_dot, parse_dot
-from crdtmem.crdt.moves import as_original, first_dot, without_pending
+from crdtmem.crdt.facts.moves import as_original, first_dot, without_pending
+from crdtmem.crdt.facts.user_spaces import main_space_of
+from crdtmem.crdt.facts.verdicts import other_of
 from crdtmem.crdt.prolonging import PROLONGS
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.streams.event import EventRow, event_of, subjects_of_event
 from crdtmem.crdt.subjects import subjects_of
 from crdtmem.crdt.table import State
 from crdtmem.crdt.table_walks import TableViews
-from crdtmem.crdt.user_spaces import main_space_of
-from crdtmem.crdt.verdicts import other_of
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.subjects.erased import ErasedSubjects, Found
 from crdtmem.replica.subjects.mentions import MentionQuery, is_sought
 from crdtmem.replica.subjects.store_items import Person
 from crdtmem.replica.subjects.unmarked import Key
 from crdtmem.runtime.asyncio_runtime import Runtime
+from crdtmem.runtime.slices import Slicer
 from crdtmem.runtime.subjects.logged_entries import Logged, entries_of, search_log
 from crdtmem.runtime.subjects.places import places_of
 from crdtmem.runtime.subjects.requests import (
@@ -47,7 +53,6 @@ from crdtmem.runtime.subjects.requests import (
     stored_events,
 )
 from crdtmem.runtime.subjects.unmarked import add_past_keys, new_search
-from crdtmem.runtime.turns import Turns
 from crdtmem.store import LogRecord
 
 _PLACES_AT_ONCE: Final = 25
@@ -55,7 +60,7 @@ _PLACES_AT_ONCE: Final = 25
 
 async def export_subject(
     runtime: Runtime,
-    turns: Turns,
+    slicer: Slicer,
     subject: str,
     *,
     history: bool = False,
@@ -78,18 +83,18 @@ async def export_subject(
     await require_events(runtime, space, among)
     unmarked = new_search(runtime.engine, Person.called(name))
     if history:
-        await add_past_keys(runtime, turns, unmarked)
+        await add_past_keys(runtime, slicer, unmarked)
     found = [
         place
-        for place in await places_about(runtime, turns, name, unmarked)
+        for place in await places_about(runtime, slicer, name, unmarked)
         if is_sought(place[0], space, among) and not _has_only_verdicts(place)
     ]
     queries = [MentionQuery(words=text) for text in subjects_of(words)]
-    found = await _with_mentioned(runtime, turns, found, queries, space, among)
+    found = await _with_mentioned(runtime, slicer, found, queries, space, among)
     events = {
         one.dot
         for query in queries
-        for one in await find_events(runtime, turns, query, space, among)
+        for one in await find_events(runtime, slicer, query, space, among)
     }
     replica = runtime.engine.replica
     live: list[list[Record]] = []
@@ -123,7 +128,7 @@ async def export_subject(
 
 async def _with_mentioned(
     runtime: Runtime,
-    turns: Turns,
+    slicer: Slicer,
     found: list[Found],
     queries: list[MentionQuery],
     space: SpaceName | None,
@@ -131,12 +136,14 @@ async def _with_mentioned(
 ) -> list[Found]:
     """Return ``found`` with the entries that some searches list, and the rest of their files."""
     mentions = [
-        one for query in queries for one in await find_mentions(runtime, turns, query, space, among)
+        one
+        for query in queries
+        for one in await find_mentions(runtime, slicer, query, space, among)
     ]
     if not mentions:
         return found
     replica, listed = runtime.engine.replica, {parse_dot(one.dot) for one in mentions}
-    places = await turns.run(places_of(TableViews(replica.state), replica.facts.users, mentions))
+    places = await slicer.run(places_of(TableViews(replica.state), replica.facts.users, mentions))
     merged = {place[:3]: place[3] for place in found}
     for name, code, key, fields in places:
         # An entry beside a listed one, such as a concurrent value, may be of another person.

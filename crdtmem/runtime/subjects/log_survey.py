@@ -48,7 +48,8 @@ from crdtmem.crdt.entries import (
     Stamp,
     as_siblings,
 )
-from crdtmem.crdt.findings import finder_in
+from crdtmem.crdt.facts.findings import finder_in
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.id_records import UNBACKED_PREFIX, is_record, is_unbacked, mark_in
 from crdtmem.crdt.policy import ERASURES_SPACE, HIDDEN_SPACES
 from crdtmem.crdt.redaction import AuthorOf, Dots, SurvivingDots, is_redacted, redact_batch
@@ -56,7 +57,6 @@ from crdtmem.crdt.snapshot import load_chunk
 from crdtmem.crdt.subjects import Erasure, hashed_operation_id, is_by_erasure
 from crdtmem.crdt.table import State
 from crdtmem.crdt.table_walks import TableViews
-from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import MalformedFrame
 from crdtmem.replica.install_snapshot import redacted_marker

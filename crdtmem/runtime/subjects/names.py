@@ -12,7 +12,7 @@ from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
-from crdtmem.api.export import Record, record_transaction, records_of_search_hit
+from crdtmem.api.transfer.export import Record, record_transaction, records_of_search_hit
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.base import field_element

@@ -24,15 +24,15 @@ from crdtmem.crdt.text.spelling import composed
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.subjects.mentions import Mention
 from crdtmem.runtime.asyncio_runtime import Runtime
+from crdtmem.runtime.slices import Slicer
 from crdtmem.runtime.subjects.similar_names import names_like, refuse_mistaken_name
-from crdtmem.runtime.turns import Turns
 
 _POLL_S: Final = 0.01
 
 
 async def answer_repetition(
     runtime: Runtime,
-    turns: Turns,
+    slicer: Slicer,
     erasure: Erasure,
     name: str,
     derived: bool,
@@ -56,14 +56,14 @@ async def answer_repetition(
             break  # The caller's next write raises the reason.
         await asyncio.sleep(_POLL_S)
     if erasure.found != FOUND_MARKS:
-        similar = await names_like(runtime, turns, name, events)
+        similar = await names_like(runtime, slicer, name, events)
         others = {one for one in similar if composed(one) != composed(name)}
         refuse_mistaken_name(runtime, erasure.id, name, others)
 
 
 async def refuse_other_places(
     runtime: Runtime,
-    turns: Turns,
+    slicer: Slicer,
     erasure: Erasure,
     name: str,
     places: Iterable[Mention],
@@ -97,7 +97,7 @@ async def refuse_other_places(
             if key[1] == StreamType.code:
                 events[dot] = one.space
 
-    await turns.run(work())
+    await slicer.run(work())
     if events:
         async for rows in events_in({*events.values()}):
             named = [row for row in rows if pack_dot(row.replica, row.sequence) in events]

@@ -24,6 +24,7 @@ from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.datatypes.document import DocumentType
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import SUBJECTS, as_siblings
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.policy import ERASURES_SPACE
 from crdtmem.crdt.slices import sliced, sorted_in_slices
 from crdtmem.crdt.streams.event import EventRow, event_of
@@ -49,7 +50,6 @@ from crdtmem.crdt.subjects import (
 )
 from crdtmem.crdt.table_walks import TableViews
 from crdtmem.crdt.text.spelling import composed
-from crdtmem.crdt.user_spaces import main_space_of
 from crdtmem.engine import Engine
 from crdtmem.errors import CrdtmemError, HistoryGap, InvalidValue, NotCaughtUp, UnknownName
 from crdtmem.replica.effects import Alarm
@@ -71,6 +71,7 @@ from crdtmem.replica.subjects.store_items import Person
 from crdtmem.replica.subjects.unmarked import UnmarkedSearch
 from crdtmem.replica.transaction import Operation, Options, Transaction
 from crdtmem.runtime.asyncio_runtime import Runtime
+from crdtmem.runtime.slices import Slicer
 from crdtmem.runtime.subjects.copy_search import copies_of
 from crdtmem.runtime.subjects.names import RenamePlan, plan_renames
 from crdtmem.runtime.subjects.old_forms import CHECKED, unchecked_erasures, unmarked_copies
@@ -87,7 +88,6 @@ from crdtmem.runtime.subjects.unmarked import (
     unmarked_places,
 )
 from crdtmem.runtime.subjects.waits import own_wait_reason
-from crdtmem.runtime.turns import Turns
 from crdtmem.store.streams.archive import ARCHIVE_NEEDED_HINT, Archive, extent_of
 from crdtmem.store.streams.table import EventTable
 
@@ -105,7 +105,7 @@ _ARCHIVE_CUT_FIELD: Final = BEGIN + "archive"
 
 
 async def places_about(
-    runtime: Runtime, turns: Turns, name: str, unmarked: UnmarkedSearch | None = None
+    runtime: Runtime, slicer: Slicer, name: str, unmarked: UnmarkedSearch | None = None
 ) -> list[Found]:
     """Return the places that hold a person's entries. ``unmarked`` gets the keys without marks."""
 
@@ -116,14 +116,14 @@ async def places_about(
             yield
 
     engine, found = runtime.engine, list[Found]()
-    await turns.run(work())
+    await slicer.run(work())
     # The order of the index depends on which tables are packed.
-    return await turns.run(sorted_in_slices(found, lambda one: (main_space_of(one[0]), *one[1:3])))
+    return await slicer.run(sorted_in_slices(found, lambda one: (main_space_of(one[0]), *one[1:3])))
 
 
 async def find_mentions(
     runtime: Runtime,
-    turns: Turns,
+    slicer: Slicer,
     query: MentionQuery,
     space: SpaceName | None = None,
     among: Callable[[SpaceName], bool] | None = None,
@@ -142,16 +142,16 @@ async def find_mentions(
             found.extend(part)
             yield
 
-    await turns.run(work())
+    await slicer.run(work())
     # The facts of users' spaces take their places among those of their main spaces.
-    return await turns.run(
+    return await slicer.run(
         sorted_in_slices(found, lambda one: (one.space, DATATYPES[one.datatype].code, one.key))
     )
 
 
 async def find_events(
     runtime: Runtime,
-    turns: Turns,
+    slicer: Slicer,
     query: MentionQuery,
     space: SpaceName | None,
     among: Callable[[SpaceName], bool] | None,
@@ -169,7 +169,7 @@ async def find_events(
 
     async def look(rows: Iterable[EventRow]) -> None:
         for some in sliced(rows, _EVENTS_AT_ONCE):
-            await turns.run(search.add_in_slices(filter(None, map(erased.shown_event, some))))
+            await slicer.run(search.add_in_slices(filter(None, map(erased.shown_event, some))))
             await asyncio.sleep(0)
 
     erased = runtime.engine.replica.erased
@@ -258,7 +258,7 @@ async def archived_events(
 
 async def erase_subject(
     runtime: Runtime,
-    turns: Turns,
+    slicer: Slicer,
     subject: str,
     *,
     reason: str,
@@ -294,7 +294,7 @@ async def erase_subject(
     identity = identity or new_erasure_id(runtime.date_us(), runtime.random.getrandbits(32))
     places = list(places)
     request = _Request(
-        runtime, turns, identity, name, reason, requested_by, places, derived, replaced, sources,
+        runtime, slicer, identity, name, reason, requested_by, places, derived, replaced, sources,
         is_wider=bool(places or places_elsewhere or derived or replaced),
     )  # fmt: skip
     if request.recorded() is None and await _erase_first(request, keep_doubtful=keep_doubtful):
@@ -302,10 +302,10 @@ async def erase_subject(
     earlier = request.recorded()
     assert earlier is not None
     events = stored_events(runtime, name)
-    await answer_repetition(runtime, turns, earlier, name, derived, replaced, events)
+    await answer_repetition(runtime, slicer, earlier, name, derived, replaced, events)
     if earlier.first_us and request.is_wider:
         await _erase_rest(request)
-    await refuse_other_places(runtime, turns, earlier, name, places, partial(_events_in, runtime))
+    await refuse_other_places(runtime, slicer, earlier, name, places, partial(_events_in, runtime))
     await _commit(runtime, Transaction().finalize(runtime.engine.limits))  # After the removals.
     return identity
 
@@ -315,7 +315,7 @@ class _Request:
     """One attempt of an erasure, with the arguments of ``erase_subject``."""
 
     runtime: Runtime
-    turns: Turns
+    slicer: Slicer
     identity: str
     name: str
     reason: str
@@ -351,24 +351,24 @@ async def _erase_first(request: _Request, *, keep_doubtful: bool) -> bool:
 
     The search may then have found what the person has stored since.
     """
-    runtime, turns, name, places = request.runtime, request.turns, request.name, request.places
+    runtime, slicer, name, places = request.runtime, request.slicer, request.name, request.places
     unmarked = new_search(runtime.engine, Person.called(name))
-    await add_past_keys(runtime, turns, unmarked)
-    found = await places_about(runtime, turns, name, unmarked)
+    await add_past_keys(runtime, slicer, unmarked)
+    found = await places_about(runtime, slicer, name, unmarked)
     similar = (
-        set() if found else await names_like(runtime, turns, name, stored_events(runtime, name))
+        set() if found else await names_like(runtime, slicer, name, stored_events(runtime, name))
     )
-    old_events = await _old_events_of_runs(runtime, turns, name) if unmarked.has_old_facts else []
+    old_events = await _old_events_of_runs(runtime, slicer, name) if unmarked.has_old_facts else []
     has_marks = bool(found or unmarked.keys or old_events) or composed(name) in map(
         composed, similar
     )
     has_places = bool(places or request.replaced)
     places = await _with_event_copies(runtime, [*places, *old_events])
     if request.derived:
-        request.sources |= sources_of([*places, *await _own_entries(runtime, turns, name)])
-        places += await _derived_from(runtime, turns, request.sources)
-    named = await _places_with_copies(runtime, turns, name, places)
-    named += await turns.run(unmarked_places(runtime.engine, unmarked))
+        request.sources |= sources_of([*places, *await _own_entries(runtime, slicer, name)])
+        places += await _derived_from(runtime, slicer, request.sources)
+    named = await _places_with_copies(runtime, slicer, name, places)
+    named += await slicer.run(unmarked_places(runtime.engine, unmarked))
     named += documents_as_places(found)
     doubtful = 0 if keep_doubtful else count_doubtful(unmarked, named)
     value, writes = await request.record(name, found, named, doubtful)
@@ -377,7 +377,7 @@ async def _erase_first(request: _Request, *, keep_doubtful: bool) -> bool:
         return False
     await _submit(runtime, value, [*found, *named], writes, request.identity)
     if request.replaced:
-        await turns.run(pseudonymize_authors(runtime.engine))
+        await slicer.run(pseudonymize_authors(runtime.engine))
     if not has_marks:
         refuse_mistaken_name(runtime, request.identity, name, similar)
     return True
@@ -389,27 +389,27 @@ async def _erase_rest(request: _Request) -> None:
     A record cannot grow, so this is an erasure of its own. It names no subject, because the person
     may have returned since the copy.
     """
-    runtime, turns = request.runtime, request.turns
+    runtime, slicer = request.runtime, request.slicer
     if request.recorded(_REST) is not None:
         return
     places = await _with_event_copies(runtime, request.places)
     if request.derived:
-        places += await _derived_from(runtime, turns, request.sources | sources_of(places))
-    named = await _places_with_copies(runtime, turns, None, places)
+        places += await _derived_from(runtime, slicer, request.sources | sources_of(places))
+    named = await _places_with_copies(runtime, slicer, None, places)
     value, writes = await request.record(_unused_subject(runtime), [], named)
     if request.recorded(_REST) is None:
         value |= {"by": "crdtmem", "found": FOUND_PLACES}
         await _submit(runtime, value, named, writes, _REST + request.identity)
     if request.replaced:
-        await turns.run(pseudonymize_authors(runtime.engine))
+        await slicer.run(pseudonymize_authors(runtime.engine))
 
 
-async def _old_events_of_runs(runtime: Runtime, turns: Turns, name: str) -> list[Mention]:
+async def _old_events_of_runs(runtime: Runtime, slicer: Slicer, name: str) -> list[Mention]:
     """Return the stored events of runs that are a person's, but lack the mark."""
     if runtime.engine.state.find(RUNS, StreamType.code) is None:
         return []
     query = MentionQuery(words=name)
-    found = await find_events(runtime, turns, query, RUNS, None, only_stored=True)
+    found = await find_events(runtime, slicer, query, RUNS, None, only_stored=True)
     return [one for one in found if is_event_of_own_thread(one, name)]
 
 
@@ -429,11 +429,11 @@ async def _renames(request: _Request, secret: bytes, erased: list[Found]) -> Ren
     names = {name: held(name) or pseudonym_of(secret, author_token(name)) for name in replaced}
     gone = {dot for *_, fields in erased for dots in fields.values() for dot in dots}
     plan = plan_renames(replica, names, gone, runtime.date_us(), request.identity)
-    return await request.turns.run(plan)
+    return await request.slicer.run(plan)
 
 
 async def _places_with_copies(
-    runtime: Runtime, turns: Turns, name: str | None, places: list[Mention]
+    runtime: Runtime, slicer: Slicer, name: str | None, places: list[Mention]
 ) -> list[Found]:
     """Return the places of some mentions and their copies, and of a person's unmarked copies."""
     # Imported here, since it loads the library of documents.
@@ -447,11 +447,11 @@ async def _places_with_copies(
         return found
 
     copies = [*await unmarked_copies(runtime, name)] if name else []
-    copies += await copies_of(runtime, turns, places)
+    copies += await copies_of(runtime, slicer, places)
     replica = runtime.engine.replica
-    copies += await turns.run(of_many()) if name else []
+    copies += await slicer.run(of_many()) if name else []
     views = TableViews(replica.state)
-    named = await turns.run(places_of(views, replica.facts.users, places))
+    named = await slicer.run(places_of(views, replica.facts.users, places))
     return named + [place_of_copy(views, copy) for copy in copies]
 
 
@@ -625,26 +625,30 @@ async def _events_in(runtime: Runtime, spaces: set[SpaceName]) -> AsyncIterator[
         yield rows
 
 
-async def _own_entries(runtime: Runtime, turns: Turns, subject: str) -> list[Mention]:
+async def _own_entries(runtime: Runtime, slicer: Slicer, subject: str) -> list[Mention]:
     """Return the entries that are marked with a subject, and those events that can be read here."""
     query = MentionQuery(about=subject)
-    marked = await find_mentions(runtime, turns, query)
+    marked = await find_mentions(runtime, slicer, query)
     try:
-        return marked + await find_events(runtime, turns, query, None, None)
+        return marked + await find_events(runtime, slicer, query, None, None)
     except (HistoryGap, NotCaughtUp) as error:
         _log.warning("an erasure with derived leaves the facts that cite unread events: %s", error)
-        return marked + await find_events(runtime, turns, query, None, None, only_stored=True)
+        return marked + await find_events(runtime, slicer, query, None, None, only_stored=True)
 
 
-async def _derived_from(runtime: Runtime, turns: Turns, sources: frozenset[str]) -> list[Mention]:
+async def _derived_from(runtime: Runtime, slicer: Slicer, sources: frozenset[str]) -> list[Mention]:
     """Return the entries that cite any of ``sources`` as evidence, transitively."""
     return await derived_entries(
-        lambda some: find_mentions(runtime, turns, MentionQuery(sources=some)), sources
+        lambda some: find_mentions(runtime, slicer, MentionQuery(sources=some)), sources
     )
 
 
 async def erasure_sources(
-    runtime: Runtime, turns: Turns, subject: str, places: Iterable[Mention], sources: frozenset[str]
+    runtime: Runtime,
+    slicer: Slicer,
+    subject: str,
+    places: Iterable[Mention],
+    sources: frozenset[str],
 ) -> list[str]:
     """Return the names by which facts may cite what an erasure with ``derived`` removes here.
 
@@ -652,8 +656,8 @@ async def erasure_sources(
     ``subject`` may be empty, and ``sources`` are the names that other shards have returned.
     """
     gone = await _with_event_copies(runtime, places)
-    gone += await _own_entries(runtime, turns, subject) if subject else []
-    gone += await _derived_from(runtime, turns, sources_of(gone) | sources)
+    gone += await _own_entries(runtime, slicer, subject) if subject else []
+    gone += await _derived_from(runtime, slicer, sources_of(gone) | sources)
     return sorted(sources_of(gone))
 
 

@@ -15,13 +15,13 @@ from crdtmem.crdt.subjects import FOUND_MARKS, loose_name
 from crdtmem.errors import UnknownName
 from crdtmem.replica.subjects.erased import search
 from crdtmem.runtime.asyncio_runtime import Runtime
-from crdtmem.runtime.turns import Turns
+from crdtmem.runtime.slices import Slicer
 
 _MOST_NAMED: Final = 5
 
 
 async def names_like(
-    runtime: Runtime, turns: Turns, subject: str, events: AsyncIterable[list[EventRow]]
+    runtime: Runtime, slicer: Slicer, subject: str, events: AsyncIterable[list[EventRow]]
 ) -> set[str]:
     """Return the ids like ``subject``, itself included, that mark live entries or ``events``."""
     sought, replica = loose_name(subject), runtime.engine.replica
@@ -36,7 +36,7 @@ async def names_like(
         for _ in search(state, note):
             yield
 
-    await turns.run(work())
+    await slicer.run(work())
     async for rows in events:
         for row in filter(None, map(replica.erased.shown_event, rows)):
             names.update(subjects_of_event(row.data))

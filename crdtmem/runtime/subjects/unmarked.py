@@ -20,9 +20,9 @@ from crdtmem.replica.subjects.old_forms import may_have_user
 from crdtmem.replica.subjects.store_items import DOUBTFUL_ITEMS, ROOT, Person
 from crdtmem.replica.subjects.unmarked import Key, UnmarkedSearch
 from crdtmem.runtime.asyncio_runtime import Runtime
+from crdtmem.runtime.slices import Slicer
 from crdtmem.runtime.subjects.logged_entries import entries_of, search_log
 from crdtmem.runtime.subjects.old_forms import may_have_unmarked_users
-from crdtmem.runtime.turns import Turns
 from crdtmem.store import LogRecord
 
 _PACKED_ROOT: Final = pack(ROOT)
@@ -63,7 +63,7 @@ def count_doubtful(search: UnmarkedSearch, erased: Iterable[Found]) -> int:
     return len(items - {place[:3] for place in erased})
 
 
-async def add_past_keys(runtime: Runtime, turns: Turns, search: UnmarkedSearch) -> None:
+async def add_past_keys(runtime: Runtime, slicer: Slicer, search: UnmarkedSearch) -> None:
     """Add the keys under which the log has unmarked entries of the person."""
 
     def is_wanted(space: SpaceName, datatype: int, keys: Iterable[str]) -> bool:
@@ -86,7 +86,7 @@ async def add_past_keys(runtime: Runtime, turns: Turns, search: UnmarkedSearch) 
             yield
 
     past = {key: None async for keys in search_log(runtime, find) for key in keys}
-    await turns.run(add(past))
+    await slicer.run(add(past))
 
 
 def unmarked_places(engine: Engine, search: UnmarkedSearch) -> Generator[None, None, list[Found]]:

@@ -20,8 +20,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from crdtmem.simulated.event_heap import EventHeap
 from crdtmem.testing.process import CURRENT, Process, context_of, outside_process
+from crdtmem.testing.world.event_heap import EventHeap
 
 __tracebackhide__ = True  # pytest shows only the frames of the application.
 

@@ -15,7 +15,7 @@ import pytest
 
 from crdtmem.cli.demo.cluster import REGIONS, Cluster
 from crdtmem.client.client import Client
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.api.writers import add_at_once, all_facts, race, said_by
 from tests.support.cluster import clients_of, converge, make_cluster
 from tests.support.depth import deep

@@ -12,9 +12,9 @@ from typing import NamedTuple
 import pytest
 
 from crdtmem.api.facts import Fact, Facts
-from crdtmem.api.importing.formats import read_events
+from crdtmem.api.transfer.importing.formats import read_events
 from crdtmem.crdt.text.timestamps import microseconds
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.support.regions import Regions, in_regions
 
 pytestmark = pytest.mark.needs_data

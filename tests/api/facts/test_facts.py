@@ -12,7 +12,7 @@ from crdtmem.api.facts import Decision, Fact, Facts, Proposal
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.errors import ConditionFailed, InvalidValue, UnknownName
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.support.fact_samples import facts_of, required
 from tests.support.memories import fresh_url, with_memory
 from tests.support.regions import Regions, in_regions

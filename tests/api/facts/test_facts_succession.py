@@ -13,8 +13,8 @@ import pytest
 
 from crdtmem import Memory, SyncMemory
 from crdtmem.api.facts import Facts
-from crdtmem.api.importing.formats import read_events
-from crdtmem.api.importing.writing import import_events
+from crdtmem.api.transfer.importing.formats import read_events
+from crdtmem.api.transfer.importing.writing import import_events
 from crdtmem.crdt.succession import MOST_SOURCES, MOST_SUPPORTERS
 from tests.api.facts.kernel_memory import KernelMemory, finish
 

@@ -9,8 +9,8 @@ import pytest
 from crdtmem import connect
 from crdtmem.api.facts.folding import turn_groups
 from crdtmem.api.facts.trusted_answers import kept_hits
-from crdtmem.crdt.fact_ids import citation
-from crdtmem.crdt.turns import USER_TURN
+from crdtmem.crdt.facts.fact_ids import citation
+from crdtmem.crdt.facts.turns import USER_TURN
 from crdtmem.recall.index_keeper import IndexKeeper, KeptScores, Search
 from crdtmem.recall.space_index import SpaceIndex
 from tests.support.inside import run, settings_of, started

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from crdtmem import ConditionFailed, InvalidValue, SyncMemory
-from crdtmem.api.copy_memory import copy_memory
 from crdtmem.api.facts.kinds import KINDS, of_kind
+from crdtmem.api.transfer.copy_memory import copy_memory
 from tests.support.regions import in_regions
 
 

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from crdtmem import LimitExceeded, Memory, Policy, UnknownName
-from crdtmem.api.importing.formats import read_events
-from crdtmem.api.importing.writing import import_events
+from crdtmem.api.transfer.importing.formats import read_events
+from crdtmem.api.transfer.importing.writing import import_events
 from crdtmem.integrations.mcp.graph import Entity, KnowledgeGraph
 from crdtmem.replica.facts.views import FactViews
 from crdtmem.replica.read_results import SpaceReader

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdtmem.crdt.turns import NO_TURNS, TURNS
+from crdtmem.crdt.facts.turns import NO_TURNS, TURNS
 from crdtmem.testing import Regions
 from tests.support.talking import DAY_MS, MARKED, Talk, fact_text, message, talking
 

@@ -10,7 +10,7 @@ import pytest
 from crdtmem import Memory
 from crdtmem.api.facts import Facts
 from crdtmem.api.streams.prompts import rebuilt_prompt
-from crdtmem.crdt.turns import ASSISTANT_TURN, LEARNED, USER_TURN, text_digest
+from crdtmem.crdt.facts.turns import ASSISTANT_TURN, LEARNED, USER_TURN, text_digest
 
 _ASKED = "Book the train tickets"
 _OLD, _NEW = "The user pays by Visa 1234.", "The user pays by Amex."

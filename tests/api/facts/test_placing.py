@@ -8,8 +8,8 @@ from random import Random
 import pytest
 
 from crdtmem import Policy
-from crdtmem.api.importing.formats import read_events
-from crdtmem.api.importing.writing import import_events
+from crdtmem.api.transfer.importing.formats import read_events
+from crdtmem.api.transfer.importing.writing import import_events
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.replica.transaction import Operation, Options
 from tests.api.facts.kernel_memory import KernelMemory, finish

@@ -12,7 +12,7 @@ from crdtmem import Assembled, Policy, SyncMemory
 from crdtmem.api.facts.search_query import RecallHit, RecallPage
 from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.api.wire.queries import decode_page, encode_page
-from crdtmem.crdt.verdicts import RELATIONS
+from crdtmem.crdt.facts.verdicts import RELATIONS
 from tests.recall.conversations import conversations
 from tests.support.regions import in_regions
 

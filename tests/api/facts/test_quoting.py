@@ -10,7 +10,7 @@ import pytest
 from crdtmem.api.facts import Claim, Fact
 from crdtmem.api.facts.lines import line_of
 from crdtmem.api.facts.prompt import reworded
-from crdtmem.crdt.turns import USER_TURN
+from crdtmem.crdt.facts.turns import USER_TURN
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ import pytest
 from crdtmem.api.facts import Fact, Said, settle
 from crdtmem.crdt.policy import Policy
 from crdtmem.errors import UnknownName
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.support.fact_samples import facts_of, required
 from tests.support.memories import fresh_url, with_memory
 from tests.support.regions import Regions, in_regions

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crdtmem.common.wall_clock import now_us
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.replica.facts import index as fact_index
 from crdtmem.replica.facts.index import FactQuery
 from tests.support.memories import with_memory

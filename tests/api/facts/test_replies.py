@@ -7,7 +7,7 @@ import random
 import pytest
 
 from crdtmem.api.facts.replies import replies_to
-from crdtmem.crdt.turns import ASSISTANT_TURN, USER_TURN
+from crdtmem.crdt.facts.turns import ASSISTANT_TURN, USER_TURN
 from crdtmem.replica.facts.views import FactViews
 from crdtmem.testing import Regions
 

@@ -19,10 +19,10 @@ from crdtmem import (
     SyncMemory,
     Unreachable,
 )
-from crdtmem.api.importing.formats import read_events
-from crdtmem.api.importing.writing import import_events
+from crdtmem.api.transfer.importing.formats import read_events
+from crdtmem.api.transfer.importing.writing import import_events
+from crdtmem.crdt.facts.user_groups import group_of, groups_of
 from crdtmem.crdt.placement import Placement
-from crdtmem.crdt.user_groups import group_of, groups_of
 from tests.support.inside import run
 from tests.support.memories import fresh_url, with_memory
 from tests.support.relays import hurried

@@ -10,7 +10,7 @@ import pytest
 from crdtmem import AgentMemory, Memory, testing
 from crdtmem.api.facts import Facts, unforgotten
 from crdtmem.api.facts.unforgotten import UnforgottenPast
-from crdtmem.crdt.turns import ASKED, ASSISTANT_TURN, LEARNED, ORIGINS, USER_TURN
+from crdtmem.crdt.facts.turns import ASKED, ASSISTANT_TURN, LEARNED, ORIGINS, USER_TURN
 from crdtmem.crdt.version_vector import Context
 from tests.support.away import send_batches, send_snapshot, two_memories
 from tests.support.fact_samples import facts_of, in_both_layouts

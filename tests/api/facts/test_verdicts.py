@@ -10,9 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crdtmem import ConditionFailed, InvalidValue, LimitExceeded, UnknownName, settle
-from crdtmem.api.export import record_transaction
+from crdtmem.api.transfer.export import record_transaction
 from crdtmem.crdt.datatypes.codes import FACT
-from crdtmem.crdt.verdicts import MOST_VERDICTS, RELATIONS
+from crdtmem.crdt.facts.verdicts import MOST_VERDICTS, RELATIONS
 from tests.support.fact_samples import (
     WHERE,
     added,

@@ -12,18 +12,18 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from crdtmem import Memory, connect
-from crdtmem.api.export import to_json
 from crdtmem.api.files import Files
 from crdtmem.api.files.copies import Copies
 from crdtmem.api.files.paths import conflict_path
 from crdtmem.api.files.reader import FileReader
 from crdtmem.api.files.records import content_hash
-from crdtmem.api.importing.formats import read_events
-from crdtmem.api.importing.writing import import_events
+from crdtmem.api.transfer.export import to_json
+from crdtmem.api.transfer.importing.formats import read_events
+from crdtmem.api.transfer.importing.writing import import_events
 from crdtmem.errors import HistoryGap
 from crdtmem.testing import Regions
 from tests.api.files.diverging import agreed, diverge, files_in
-from tests.api.importing.event_files import write_lines
+from tests.api.transfer.importing.event_files import write_lines
 
 ANN, BOB = "## Ann\n- likes tea\n", "## Bob\n- drinks beer\n"
 CARE = "# Rex\nGive 5 mg each day.\nWalk at noon.\n"

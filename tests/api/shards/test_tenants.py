@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from crdtmem.api.importing.formats import read_events
-from crdtmem.api.importing.writing import EVENTS_PER_PART, import_events
 from crdtmem.api.shards.tenants import concerning
+from crdtmem.api.transfer.importing.formats import read_events
+from crdtmem.api.transfer.importing.writing import EVENTS_PER_PART, import_events
 from crdtmem.crdt.placement import Placement
 from crdtmem.integrations.bridge.follower import Follower
 from crdtmem.integrations.bridge.target import Selection

@@ -23,10 +23,10 @@ from crdtmem import (
     Tasks,
     connect,
 )
-from crdtmem.api.export import to_json
-from crdtmem.api.importing.formats import read_events
-from crdtmem.api.importing.writing import import_events
 from crdtmem.api.tasks import requests
+from crdtmem.api.transfer.export import to_json
+from crdtmem.api.transfer.importing.formats import read_events
+from crdtmem.api.transfer.importing.writing import import_events
 from crdtmem.client.client import Client
 from crdtmem.coordination import task_index
 from crdtmem.replica.tasks import new_task

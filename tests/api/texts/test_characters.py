@@ -10,7 +10,7 @@ import pytest
 
 from crdtmem.api.texts.updates import text_of, text_update
 from crdtmem.errors import ConditionFailed, InvalidValue
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.support.memories import fresh_url, with_memory
 
 

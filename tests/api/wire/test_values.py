@@ -15,7 +15,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crdtmem import errors
-from crdtmem.api.export import from_json, record_transaction, to_json
+from crdtmem.api.transfer.export import from_json, record_transaction, to_json
 from crdtmem.api.wire import feeds
 from crdtmem.api.wire import values as operations
 from crdtmem.api.wire.framing import decode_body, encode_body

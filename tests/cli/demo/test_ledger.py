@@ -12,7 +12,7 @@ from pycrdt import Doc, Text
 from crdtmem.api.session import OpenTransaction
 from crdtmem.cli.demo.ledger import Ledger
 from crdtmem.cli.demo.picture import lags
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.replica.transaction import Committed
 
 SPACE = ("team", "memory")

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from crdtmem.api.importing.formats import read_events
-from crdtmem.api.importing.writing import import_events
+from crdtmem.api.transfer.importing.formats import read_events
+from crdtmem.api.transfer.importing.writing import import_events
 from crdtmem.crdt.datatypes import DATATYPES
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.node import Node
 from simulations.workloads.text_editing import ROOT, read_editing, replay
 from tests.support.inside import settings_of, started

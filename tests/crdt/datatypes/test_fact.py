@@ -8,7 +8,7 @@ import pytest
 
 from crdtmem.crdt.datatypes import DATATYPES, fact
 from crdtmem.crdt.datatypes.fact import KIND, checked_claim, claim_digest, part_of, repeats
-from crdtmem.crdt.moves import MARK, MOVED
+from crdtmem.crdt.facts.moves import MARK, MOVED
 from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, UnknownName
 from tests.support.kernel_node import NOW_US, SPACE, KernelNode, operation, settle
 from tests.support.sketches import entry, segment

@@ -16,9 +16,9 @@ import pytest
 from pydantic import AnyUrl, TypeAdapter
 
 from crdtmem import Forbidden, InvalidValue, LimitExceeded, Memory
-from crdtmem.api.export import to_json
-from crdtmem.api.importing.events import ImportEvent
-from crdtmem.api.importing.writing import import_events
+from crdtmem.api.transfer.export import to_json
+from crdtmem.api.transfer.importing.events import ImportEvent
+from crdtmem.api.transfer.importing.writing import import_events
 from crdtmem.crdt.codec import freeze
 from crdtmem.crdt.streams.rules import (
     check_and_mask,

@@ -12,7 +12,7 @@ from typing import Any
 
 from crdtmem.api.files import Files
 from crdtmem.integrations.folder.driver import Folder
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.support.memories import fresh_url, opened, store_of, with_memory
 from tests.support.regions import Regions
 

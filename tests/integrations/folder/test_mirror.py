@@ -15,7 +15,7 @@ from crdtmem.errors import ConfigError, Forbidden
 from crdtmem.integrations.folder import disk
 from crdtmem.integrations.folder.disk import LocalFolder
 from crdtmem.integrations.folder.driver import Folder
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.integrations.folder.machines import Machine, meet, play
 from tests.support.memories import fresh_url, with_memory
 from tests.support.regions import Regions, in_regions

@@ -13,7 +13,7 @@ import pytest
 from crdtmem.api.files import reader
 from crdtmem.errors import ConditionFailed
 from crdtmem.integrations.folder.driver import Folder
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.integrations.folder.machines import Machine, meet
 from tests.support.memories import fresh_url, opened, store_of
 from tests.support.regions import Regions

@@ -14,8 +14,8 @@ from langgraph.graph import START, MessagesState, StateGraph
 from langgraph.types import Command, interrupt
 
 from crdtmem import Client
-from crdtmem.api.checkpoints import lineage
-from crdtmem.api.checkpoints.threads import Threads
+from crdtmem.api.langgraph import lineage
+from crdtmem.api.langgraph.threads import Threads
 from crdtmem.errors import ConditionFailed, NotCovered
 from crdtmem.integrations.langgraph import CrdtSaver
 from crdtmem.testing import Regions

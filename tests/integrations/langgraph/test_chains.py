@@ -11,7 +11,7 @@ from langchain_core.messages import HumanMessage, RemoveMessage
 from langgraph.graph import START, StateGraph
 
 from crdtmem import ConditionFailed, InvalidValue, Shared
-from crdtmem.api.checkpoints.threads import Threads
+from crdtmem.api.langgraph.threads import Threads
 from crdtmem.integrations.langgraph import CrdtSaver
 from tests.integrations.langgraph.chats import Chat, Plain, chat_graph, ids, say, stored_bytes, text
 from tests.integrations.langgraph.scenes import config_of, keys_below

@@ -22,7 +22,7 @@ from langgraph.graph import START, StateGraph
 from langgraph.graph.message import add_messages
 from langgraph.types import Command, interrupt
 
-from crdtmem.api.checkpoints import threads
+from crdtmem.api.langgraph import threads
 from crdtmem.client.client import connect
 from crdtmem.integrations.langgraph import CrdtSaver
 from tests.integrations.langgraph.chats import Plain, text

@@ -9,7 +9,7 @@ from langchain_core.messages import HumanMessage
 from langgraph.checkpoint.base import empty_checkpoint
 
 from crdtmem import Memory, Shared
-from crdtmem.api.checkpoints import chains
+from crdtmem.api.langgraph import chains
 from crdtmem.integrations.langgraph import CrdtSaver, own_types
 from crdtmem.integrations.langgraph.serializer import StrictSerializer
 from tests.integrations.langgraph.chats import Plain, chat_graph, say

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from crdtmem.api.checkpoints.differences import difference, restored
+from crdtmem.api.langgraph.differences import difference, restored
 
 
 def new_bytes(old: bytes, new: bytes) -> list[bytes]:

@@ -13,8 +13,8 @@ import pytest
 from langgraph.checkpoint.serde.jsonplus import JsonPlusSerializer
 
 from crdtmem import Shared, Task
-from crdtmem.api.checkpoints.threads import Namespace
-from crdtmem.api.checkpoints.view import view_of
+from crdtmem.api.langgraph.threads import Namespace
+from crdtmem.api.langgraph.view import view_of
 from crdtmem.integrations.langgraph import CrdtSaver
 from crdtmem.integrations.langgraph.serializer import load_value
 from tests.integrations.langgraph.chats import chat_graph, ids, say, text

@@ -23,12 +23,12 @@ from langgraph.graph import START, StateGraph
 from langgraph.graph.message import REMOVE_ALL_MESSAGES, add_messages
 
 from crdtmem import Memory, Shared
-from crdtmem.api.export import to_json
-from crdtmem.api.importing.formats import read_events
-from crdtmem.api.importing.writing import import_events
+from crdtmem.api.transfer.export import to_json
+from crdtmem.api.transfer.importing.formats import read_events
+from crdtmem.api.transfer.importing.writing import import_events
 from crdtmem.api.wire.verb_reads import VerbReads
 from crdtmem.integrations.langgraph import CrdtSaver
-from tests.api.importing.event_files import write_lines
+from tests.api.transfer.importing.event_files import write_lines
 from tests.integrations.langgraph.chats import appended
 from tests.integrations.langgraph.chats import chat_graph as quiet_graph
 from tests.integrations.langgraph.newer_channels import TRANSCRIPT_CHANNELS

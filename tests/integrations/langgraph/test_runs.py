@@ -17,8 +17,8 @@ from langgraph.prebuilt import ToolNode, tools_condition
 from langgraph.runtime import Runtime
 
 from crdtmem import ConditionFailed, Shared
-from crdtmem.api.checkpoints import copying
-from crdtmem.api.checkpoints.threads import Threads
+from crdtmem.api.langgraph import copying
+from crdtmem.api.langgraph.threads import Threads
 from crdtmem.integrations.langgraph import CrdtSaver, CrdtStore
 from crdtmem.integrations.langgraph.events import CrdtEvents
 from tests.integrations.erasure import SECRET

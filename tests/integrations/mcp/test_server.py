@@ -18,8 +18,8 @@ from mcp import Client
 from mcp.client.streamable_http import streamable_http_client
 
 from crdtmem import attach
-from crdtmem.api.export import from_json
 from crdtmem.api.facts.tokens import about_tokens
+from crdtmem.api.transfer.export import from_json
 from crdtmem.client.client import connect
 from crdtmem.crdt.version_vector import Observed
 from tests.integrations.mcp.serving import connected, result_of, run, text_of

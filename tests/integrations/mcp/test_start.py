@@ -14,7 +14,14 @@ import pytest
 from tests.integrations.mcp.serving import connected, result_of, run, text_of
 from tests.support.capabilities import ROOT
 
-_LATE = ("aiohttp", "crdtmem.client.client", "crdtmem.memory", "numpy", "pycrdt", "rich.table")
+_LATE = (
+    "aiohttp",
+    "crdtmem.client.client",
+    "crdtmem.memory.memory",
+    "numpy",
+    "pycrdt",
+    "rich.table",
+)
 _PROGRAM = f"""
 import sys
 import crdtmem.cli.mcp, crdtmem.integrations.mcp.server

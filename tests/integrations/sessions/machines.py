@@ -11,7 +11,7 @@ from typing import Any
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.integrations.folder.service import make_equal
 from crdtmem.integrations.sessions import ClaudeCode, Codex, Sessions
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.support.memories import fresh_url, with_memory
 
 REMOTE = "git@example.org:me/App.git"

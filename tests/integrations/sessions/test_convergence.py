@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.integrations.sessions.machines import SESSION, Machine
 from tests.support.capabilities import needs
 from tests.support.depth import deep

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from crdtmem.integrations.sessions.files import append
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.integrations.sessions.machines import SESSION, Machine, play
 
 

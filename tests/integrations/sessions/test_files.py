@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from crdtmem.integrations.sessions.transcript import TranscriptFile
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.integrations.sessions.machines import SESSION, Machine, play
 
 TOKEN = "ghp_" + "x1" * 18

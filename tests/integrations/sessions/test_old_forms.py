@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.integrations.sessions.machines import Machine, play
 
 

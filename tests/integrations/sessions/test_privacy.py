@@ -13,7 +13,7 @@ import pytest
 from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.errors import ConfigError, StoreLocked
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.integrations.sessions.machines import SESSION, Machine, clone, play
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from crdtmem.integrations.sessions import projects
 from crdtmem.integrations.sessions.projects import Projects, remote_name
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.integrations.sessions.machines import SESSION, Machine, clone, play
 
 

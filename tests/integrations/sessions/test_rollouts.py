@@ -13,7 +13,7 @@ import zstandard
 
 from crdtmem.errors import LimitExceeded
 from crdtmem.integrations.sessions.rollouts import decompress
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.integrations.sessions.machines import (
     ROLLOUT,
     SESSION,

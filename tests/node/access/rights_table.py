@@ -23,7 +23,7 @@ from pydantic import TypeAdapter
 from yarl import URL
 
 from crdtmem.client.client import Client, connect
-from crdtmem.crdt.user_groups import group_of
+from crdtmem.crdt.facts.user_groups import group_of
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import ConditionFailed, CrdtmemError, Forbidden
 from crdtmem.node.access.grant import Role

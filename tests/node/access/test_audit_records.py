@@ -116,7 +116,7 @@ def test_ring_goes_on_after_a_restart_and_old_records_are_deleted(monkeypatch):
             assert len(held()) == left
 
     clock = count(1)
-    monkeypatch.setattr("crdtmem.memory.Memory.now_us", lambda _: next(clock))
+    monkeypatch.setattr("crdtmem.memory.memory.Memory.now_us", lambda _: next(clock))
     with_memory(fresh_url(), body)
 
 

@@ -14,7 +14,7 @@ from crdtmem.node.peers.keyring import load_ring
 from crdtmem.store import identity_check
 from crdtmem.store.restore import restore
 from tests.node.belonging.production import production
-from tests.regressions.places import Home, homes, member
+from tests.support.homes import Home, homes, member
 from tests.support.inside import run
 from tests.support.waiting import eventually
 

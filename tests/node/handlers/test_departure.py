@@ -16,7 +16,7 @@ from crdtmem.node.handlers.departure import retire
 from crdtmem.node.health.findings import not_ready
 from crdtmem.node.node import Node
 from crdtmem.node.settings import Settings
-from crdtmem.sync.stream_gaps import EventGaps
+from crdtmem.replication.stream_gaps import EventGaps
 from tests.support.inside import cluster, run, settings_of, started
 from tests.support.shard_fleet import PATIENCE_MS, fleet_of
 from tests.support.waiting import eventually, every

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from crdtmem.node.health.backlog import Backlog, Course, Sample
-from crdtmem.sync.session import certain_offset_us
+from crdtmem.replication.session import certain_offset_us
 
 S = 1_000_000
 MBIT = 125_000

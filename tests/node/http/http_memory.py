@@ -24,12 +24,12 @@ import msgpack
 from yarl import URL
 
 from crdtmem.api.backend import Backend, NodeTime, TaskReads
-from crdtmem.api.export import from_json, to_json
 from crdtmem.api.facts.search_query import ANY_SCORE, RecallPage, RecallQuery
 from crdtmem.api.key_watch import KeyWatch
 from crdtmem.api.listing import keys_of
 from crdtmem.api.select import Item, Selected
 from crdtmem.api.session import MemoryBase
+from crdtmem.api.transfer.export import from_json, to_json
 from crdtmem.api.versions import KeyHistory
 from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import SpaceName

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crdtmem.api.export import value_of_json
+from crdtmem.api.transfer.export import value_of_json
 from crdtmem.api.wire.framing import decode_body
 from crdtmem.errors import InvalidValue
 from crdtmem.node.http.negotiation import (

@@ -24,7 +24,7 @@ from crdtmem.api.wire.framing import (
     encode_body,
     payload_of_messages,
 )
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.handlers.memory import memory_verbs, quick_verbs
 from crdtmem.node.http import websocket
 from crdtmem.node.rpc.connection import UNREAD_BYTES, ControlService

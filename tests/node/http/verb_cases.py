@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from crdtmem.api.backend import NO_ERASURES
-from crdtmem.api.export import from_json
 from crdtmem.api.facts.search_query import RecallQuery
+from crdtmem.api.transfer.export import from_json
 from crdtmem.api.versions import Version
 from crdtmem.api.wire.queries import encode_fact_query, encode_page, encode_recall_query
 from crdtmem.api.wire.selections import encode_query

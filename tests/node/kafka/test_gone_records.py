@@ -11,7 +11,7 @@ import pytest
 from crdtmem import Policy
 from crdtmem.crdt.streams.topic import STRIPES, stripe_of
 from crdtmem.errors import Unreachable
-from crdtmem.local import topic_cuts
+from crdtmem.memory import topic_cuts
 from crdtmem.node.kafka import in_sync
 from crdtmem.node.kafka.wire.codes import Code
 from crdtmem.runtime.subjects import scrub

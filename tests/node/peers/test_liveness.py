@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from crdtmem.node.peers.liveness import Liveness, LivenessJudge, Signs
-from crdtmem.sync.session import DEFAULT_SYNC
+from crdtmem.replication.session import DEFAULT_SYNC
 from gossip.messages import State
 
 S = 1_000_000

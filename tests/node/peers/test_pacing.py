@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from crdtmem.node.node import Node
 from crdtmem.node.peers.pacing import FIRST_PEERS, UNPACED_PEERS, ConnectionPacer
 from crdtmem.node.peers.topology import ConnectionPlanner
-from crdtmem.sync.link_load import LinkLoad, PeerLoad
+from crdtmem.replication.link_load import LinkLoad, PeerLoad
 from gossip.messages import State
 from tests.support.inside import run, settings_of, started
 from tests.support.waiting import eventually

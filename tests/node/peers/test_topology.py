@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crdtmem.node.peers.topology import ConnectionPlanner
-from crdtmem.sync.link_load import LinkLoad, PeerLoad
+from crdtmem.replication.link_load import LinkLoad, PeerLoad
 
 SECOND = 1_000_000
 

@@ -12,9 +12,9 @@ import pytest
 from crdtmem import Memory, Policy, Unauthenticated, connect
 from crdtmem.cli.shards.survey import problems_of, records_lacking, survey
 from crdtmem.crdt.datatypes.codes import REGISTER
-from crdtmem.crdt.fact_ids import citation
+from crdtmem.crdt.facts.fact_ids import citation
+from crdtmem.crdt.facts.turns import ASSISTANT_TURN, USER_TURN
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_key
-from crdtmem.crdt.turns import ASSISTANT_TURN, USER_TURN
 from crdtmem.errors import ConditionFailed
 from crdtmem.node.access.tokens import draw_token, write_key_file
 from crdtmem.node.health import shards as shard_health

@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 
 from crdtmem import Policy, WrongShard
-from crdtmem.api.importing.formats import read_events
-from crdtmem.api.importing.writing import import_events
+from crdtmem.api.transfer.importing.formats import read_events
+from crdtmem.api.transfer.importing.writing import import_events
 from crdtmem.node.access.audit import ELSEWHERE
 from crdtmem.node.shards.shard_file import ShardFile, write_shard_file
 from crdtmem.runtime.history_expiry import ExpiryPoint, note_ends
 from crdtmem.runtime.holes import read_holes
-from tests.api.importing.event_files import write_lines
+from tests.api.transfer.importing.event_files import write_lines
 from tests.support.inside import run
 from tests.support.keyed import make_key
 from tests.support.shard_fleet import Fleet, fleet_of

@@ -17,9 +17,9 @@ import pytest
 
 from crdtmem import Context, Forbidden, Observed, Overloaded
 from crdtmem.crdt.entries import shard_of_replica
+from crdtmem.crdt.facts.user_groups import group_of
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.shard_map import ShardMap, Site
-from crdtmem.crdt.user_groups import group_of
 from crdtmem.errors import Unauthenticated, Unreachable
 from crdtmem.node.access.tokens import draw_token, write_key_file
 from crdtmem.node.shards import forwarding

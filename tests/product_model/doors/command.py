@@ -7,7 +7,7 @@ import json
 from contextlib import redirect_stderr, redirect_stdout
 from typing import Any
 
-from crdtmem.api.export import from_json, to_json
+from crdtmem.api.transfer.export import from_json, to_json
 from crdtmem.cli import main
 from crdtmem.cli.exit_codes import EXIT_REFUSED
 from crdtmem.crdt.policy import OPTIONAL, Policy

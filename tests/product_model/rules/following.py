@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from crdtmem.api.export import from_json
+from crdtmem.api.transfer.export import from_json
 from crdtmem.crdt.version_vector import Context
 from crdtmem.integrations.bridge.comparing import Difference, VerificationReport
 from crdtmem.integrations.bridge.follower import Follower

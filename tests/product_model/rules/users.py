@@ -11,7 +11,7 @@ from typing import Any
 from crdtmem import Policy
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
-from crdtmem.crdt.user_spaces import user_space
+from crdtmem.crdt.facts.user_spaces import user_space
 from tests.product_model.calls import MEMORY, items, plain
 from tests.product_model.model import REMOVED
 from tests.product_model.rules.facts import add_fact, check_facts, compare_facts, note_fact

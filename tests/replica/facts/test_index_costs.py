@@ -8,8 +8,8 @@ import pytest
 
 from crdtmem import Memory, Policy
 from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.facts.turns import LEARNED
 from crdtmem.crdt.pack_tables import pack_table
-from crdtmem.crdt.turns import LEARNED
 from crdtmem.replica.facts.views import FactViews
 from crdtmem.runtime.process_tuning import without_collections
 from tests.support.memories import fresh_url, with_memory

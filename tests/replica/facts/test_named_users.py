@@ -10,9 +10,9 @@ import pytest
 
 from crdtmem import Policy
 from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.facts.user_spaces import user_space
 from crdtmem.crdt.pack_tables import pack_table
-from crdtmem.crdt.user_spaces import user_space
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.replica.facts.views import FactViews
 from crdtmem.replica.filters import named_users
 from crdtmem.replica.select import selection

@@ -12,10 +12,10 @@ import pytest
 from crdtmem import InvalidValue, Memory, Policy, QuotaExceeded
 from crdtmem.crdt import slices
 from crdtmem.crdt.datatypes.codes import FACT
-from crdtmem.crdt.fact_ids import fact_id
+from crdtmem.crdt.facts.fact_ids import fact_id
+from crdtmem.crdt.facts.user_spaces import is_user_space, main_space_of, user_space
 from crdtmem.crdt.pack_tables import pack_table
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_key
-from crdtmem.crdt.user_spaces import is_user_space, main_space_of, user_space
 from crdtmem.membership.garbage_collection import Collector
 from crdtmem.node.handlers.store import memory_status
 from crdtmem.replica.changes import Part

@@ -17,7 +17,7 @@ import pytest
 from crdtmem.api.facts import Facts
 from crdtmem.crdt import slices
 from crdtmem.crdt.datatypes.codes import FACT
-from crdtmem.crdt.fact_ids import fact_id
+from crdtmem.crdt.facts.fact_ids import fact_id
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
 from crdtmem.errors import CrdtmemError
 from crdtmem.replica.facts import users

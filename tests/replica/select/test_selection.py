@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from crdtmem.crdt.policy import Policy
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from tests.support.memories import fresh_url, with_memory
 
 MANY = 2_500

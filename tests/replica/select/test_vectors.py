@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from crdtmem import InvalidValue
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.replica.select import vectors as select_vectors
 from tests.support.inside import cluster
 from tests.support.memories import fresh_url, with_memory

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from crdtmem import Memory, Policy
-from crdtmem.api.export import record_transaction
 from crdtmem.api.files.copies import Copies
 from crdtmem.api.texts.updates import text_update
+from crdtmem.api.transfer.export import record_transaction
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.errors import ConditionFailed, Forbidden

@@ -11,7 +11,7 @@ from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER, SET
 from crdtmem.crdt.datatypes.member import member_field
 from crdtmem.crdt.entries import ORIGIN, RESCUE, Siblings, pack_dot
-from crdtmem.crdt.findings import FINDER
+from crdtmem.crdt.facts.findings import FINDER
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.policy import ERASURES_SPACE
 from crdtmem.crdt.subjects import (

@@ -9,12 +9,12 @@ import pycrdt
 import pytest
 
 from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.facts.user_spaces import user_space
 from crdtmem.crdt.pack_tables import pack_table
 from crdtmem.crdt.shelved_entries import BLOCK_ENTRIES, blocks_in
 from crdtmem.crdt.slices import SLICE, finish
 from crdtmem.crdt.streams.event import event_rows
 from crdtmem.crdt.text import written_forms
-from crdtmem.crdt.user_spaces import user_space
 from crdtmem.replica.subjects.erased import search
 from crdtmem.replica.subjects.mentions import EventSearch, MentionQuery, mentions
 from tests.support.kernel_node import NOW_US, KernelNode, operation

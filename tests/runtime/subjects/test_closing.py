@@ -31,7 +31,7 @@ def test_memory_warns_if_it_closes_with_erased_bytes(
 
     async def scene() -> None:
         with monkeypatch.context() as patch:
-            patch.setattr("crdtmem.memory.CLOSING_S", 1e-9)
+            patch.setattr("crdtmem.memory.memory.CLOSING_S", 1e-9)
             async with Memory.open(url) as memory:
                 await memory.space("memories").facts.of(user="ada").add("INSULIN")
                 await memory.erase("ada", reason="asked")

@@ -37,7 +37,7 @@ def test_copy_takes_marked_entries_and_older_ones_of_many_persons(is_wider):
         given = replace(erasure("ann", between(memory)), is_wider=is_wider)
         await many.put("newer", 1)
         held = memory.engine.replica.erased.erasures
-        assert await copy_erasures(memory.runtime, memory.turns, [given]) == set()
+        assert await copy_erasures(memory.runtime, memory.slicer, [given]) == set()
         assert set(await bo.all_keys()) == {"bo", "newer"}
         assert held["ann"].at_us > held["ann"].first_us == given.at_us
         assert len(held["ann"].places) == 2
@@ -57,7 +57,7 @@ def test_copy_spares_only_newer_data(is_event, earlier_us, returned):
         await memory.space("s").stream("e").publish(2)
         (written,) = await memory.mentions(about="ann")
         given = [erasure(name, written.time_us - earlier_us) for name in ("ann", "bo")]
-        assert await copy_erasures(memory.runtime, memory.turns, given) == set()
+        assert await copy_erasures(memory.runtime, memory.slicer, given) == set()
         held = memory.engine.replica.erased.erasures
         assert {name for name in ("ann", "bo") if held[name].spares} == returned
         assert len(await memory.mentions(about="ann")) == len(returned)

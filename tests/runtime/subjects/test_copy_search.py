@@ -12,10 +12,10 @@ import pytest
 
 from crdtmem import Memory, Policy
 from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.facts.verdicts import FIELD_PREFIX
 from crdtmem.crdt.pack_tables import pack_table
 from crdtmem.crdt.slices import finish
 from crdtmem.crdt.streams.publication import KAFKA
-from crdtmem.crdt.verdicts import FIELD_PREFIX
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.runtime.subjects import copy_search
 from tests.api.erasures import is_erasure_complete, words_left
@@ -131,7 +131,9 @@ def test_verdicts_on_a_fact_are_found_in_the_log_and_in_packed_tables() -> None:
         await facts.delete(deleted)
         expected = [(("s",), FACT, one, FIELD_PREFIX + gone) for one in (kept, deleted)]
         assert (
-            await copy_search.copies_of(memory.runtime, memory.turns, await memory.mentions("Mira"))
+            await copy_search.copies_of(
+                memory.runtime, memory.slicer, await memory.mentions("Mira")
+            )
             == expected
         )
         assert pack_table(state.table(("s",), FACT))

@@ -80,7 +80,7 @@ def test_export_takes_exactly_one_person():
     async def body(memory):
         for subject in "", ["ann"]:
             with pytest.raises(InvalidValue, match="one person"):
-                await anext(export.export_subject(memory.runtime, memory.turns, subject))
+                await anext(export.export_subject(memory.runtime, memory.slicer, subject))
 
     with_memory(fresh_url(), body)
 

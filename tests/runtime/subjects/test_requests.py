@@ -12,10 +12,10 @@ from crdtmem.crdt.pack_tables import pack_table
 from crdtmem.crdt.slices import finish
 from crdtmem.crdt.subjects import ERASURE, MANY_SUBJECTS, erasure_of, record_value
 from crdtmem.replica.subjects.mentions import MentionQuery
+from crdtmem.runtime.slices import Slicer
 from crdtmem.runtime.subjects import export, requests
 from crdtmem.runtime.subjects.copied_erasures import copy_erasures
 from crdtmem.runtime.subjects.requests import erase_subject, erasure_sources, find_events
-from crdtmem.runtime.turns import Turns
 from tests.api.erasures import is_erasure_complete
 from tests.membership.text_updates import UPDATES
 from tests.support.away import send_snapshot, two_memories
@@ -33,7 +33,7 @@ def test_missing_events_hold_back_only_searches_and_exports_of_their_space():
                 await source.space("s").stream("e").publish(value)
             await send_snapshot(source, memory)
             await eventually(lambda: len(memory.engine.sync.events), "the gap")
-            asked = memory.runtime, Turns(), MentionQuery(words="ann")
+            asked = memory.runtime, Slicer(), MentionQuery(words="ann")
             with pytest.raises(NotCaughtUp):
                 await find_events(*asked, None, None)
             with pytest.raises(NotCaughtUp):
@@ -53,7 +53,7 @@ def test_sources_name_marked_found_and_derived_facts():
         gone += [await facts.add(one, evidence=[one]) for one in (f"fact:{marked.id}", "abroad")]
         await facts.add("other")
         given = "ann", await memory.mentions("found"), frozenset({"abroad"})
-        names = await erasure_sources(memory.runtime, memory.turns, *given)
+        names = await erasure_sources(memory.runtime, memory.slicer, *given)
         assert {one for one in names if "fact:" in one} == {f"fact:{one.id}" for one in gone}
 
     with_memory(fresh_url(), body)
@@ -65,7 +65,7 @@ def test_repeated_request_spares_a_person_who_has_returned():
         for left in None, 1:
             await space.put("k", 1)
             asked = {"reason": "", "requested_by": "", "identity": identity, "derived": True}
-            assert await erase_subject(memory.runtime, memory.turns, "ann", **asked) == identity
+            assert await erase_subject(memory.runtime, memory.slicer, "ann", **asked) == identity
             assert await space.get("k") == left
 
     with_memory(fresh_url(), body)
@@ -132,11 +132,11 @@ def test_found_part_takes_its_whole_file_or_blob_along():
 def test_wider_request_after_a_copy_gets_an_erasure_of_its_own(monkeypatch):
     async def body(memory):
         copied = erasure_of(ERASURE + identity, 1, record_value(b"s", "ann", (), "", "dpo", 1))
-        await copy_erasures(memory.runtime, memory.turns, [copied])
+        await copy_erasures(memory.runtime, memory.slicer, [copied])
         await memory.space("s").put("k", "ann")
         asked = {"reason": "", "requested_by": "dpo", "places": await memory.mentions("ann")}
         assert (
-            await erase_subject(memory.runtime, memory.turns, "ann", identity=identity, **asked)
+            await erase_subject(memory.runtime, memory.slicer, "ann", identity=identity, **asked)
             == identity
         )
         rest = memory.engine.replica.erased.erasures[f"shard-rest-of-{identity}"]
@@ -163,7 +163,7 @@ def test_export_has_each_version_and_event_of_the_person_in_the_chosen_spaces_on
             await space.stream("e").publish(4)
         for chosen in {"space": ("s",)}, {"among": ("s",).__eq__}:
             parts = export.export_subject(
-                memory.runtime, memory.turns, "ann", history=True, **chosen
+                memory.runtime, memory.slicer, "ann", history=True, **chosen
             )
             keys = [one["key"] async for part in parts for one in part]
             assert keys == ["anna", "anna", "annb", "e"]
@@ -178,7 +178,7 @@ def test_malformed_request_records_no_erasure():
             with pytest.raises(InvalidValue):
                 await erase_subject(
                     memory.runtime,
-                    memory.turns,
+                    memory.slicer,
                     "ann",
                     **{"reason": "", "requested_by": ""} | wrong,
                 )
@@ -208,7 +208,7 @@ def test_results_are_ordered_by_space_datatype_and_key_and_filtered_by_space():
             space = memory.session(about="ann").space(label)
             await space.set("a").add(1)
             await space.put_many({"c": 1, "b": 1})
-        given = memory.runtime, memory.turns
+        given = memory.runtime, memory.slicer
         assert [one[0][0] + one[2] for one in await requests.places_about(*given, "ann")] == [
             "sb",
             "sc",

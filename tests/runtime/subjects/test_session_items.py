@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from crdtmem import Memory
-from crdtmem.crdt.turns import USER_TURN
+from crdtmem.crdt.facts.turns import USER_TURN
 from crdtmem.integrations.transcripts import Transcript
 from tests.api.erasures import is_erasure_complete
 from tests.support.inside import run

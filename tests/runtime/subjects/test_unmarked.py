@@ -45,7 +45,7 @@ def _earlier_release(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 async def _exported(memory: Memory, user: str) -> str:
-    parts = export_subject(memory.runtime, memory.turns, user, history=True)
+    parts = export_subject(memory.runtime, memory.slicer, user, history=True)
     return str([record async for part in parts for record in part])
 
 

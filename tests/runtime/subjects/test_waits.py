@@ -23,13 +23,13 @@ from crdtmem.node.health import subjects as erasures
 from crdtmem.node.health.subjects import erasure_findings
 from crdtmem.replica.subjects.mentions import MentionQuery
 from crdtmem.runtime import history_expiry
+from crdtmem.runtime.slices import Slicer
 from crdtmem.runtime.streams import retention
 from crdtmem.runtime.streams.retention import Retention
 from crdtmem.runtime.subjects import scrub as subject_scrub
 from crdtmem.runtime.subjects.copied_erasures import copy_erasures
 from crdtmem.runtime.subjects.receipts import faults_of
 from crdtmem.runtime.subjects.requests import find_events
-from crdtmem.runtime.turns import Turns
 from crdtmem.store.streams.archive import Archive, open_archive
 from tests.product_model.doors.command import run_command
 from tests.support.inside import cluster, run
@@ -303,15 +303,15 @@ def test_archived_events_are_searched_by_space_and_spared_by_an_older_copy(tmp_p
         assert _is_kept(tmp_path / "old")
         query = MentionQuery(about="alice")
         for label, count in ("a", 6), ("b", 0):
-            assert len(await find_events(memory.runtime, Turns(), query, (label,), None)) == count
+            assert len(await find_events(memory.runtime, Slicer(), query, (label,), None)) == count
             assert (
-                len(await find_events(memory.runtime, Turns(), query, None, (label,).__eq__))
+                len(await find_events(memory.runtime, Slicer(), query, None, (label,).__eq__))
                 == count
             )
             assert len([one async for one in memory.export(label, about="alice")]) == count
         older = erasure_of(ERASURE + "e", 1, record_value(b"secret", "alice", (), "", "", 1))
-        assert await copy_erasures(memory.runtime, memory.turns, [older]) == set()
-        assert len(await find_events(memory.runtime, Turns(), query, None, None)) == 6
+        assert await copy_erasures(memory.runtime, memory.slicer, [older]) == set()
+        assert len(await find_events(memory.runtime, Slicer(), query, None, None)) == 6
 
     _play(tmp_path, scene)
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
+from crdtmem.replication import handshake
 from crdtmem.runtime import checkpoints, maintenance, recovery
 from crdtmem.runtime.executor import Executor
 from crdtmem.store import memory
@@ -13,7 +14,6 @@ from crdtmem.store.base import KIND_BATCH, LogRecord
 from crdtmem.store.engine import StoreEngine
 from crdtmem.store.identity_check import FRESH, BootState, IdentityVerdict
 from crdtmem.store.memory import MemoryStore
-from crdtmem.sync import handshake
 from tests.simulations.planted.vocabulary import Patches
 
 # ------------------------------------------------------------------ durability

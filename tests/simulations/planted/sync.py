@@ -14,16 +14,16 @@ from crdtmem.node.peers.sealed_connection import SealedConnection
 from crdtmem.replica import install_snapshot, replica
 from crdtmem.replica.causal_delivery import Inbox, OfferResult
 from crdtmem.replica.effects import Effect
-from crdtmem.sync import framing, snapshot_send
-from crdtmem.sync.anti_entropy import Repair
-from crdtmem.sync.broadcast_tree import BroadcastTree
-from crdtmem.sync.lanes import BrokenFrames
-from crdtmem.sync.messages import Acknowledge, Gap
-from crdtmem.sync.receive import BatchReceiver
-from crdtmem.sync.requests import Requests
-from crdtmem.sync.send import BatchSender
-from crdtmem.sync.session import PeerSession
-from crdtmem.sync.synchronizer import Sync
+from crdtmem.replication import framing, snapshot_send
+from crdtmem.replication.anti_entropy import Repair
+from crdtmem.replication.broadcast_tree import BroadcastTree
+from crdtmem.replication.lanes import BrokenFrames
+from crdtmem.replication.messages import Acknowledge, Gap
+from crdtmem.replication.receive import BatchReceiver
+from crdtmem.replication.requests import Requests
+from crdtmem.replication.send import BatchSender
+from crdtmem.replication.session import PeerSession
+from crdtmem.replication.synchronizer import Sync
 from gossip.wire.sealed_streams import _Checked
 from tests.simulations.planted.vocabulary import Patches
 

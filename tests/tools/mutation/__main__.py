@@ -22,7 +22,7 @@ from tests.tools.mutation.mutants import draw
 from tests.tools.mutation.scope import CORE, PARTS, is_core, modules, pytest_arguments
 from tests.tools.mutation.trial import Mutant, Trials
 
-_LATE_IMPORTS: Final = ("crdtmem.memory", "crdtmem.node.node", "numpy", "pycrdt")
+_LATE_IMPORTS: Final = ("crdtmem.memory.memory", "crdtmem.node.node", "numpy", "pycrdt")
 """Every fork would import these again."""
 _RECALL_IMPORTS: Final = ("crdtmem.recall.index_keeper", "sklearn.feature_extraction.text")
 """Outside the core many tests recall, and these imports would use up a mutant's budget."""

@@ -17,8 +17,8 @@ from typing import Final, NamedTuple
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
 from crdtmem.api.facts.prompts.phrases import has_cue, has_cues, topic_words
-from crdtmem.crdt.fact_ids import CITATION_PREFIX
-from crdtmem.crdt.turns import SPEAKERS, USER_TURN
+from crdtmem.crdt.facts.fact_ids import CITATION_PREFIX
+from crdtmem.crdt.facts.turns import SPEAKERS, USER_TURN
 
 EARLIER_MESSAGES: Final = 6
 """The most messages of the user between a request and its follow-up."""

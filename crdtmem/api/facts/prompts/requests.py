@@ -58,7 +58,7 @@ from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.turn_step import PromptRequest
 from crdtmem.crdt.datatypes.fact import ALWAYS, WISH
-from crdtmem.crdt.turns import LEARNED, NO_TURNS, SPEAKERS, TURNS, USER_TURN, listed_in
+from crdtmem.crdt.facts.turns import LEARNED, NO_TURNS, SPEAKERS, TURNS, USER_TURN, listed_in
 from crdtmem.crdt.version_vector import Context
 from crdtmem.replica.facts.index import FOUND_AT_MOST
 

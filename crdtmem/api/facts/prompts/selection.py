@@ -51,8 +51,8 @@ from crdtmem.api.facts.sections import (
 from crdtmem.api.facts.shared_fact import once_per_fact, own_copy
 from crdtmem.api.facts.tokens import about_tokens, quarters_in, tokens_of
 from crdtmem.crdt.datatypes.fact import ALWAYS
-from crdtmem.crdt.turns import ASSISTANT_TURN, LEARNED, SPEAKERS, USER_TURN, listed_in
-from crdtmem.crdt.verdicts import SAME
+from crdtmem.crdt.facts.turns import ASSISTANT_TURN, LEARNED, SPEAKERS, USER_TURN, listed_in
+from crdtmem.crdt.facts.verdicts import SAME
 
 _OF_PREVIOUS: Final = 2 / 3
 _OF_PREVIOUS_WITH_TOPIC: Final = 1 / 4

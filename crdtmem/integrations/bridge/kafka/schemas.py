@@ -36,7 +36,7 @@ from fastavro.write import LOGICAL_WRITERS, schemaless_writer
 from jsonschema_rs import ReferencingError, RegexOptions, validator_for
 from jsonschema_rs import Registry as Resources
 
-from crdtmem.api.export import from_json, to_json
+from crdtmem.api.transfer.export import from_json, to_json
 from crdtmem.common.addresses import WEB_SCHEMES, mistake_in
 from crdtmem.crdt.codec import freeze
 from crdtmem.errors import ConfigError, InvalidValue, LimitExceeded, Unreachable

@@ -21,7 +21,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from crdtmem.api.export import to_json
+from crdtmem.api.transfer.export import to_json
 from crdtmem.errors import ConfigError, Unreachable
 from crdtmem.integrations.bridge.postgres.tables import MIGRATIONS
 

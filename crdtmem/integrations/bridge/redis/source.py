@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from crdtmem.api.export import from_json
+from crdtmem.api.transfer.export import from_json
 from crdtmem.errors import ConfigError, InvalidValue
 from crdtmem.integrations.bridge.comparing import Difference, VerificationReport
 from crdtmem.integrations.bridge.dated import Dated

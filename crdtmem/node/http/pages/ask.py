@@ -18,7 +18,7 @@ from crdtmem.api.facts.prompt import BUDGET, REASONS, places_in
 from crdtmem.api.facts.prompts.paragraph import user_paragraph
 from crdtmem.api.facts.search_query import PARTS_EXPLAINED
 from crdtmem.api.session import Session
-from crdtmem.crdt.findings import is_team_space
+from crdtmem.crdt.facts.findings import is_team_space
 from crdtmem.node.http.pages.facts import AskingQuery, in_scope
 from crdtmem.node.http.pages.parts import path_to
 from crdtmem.node.http.pages.visit import Visit, page, redirect

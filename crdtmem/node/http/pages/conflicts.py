@@ -16,20 +16,20 @@ from pydantic import Field
 
 from crdtmem.api.call_keys import CallKey
 from crdtmem.api.conflicts import file_version_text, forked_thread, one_per_fork
-from crdtmem.api.export import from_json, from_text, to_json
 from crdtmem.api.facts import Claim
 from crdtmem.api.facts.claim_order import entries_of
 from crdtmem.api.files.records import content_hash, described_file
 from crdtmem.api.session import Session
+from crdtmem.api.transfer.export import from_json, from_text, to_json
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.entries import parse_dot
-from crdtmem.crdt.sides import sides_of
+from crdtmem.crdt.facts.sides import sides_of
+from crdtmem.crdt.facts.votes import vote_of_claim
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.version_vector import Observed
-from crdtmem.crdt.votes import vote_of_claim
 from crdtmem.errors import InvalidValue
 from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.overtaken import (

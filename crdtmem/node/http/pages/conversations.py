@@ -17,10 +17,10 @@ from crdtmem.api.facts.origins import asked_ids
 from crdtmem.api.facts.outdated_turns import with_changes
 from crdtmem.api.streams.audit import events_at
 from crdtmem.api.streams.prompts import RebuiltPrompt, rebuilt_prompt
-from crdtmem.crdt.fact_ids import citation, cited_facts
+from crdtmem.crdt.facts.fact_ids import citation, cited_facts
+from crdtmem.crdt.facts.turns import SPEAKERS, USER_TURN
 from crdtmem.crdt.own_records import CHANNELS, THREADS
 from crdtmem.crdt.streams.event import Event
-from crdtmem.crdt.turns import SPEAKERS, USER_TURN
 from crdtmem.errors import HistoryGap, InvalidValue, LimitExceeded
 from crdtmem.learning.turns import ANSWERS
 from crdtmem.node.http.models.requests import QueryModel

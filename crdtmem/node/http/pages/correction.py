@@ -12,11 +12,11 @@ from typing import Any, Final
 from aiohttp import web
 from pydantic import Field
 
-from crdtmem.api.export import from_text
 from crdtmem.api.facts import Fact, Facts, Remembered, missing
 from crdtmem.api.facts.linked import highest_trust
-from crdtmem.crdt.turns import SPEAKERS
-from crdtmem.crdt.verdicts import REPLACES, SAME
+from crdtmem.api.transfer.export import from_text
+from crdtmem.crdt.facts.turns import SPEAKERS
+from crdtmem.crdt.facts.verdicts import REPLACES, SAME
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import ConditionFailed, InvalidValue
 from crdtmem.node.http.pages.conflicts import SettlingForm

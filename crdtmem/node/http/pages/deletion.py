@@ -17,7 +17,7 @@ from pydantic import Field
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.linked import highest_trust
-from crdtmem.crdt.verdicts import REPLACES
+from crdtmem.crdt.facts.verdicts import REPLACES
 from crdtmem.learning.forgetting import Forgotten, carry_out, plan_forgetting
 from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.conflicts import AuthoredForm

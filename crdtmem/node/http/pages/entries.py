@@ -13,18 +13,18 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from crdtmem.api.checkpoints.chains import is_difference
-from crdtmem.api.checkpoints.threads import BRANCH
-from crdtmem.api.checkpoints.transcript_parts import PARTS
 from crdtmem.api.files.records import described_file, edition_text, linked_id
+from crdtmem.api.langgraph.chains import is_difference
+from crdtmem.api.langgraph.threads import BRANCH
+from crdtmem.api.langgraph.transcript_parts import PARTS
 from crdtmem.api.session import Session
 from crdtmem.api.streams.audit import events_at
 from crdtmem.crdt.codec import unpack
 from crdtmem.crdt.datatypes.fact import CLAIM
+from crdtmem.crdt.facts.turns import LEARNING
 from crdtmem.crdt.file_keys import file_of
 from crdtmem.crdt.own_records import NOTES_KEY, THREADS, own_records
 from crdtmem.crdt.table_index import TASK_PREFIX, TASKS_LABEL
-from crdtmem.crdt.turns import LEARNING
 from crdtmem.errors import HistoryGap, MalformedFrame
 from crdtmem.learning.turns import ANSWERS
 from crdtmem.node.http.pages.parts import path_to

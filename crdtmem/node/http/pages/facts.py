@@ -8,14 +8,14 @@ from typing import Any, Final, cast
 from aiohttp import web
 from pydantic import Field
 
-from crdtmem.api.export import from_text
 from crdtmem.api.facts import Facts, Remembered, Said, Verdict
 from crdtmem.api.facts.kinds import of_kind, without_kind
 from crdtmem.api.facts.reader import IN_CONFLICT
 from crdtmem.api.session import Session
+from crdtmem.api.transfer.export import from_text
 from crdtmem.crdt.datatypes.fact import SCOPES
 from crdtmem.crdt.entries import parse_dot
-from crdtmem.crdt.verdicts import COMPATIBLE, JUDGED, REPLACED_BY, REPLACES
+from crdtmem.crdt.facts.verdicts import COMPATIBLE, JUDGED, REPLACED_BY, REPLACES
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import ConditionFailed, InvalidValue
 from crdtmem.node.http.models.requests import QueryModel

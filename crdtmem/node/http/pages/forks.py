@@ -13,10 +13,12 @@ from typing import Final, NamedTuple
 
 from aiohttp import web
 
-from crdtmem.api.checkpoints.leaves import Leaf
-from crdtmem.api.checkpoints.plain_data import Allowance, Unreadable
-from crdtmem.api.checkpoints.threads import namespace_of
-from crdtmem.api.checkpoints.view import (
+from crdtmem.api.conflicts import forked_thread, leaves_in
+from crdtmem.api.handles import expiry_of
+from crdtmem.api.langgraph.leaves import Leaf
+from crdtmem.api.langgraph.plain_data import Allowance, Unreadable
+from crdtmem.api.langgraph.threads import namespace_of
+from crdtmem.api.langgraph.view import (
     READ_BYTES,
     CheckpointView,
     ShownMessage,
@@ -24,8 +26,6 @@ from crdtmem.api.checkpoints.view import (
     changes_since,
     shown_write,
 )
-from crdtmem.api.conflicts import forked_thread, leaves_in
-from crdtmem.api.handles import expiry_of
 from crdtmem.api.session import Session
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import MAP, REGISTER

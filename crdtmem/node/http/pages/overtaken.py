@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
 from crdtmem.api.facts import Fact
-from crdtmem.crdt.verdicts import REPLACED_BY, REPLACES
+from crdtmem.crdt.facts.verdicts import REPLACED_BY, REPLACES
 from crdtmem.errors import ConditionFailed
 from crdtmem.node.http.pages.visit import Visit
 from crdtmem.replica.read_results import EntryView

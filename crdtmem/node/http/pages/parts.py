@@ -19,13 +19,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import quote, urlencode
 
-from crdtmem.api.export import from_text, to_json
+from crdtmem.api.transfer.export import from_text, to_json
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.fact_ids import CITATION_PREFIX
-from crdtmem.crdt.findings import is_team_space
+from crdtmem.crdt.facts.fact_ids import CITATION_PREFIX
+from crdtmem.crdt.facts.findings import is_team_space
+from crdtmem.crdt.facts.turns import SPEAKERS
 from crdtmem.crdt.text.counted import counted, duration_text, size_text
 from crdtmem.crdt.text.timestamps import as_text
-from crdtmem.crdt.turns import SPEAKERS
 from crdtmem.errors import InvalidValue
 from crdtmem.node.http.routing import DOT_SEGMENTS
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from crdtmem.api.blob import blob_descriptor
-from crdtmem.api.checkpoints.plain_data import (
+from crdtmem.api.langgraph.plain_data import (
     CLASS,
     Allowance,
     TranscriptPointer,

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from crdtmem.api.facts import Claim, Fact
 from crdtmem.api.facts.claim_order import by_support
 from crdtmem.crdt.datatypes.fact import content_of
-from crdtmem.crdt.findings import SETTLED
+from crdtmem.crdt.facts.findings import SETTLED
 from crdtmem.crdt.text.counted import counted
 from crdtmem.node.http.pages.parts import claim_text
 from crdtmem.teams.conflicts import support_text

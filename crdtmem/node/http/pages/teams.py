@@ -16,7 +16,7 @@ from crdtmem.api.streams.audit import listed_in
 from crdtmem.api.streams.prompts import RebuiltPrompt
 from crdtmem.api.team_survey import Listed
 from crdtmem.crdt.entries import parse_dot
-from crdtmem.crdt.findings import is_team_space
+from crdtmem.crdt.facts.findings import is_team_space
 from crdtmem.crdt.folds import awaited_context
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.version_vector import Context

@@ -1,4 +1,4 @@
-"""The page of a thread of LangGraph, and the list of threads: see ``api.checkpoints``."""
+"""The page of a thread of LangGraph, and the list of threads: see ``api.langgraph``."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from typing import Any, Final
 from aiohttp import web
 from pydantic import Field
 
-from crdtmem.api.checkpoints.leaves import is_dead
-from crdtmem.api.checkpoints.lineage import rank_of
-from crdtmem.api.checkpoints.plain_data import Unreadable
-from crdtmem.api.checkpoints.threads import Namespace, Threads, namespace_of
-from crdtmem.api.checkpoints.view import CheckpointView, shown_message, view_of
+from crdtmem.api.langgraph.leaves import is_dead
+from crdtmem.api.langgraph.lineage import rank_of
+from crdtmem.api.langgraph.plain_data import Unreadable
+from crdtmem.api.langgraph.threads import Namespace, Threads, namespace_of
+from crdtmem.api.langgraph.view import CheckpointView, shown_message, view_of
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.own_records import CHANNELS, LEAVES, THREADS

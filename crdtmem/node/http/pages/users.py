@@ -16,8 +16,8 @@ from pydantic import Field
 from crdtmem.api.facts import Fact
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.facts.turns import NO_TURNS
 from crdtmem.crdt.own_records import THREADS
-from crdtmem.crdt.turns import NO_TURNS
 from crdtmem.node.http.pages.conversations import SEARCHED, latest_turns
 from crdtmem.node.http.pages.parts import claim_text, literal_text, path_to
 from crdtmem.node.http.pages.slow_reads import Unfinished

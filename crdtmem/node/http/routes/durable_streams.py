@@ -305,7 +305,7 @@ class _DurableStream:
                 yield
             return kept
 
-        return await self.exchange.face.node.memory.turns.run(apply())
+        return await self.exchange.face.node.memory.slicer.run(apply())
 
     async def page_of(self, name: str, after: Context | None, **asked: Any) -> EventsRead:
         """Return events of a stream of this space; raises ``NotCaughtUp`` if they are not here."""
@@ -643,7 +643,7 @@ async def _check_inherited_events(
                 _check_and_mask_event(rules, event, name)
                 yield
 
-    turns = fork.exchange.face.node.memory.turns
+    turns = fork.exchange.face.node.memory.slicer
     await turns.run(check([] if part is None else [part]))
     for name, text in sources:
         end, cursor = Context.parse(text), None

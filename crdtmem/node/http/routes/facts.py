@@ -18,11 +18,11 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from crdtmem.api.export import value_of_json
 from crdtmem.api.facts import Fact, Facts, Found, Remembered, containing, missing, place_of
 from crdtmem.api.facts.claim_input import CheckedStatement
 from crdtmem.api.facts.reader import IN_CONFLICT
 from crdtmem.api.session import Session
+from crdtmem.api.transfer.export import value_of_json
 from crdtmem.api.wire.queries import decode_position, encode_position
 from crdtmem.crdt.entries import SEQUENCE_MASK, unpack_dot
 from crdtmem.crdt.version_vector import Context, Observed

@@ -33,10 +33,10 @@ from crdtmem.api.facts.unreplaced import unreplaced_hits, unreplaced_page
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.facts.turns import CUT, LEARNING, NO_TURNS, ORIGINS
+from crdtmem.crdt.facts.user_groups import group_labels, group_of, groups_of
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.text.timestamps import as_text
-from crdtmem.crdt.turns import CUT, LEARNING, NO_TURNS, ORIGINS
-from crdtmem.crdt.user_groups import group_labels, group_of, groups_of
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, Forbidden, InvalidValue, LimitExceeded
 from crdtmem.learning.dated_writes import unless_erased

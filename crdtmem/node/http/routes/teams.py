@@ -8,7 +8,7 @@ from aiohttp import web
 
 from crdtmem.api.facts import Remembered
 from crdtmem.api.session import Session
-from crdtmem.crdt.findings import is_team_space
+from crdtmem.crdt.facts.findings import is_team_space
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import UnknownName

@@ -12,8 +12,8 @@ from typing import Any, Final, NamedTuple
 from aiohttp import web
 from pydantic import Field
 
-from crdtmem.api.export import member_from_text
 from crdtmem.api.handles import BoundedCounter
+from crdtmem.api.transfer.export import member_from_text
 from crdtmem.api.value_keys import value_keys
 from crdtmem.api.wire.framing import decode_body, encode_body
 from crdtmem.api.wire.values import encode_context

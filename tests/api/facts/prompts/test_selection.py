@@ -12,7 +12,7 @@ from crdtmem.api.facts.prompts.phrases import has_cue
 from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.api.streams.prompts import rebuilt_prompt
 from crdtmem.common.wall_clock import now_us
-from crdtmem.crdt.turns import ASSISTANT_TURN, LEARNED, USER_TURN
+from crdtmem.crdt.facts.turns import ASSISTANT_TURN, LEARNED, USER_TURN
 from crdtmem.recall import prompt_ranking
 from tests.support.inside import run
 

@@ -10,7 +10,7 @@ import pytest
 
 from crdtmem import AgentMemory, ModelExtractor, Policy
 from crdtmem.client.client import connect
-from crdtmem.crdt.turns import ASKED
+from crdtmem.crdt.facts.turns import ASKED
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import HistoryGap
 from crdtmem.node.http.pages.parts import path_to

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from crdtmem.api.export import from_text
+from crdtmem.api.transfer.export import from_text
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.node.http.pages.parts import literal_text
 from crdtmem.teams.findings import Findings

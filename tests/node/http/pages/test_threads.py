@@ -10,7 +10,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from crdtmem.api.checkpoints.plain_data import Allowance, Unreadable, count_items, plain_data
+from crdtmem.api.langgraph.plain_data import Allowance, Unreadable, count_items, plain_data
 from crdtmem.client.client import connect
 from crdtmem.crdt.codec import pack
 from crdtmem.errors import LimitExceeded

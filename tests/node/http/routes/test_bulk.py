@@ -7,10 +7,10 @@ import json
 from pathlib import Path
 from typing import Any
 
-from crdtmem.api.export import from_json, record_transaction
+from crdtmem.api.transfer.export import from_json, record_transaction
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.version_vector import Context, Observed
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.http.server import HttpFace
 from tests.support.serving import Served, run, serving
 from tests.support.waiting import eventually

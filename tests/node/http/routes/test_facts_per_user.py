@@ -10,7 +10,7 @@ import pytest
 
 from crdtmem import Forbidden, connect
 from crdtmem.crdt.datatypes.codes import FACT
-from crdtmem.crdt.user_spaces import user_space
+from crdtmem.crdt.facts.user_spaces import user_space
 from crdtmem.node.handlers import facts as fact_verbs
 from crdtmem.node.handlers import request as requests
 from crdtmem.node.handlers.handler_call import VerbCall

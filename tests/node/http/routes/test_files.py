@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from crdtmem import Overloaded, Policy
-from crdtmem.api.export import to_json
+from crdtmem.api.transfer.export import to_json
 from crdtmem.node.http.exchange import HttpExchange
 from tests.node.http.description import fits_description
 from tests.support.serving import Served, run

@@ -12,10 +12,10 @@ import msgpack
 import pycrdt
 import pytest
 
-from crdtmem.api.export import to_json
+from crdtmem.api.transfer.export import to_json
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.version_vector import Context, Observed
-from crdtmem.memory import Memory
+from crdtmem.memory.memory import Memory
 from crdtmem.node.http.models.requests import OPERATIONS, OperationBody
 from crdtmem.replica.transaction import Transaction
 from tests.support.serving import Served, run, segment
@@ -490,7 +490,7 @@ def test_listing_many_keys_yields_to_other_requests(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Each slice is a turn, however fast the machine is.
-    monkeypatch.setattr("crdtmem.runtime.turns._TURN_S", 0)
+    monkeypatch.setattr("crdtmem.runtime.slices._TURN_S", 0)
 
     async def scene(served: Served) -> None:
         names = sorted(f"key {number:06}" for number in range(50_000))

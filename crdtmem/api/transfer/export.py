@@ -1,0 +1,846 @@
+"""Exports the live entries of a memory, each as the operation that would write it again.
+
+A record names the dot of its entry, so that an import recognises entries that it has written
+before. A counter is one record with its value, because its entries are running totals, which are
+meaningless in another cluster; its ``parts`` say how much each cluster has counted. A space's
+policy is a record too. Digests of place and content show an import which records were edited.
+Stranded rights of a bounded counter are minted and then stranded again, since they may be spent.
+
+Deleted content stays out, also where live entries still hold it: see ``leftovers`` and
+``yjs_removed``. Only the export of a person's history has it.
+
+In JSON, bytes are ``{"$bytes": base64}``, NaN and the infinities ``{"$float": "nan"}``, and a dict
+that has one of these names as a key is ``{"$dict": …}``.
+
+An import into an empty memory gives equal values, siblings included. Times, dots and regions are
+exported for information only, because every replica stamps its own writes. Only the records of one
+person's data carry the time of writing in their metadata, which an import keeps.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+import math
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from copy import copy
+from typing import TYPE_CHECKING, Any, Final
+
+from crdtmem.api.transfer.import_notes import origin_of
+from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.codec import freeze, pack, thaw
+from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE, DataType
+from crdtmem.crdt.datatypes.base import field_element, most_trusted
+from crdtmem.crdt.datatypes.bounded import NOBODY
+from crdtmem.crdt.datatypes.codes import DOCUMENT, REGISTER
+from crdtmem.crdt.datatypes.document import update_of, visible
+from crdtmem.crdt.datatypes.fact import CLAIM, FactType, part_of
+from crdtmem.crdt.datatypes.log import canonical_order
+from crdtmem.crdt.datatypes.map import MapType
+from crdtmem.crdt.datatypes.member import parse_field
+from crdtmem.crdt.datatypes.stream import StreamType
+from crdtmem.crdt.datatypes.yjs_removed import without_removed
+from crdtmem.crdt.edits import MARKS, are_marked, exported_marks, folded, is_stub, marks_in
+from crdtmem.crdt.entries import (
+    OPERATION_ID,
+    ORIGIN,
+    RESCUED,
+    WRITTEN,
+    Entry,
+    Field,
+    Siblings,
+    Slot,
+    as_siblings,
+)
+from crdtmem.crdt.facts.findings import for_copy
+from crdtmem.crdt.facts.moves import as_if_unmoved, has_copies, without_pending
+from crdtmem.crdt.facts.user_spaces import main_space_of
+from crdtmem.crdt.facts.verdicts import other_of
+from crdtmem.crdt.limits import Limits
+from crdtmem.crdt.name_changes import CHANGES, exported_changes
+from crdtmem.crdt.policy import HIDDEN_SPACES, IMPORTS_SPACE, SYSTEM_SPACE, policy_key, policy_space
+from crdtmem.crdt.policy_choices import value_of
+from crdtmem.crdt.resolvers import EDITS, MERGE
+from crdtmem.crdt.slices import finish, sliced, sorted_in_slices
+from crdtmem.crdt.streams.event import Event
+from crdtmem.crdt.streams.fields import EVENT
+from crdtmem.crdt.subjects import persons_of, with_persons
+from crdtmem.crdt.table_walks import TableViews
+from crdtmem.errors import InvalidValue
+from crdtmem.replica.fact_walks import listed_slot, tables_of
+from crdtmem.replica.read_results import SpaceReader, describe
+from crdtmem.replica.transaction import (
+    OVERWRITTEN,
+    Operation,
+    Options,
+    Transaction,
+    check_space,
+)
+
+if TYPE_CHECKING:
+    from crdtmem.api.leftovers import Leftovers
+    from crdtmem.crdt.table import Table
+    from crdtmem.replica.replica import Replica
+    from crdtmem.replica.subjects.erased import Found
+
+Record = dict[str, Any]
+_ExportedOperation = tuple[str, tuple[Any, ...], Entry, bool]
+"""An operation, its arguments, the entry that it writes again, and whether that has siblings."""
+
+PARTS: Final = "parts"
+"""The name in a counter's metadata of the amount that each cluster has counted, and its time."""
+
+_DIGESTS: Final = OPERATION_ID
+"""The name in a record's metadata of the digests of its place and of its content.
+
+Entries hold their operation id under it, which an import drops.
+"""
+
+_COUNTED: Final = {
+    "increment": "count", "decrement": "count", "mint": "mint", "consume": "consume",
+    "transfer": "strand",
+}  # fmt: skip
+"""Which part of a counter an exported operation restores."""
+
+STRANDED_WITH: Final = f"{NOBODY:016x}"
+"""The target of the transfer by which an import strands the rights that were stranded."""
+
+_SPACES_PER_SLICE: Final = 20
+_DIGESTED: Final = json.JSONEncoder(sort_keys=True, ensure_ascii=False, check_circular=False)
+_AS_IS: Final = frozenset({str, int, bool, type(None)})
+"""The types whose values are their own JSON form."""
+_TAGS: Final = ("$bytes", "$dict", "$float")
+_OPENING: Final = ("[", "{", '"')
+"""The characters with which JSON begins that is no single number or word."""
+
+_COUNTERS: Final = frozenset({"counter", "g_counter", "bounded_counter"})
+_FIELDS: Final = frozenset({
+    "author", "dot", "expires_at_us", "metadata", "region", "sibling", "time_us", "trust",
+    "arguments", "key", "operation", "space", "type",
+})  # fmt: skip
+
+
+def export_records(
+    replica: Replica,
+    space: SpaceName | None,
+    now_us: int,
+    among: Callable[[SpaceName], bool] | None = None,
+) -> Iterator[Record | None]:
+    """Yield a record per live entry, of one space or of all, sorted by space, type and key.
+
+    The facts of a space with users' spaces come user by user: see ``replica.fact_walks``.
+
+    ``None`` is a pause, in which other work may be done. ``among`` filters the spaces. Writes may
+    happen between two records: each key is exported whole, in its state at that time.
+    """
+    in_space = replica.state.in_space
+    if space is not None:
+        names = [space]
+    else:
+        held = set(_spaces_with_policy(replica))
+        for some in sliced(list(in_space)):
+            held.update([main_space_of(name) for name in some if name not in HIDDEN_SPACES])
+            yield None
+        names = yield from sorted_in_slices(list(held))
+    cluster, views = _cluster_of(replica), TableViews(replica.state, 0)
+    for number, name in enumerate(names, 1):
+        if number % _SPACES_PER_SLICE == 0:
+            yield None
+        if among is not None and not among(name):
+            continue
+        # A policy comes last, because on import its quota could refuse the records after it.
+        # Without a quota, ``facts_per_user`` comes first, so that it places the imported facts.
+        policy = replica.policy(name)
+        is_policy_first = policy.facts_per_user and not policy.has_quota
+        if is_policy_first:
+            yield from _policy_records(replica, name, now_us)
+        codes = {*in_space.get(name, ()), FactType.code}
+        leftovers = _leftovers(views, name, SpaceReader(now_us, policy))
+        for code in [] if name in HIDDEN_SPACES else sorted(codes):
+            for table in tables_of(replica, name, code):
+                if table is None:
+                    yield None
+                else:
+                    yield from _table_records(replica, views, table, leftovers, cluster, now_us)
+        if not is_policy_first:
+            yield from _policy_records(replica, name, now_us)
+
+
+def _leftovers(views: TableViews, space: SpaceName, reader: SpaceReader) -> Leftovers:
+    # Imported here, since it loads the library of documents, and every command needs this module.
+    from crdtmem.api.leftovers import Leftovers
+
+    return Leftovers(views, space, reader)
+
+
+def _table_records(
+    replica: Replica,
+    views: TableViews,
+    table: Table,
+    leftovers: Leftovers,
+    cluster: str,
+    now_us: int,
+) -> Iterator[Record | None]:
+    """Yield the records of one datatype in a space."""
+    name, kind = main_space_of(table.space), DATATYPES_BY_CODE[table.datatype]
+    notes = replica.state.find(IMPORTS_SPACE, REGISTER)
+    yield from views.load(table)
+    for key in (yield from sorted_in_slices(list(views.of(table).slots))):
+        place = listed_slot(views, replica.facts.users, table, key)
+        gone = replica.state.outsiders
+        reader = SpaceReader(now_us, replica.policy(name), outsiders=gone).of_key(place)
+        if place is None or not kind.exists(place, reader):
+            continue
+        place = leftovers.removed_from(kind.code, key, place)
+        operations = [] if place is None else list(_operations(kind, place, reader))
+        if kind.code == DOCUMENT:
+            operations = yield from _without_removed_text(operations)
+        if not operations:
+            yield None
+        for made in operations:
+            record = _record_of_entry(name, kind, key, made, reader, notes)
+            if counted_by(record) is not None:
+                _add_parts(record, replica, cluster)
+            yield _with_digests(record)
+
+
+def _without_removed_text(
+    operations: list[_ExportedOperation],
+) -> Generator[None, None, list[_ExportedOperation]]:
+    """Return all operations of a document, without the content that any of them deletes."""
+    updates = yield from without_removed([arguments[0] for _, arguments, _, _ in operations])
+    return [(one[0], (update,), *one[2:]) for one, update in zip(operations, updates, strict=True)]
+
+
+def _record_of_entry(
+    name: SpaceName,
+    kind: DataType,
+    key: str,
+    made: _ExportedOperation,
+    reader: SpaceReader,
+    notes: Table | None,
+) -> Record:
+    """Return the export record for one entry.
+
+    Its metadata also gets the dot from which the entry was imported, if any, and for a value that
+    is merged, which write last changed each part.
+    """
+    record = _record(name, kind.name, key, made)
+    if kind.conflicting and (marks := marks_in(made[2][2].metadata)):
+        if MARKS in marks or made[3]:
+            marks[MARKS] = exported_marks(made[2])
+        record["metadata"] = {**record.get("metadata", {}), **thaw(marks)}
+    if _records_changes(made[2], reader):
+        changes = thaw(exported_changes(made[2]))
+        record["metadata"] = {**record.get("metadata", {}), CHANGES: changes}
+    if (origin := origin_of(notes, made[2])) is not None:
+        record.setdefault("metadata", {}).setdefault(ORIGIN, origin)
+    return record
+
+
+# ------------------------------------------------------------------ of one person
+
+
+def records_of_search_hit(
+    replica: Replica, found: Found, now_us: int, *, with_deleted: bool
+) -> Iterator[Record]:
+    """Yield the records of the entries that a search for a person found under one key.
+
+    Events are left out: the caller reads them from the store, which has all of them.
+    ``with_deleted`` keeps the deleted files and text that these entries still hold.
+    """
+    space, code, key, chosen = found
+    name, kind, place = (
+        main_space_of(space),
+        DATATYPES_BY_CODE[code],
+        replica.views.slot(space, code, key),
+    )
+    place = without_pending(place) if code == FactType.code else place
+    if place is None:
+        return
+    reader = SpaceReader(now_us, replica.policy(name)).of_key(place)
+    if not with_deleted:
+        leftovers = _leftovers(replica.views, name, SpaceReader(now_us, replica.policy(name)))
+        if (place := leftovers.removed_from(code, key, place)) is None:
+            return
+    fields = place if kind.nested else {None: place}
+    kept = {
+        field: Siblings([one for one in as_siblings(fields.get(field)) if one[0] in dots])
+        for field, dots in chosen.items()
+        if field != EVENT or not isinstance(kind, StreamType)
+    }
+    part = kept if kind.nested else kept[None]
+    if isinstance(kind, StreamType | FactType) or kind.exists(part, reader):
+        notes = replica.state.find(IMPORTS_SPACE, REGISTER)
+        operations = list(_operations(kind, part, reader))
+        for made in operations if with_deleted else _still_shown(operations, kind, place, reader):
+            yield _with_write_time(_record_of_entry(name, kind, key, made, reader, notes))
+
+
+def _still_shown(
+    operations: list[_ExportedOperation], kind: DataType, place: Any, reader: SpaceReader
+) -> list[_ExportedOperation]:
+    """Return the operations of some entries without the content that other entries there hide."""
+    if not kind.exists(place, reader):
+        return []
+    if kind.code == DOCUMENT:
+        whole = finish(_without_removed_text(list(_operations(kind, place, reader))))
+        own = {entry[0] for _, _, entry, _ in operations}
+        return [made for made in whole if made[2][0] in own]
+    if not any(map(_may_lose_to_removal, operations)) or kind.name == "set":
+        return operations
+    shown = {
+        pack(made[1]) for made in _operations(kind, place, reader) if _may_lose_to_removal(made)
+    }
+    return [made for made in operations if not _may_lose_to_removal(made) or pack(made[1]) in shown]
+
+
+def _may_lose_to_removal(made: _ExportedOperation) -> bool:
+    """Return whether an operation adds to a set, or to a remove-wins set within a map."""
+    return made[0] == "add" or (made[0] == "apply" and made[1][1] == "set_remove_wins")
+
+
+def overwritten_records(
+    name: SpaceName, code: int, key: str, field: Field | None, entry: Entry
+) -> Iterator[Record]:
+    """Yield the records of an overwritten entry, which an import writes into the history only."""
+    kind = DATATYPES_BY_CODE[code]
+    place = {field: entry} if kind.nested else entry
+    for operation, arguments, _, _ in _operations(kind, place, SpaceReader(0)):
+        made = OVERWRITTEN, (operation, *arguments), entry, False
+        yield _with_write_time(_record(main_space_of(name), kind.name, key, made))
+
+
+def event_record(space: SpaceName, stream: str, event: Event) -> Record:
+    """Return the record that publishes an event again."""
+    arguments = [event.value, event.kind, event.key, event.headers or None, event.answers]
+    while len(arguments) > 1 and not arguments[-1]:
+        arguments.pop()
+    record: Record = {
+        "space": list(space),
+        "type": StreamType.name,
+        "key": stream,
+        "operation": "publish",
+        "arguments": arguments,
+        "author": event.author,
+        "region": event.region,
+        "time_us": event.at_us,
+        "dot": event.dot,
+        "metadata": thaw(with_persons({}, event.about)),
+    }
+    return _with_write_time(record)
+
+
+def _with_write_time(record: Record) -> Record:
+    """Add the original time of writing and the digests to a record's metadata; return the record.
+
+    An import keeps that time.
+    """
+    record["metadata"] = {WRITTEN: record["time_us"], **record.get("metadata", {})}
+    return _with_digests(record)
+
+
+def _records_changes(entry: Entry, reader: SpaceReader) -> bool:
+    """Return whether a record says which write changed each name of a dict last."""
+    return CHANGES in entry[2].metadata or (
+        reader.policy.resolver == MERGE and type(entry[1]) is dict
+    )
+
+
+def _spaces_with_policy(replica: Replica) -> Iterator[SpaceName]:
+    system = replica.state.find(SYSTEM_SPACE, REGISTER)
+    for key in () if system is None else list(system.slots):
+        if (named := policy_space(key)) is not None:
+            yield named
+
+
+def _policy_records(replica: Replica, space: SpaceName, now_us: int) -> Iterator[Record]:
+    """Yield the record of a space's policy, if one is set."""
+    system, key = replica.state.find(SYSTEM_SPACE, REGISTER), policy_key(space)
+    live = SpaceReader(now_us).live(None if system is None else system.slots.get(key))
+    if live:
+        latest = max(live, key=_write_order)
+        made = "set", (value_of(live),), latest, False
+        yield _with_digests(_record(SYSTEM_SPACE, "register", key, made))
+
+
+def admission_key(replica_id: int) -> str:
+    """Return the key, in the system space, of the admission of a replica."""
+    return f"member:{replica_id:016x}"
+
+
+def _cluster_of(replica: Replica) -> str:
+    """Return the id of the replica's cluster: its founder's id, from the replica's admission."""
+    own, key = f"{replica.identity.replica:016x}", admission_key(replica.identity.replica)
+    system = replica.state.find(SYSTEM_SPACE, REGISTER)
+    for _, admission, _ in as_siblings(None if system is None else system.slots.get(key)):
+        cluster = admission.get("cluster_id") if type(admission) is dict else None
+        if isinstance(cluster, str):
+            return cluster
+    return own
+
+
+def digest_of(*parts: Any) -> str:
+    """Return a digest of JSON values as 16 hexadecimal digits; 1 and 1.0 are equal."""
+    return _digest_of_plain(_plain(parts))
+
+
+def _digest_of_plain(parts: Any) -> str:
+    text = _DIGESTED.encode(parts)
+    return hashlib.blake2b(text.encode("utf-8", "surrogatepass"), digest_size=8).hexdigest()
+
+
+def _plain(value: Any) -> Any:
+    if type(value) is dict:
+        return {name: one if type(one) in _AS_IS else _plain(one) for name, one in value.items()}
+    if type(value) in (list, tuple):
+        return [item if type(item) in _AS_IS else _plain(item) for item in value]
+    return int(value) if type(value) is float and value.is_integer() else value
+
+
+def _is_plain_json(items: Iterable[Any]) -> bool:
+    """Return whether ``to_json`` and ``_plain`` would only copy some values."""
+    for item in items:
+        kind = type(item)
+        if kind in _AS_IS:
+            continue
+        if kind is dict:
+            if is_tagged(item) or not _is_plain_json(item.values()):
+                return False
+        elif kind is not list or not _is_plain_json(item):
+            return False
+    return True
+
+
+def _digests_of(record: Record) -> list[str]:
+    """Return the digests of a record's place and of its content."""
+    place = [record["space"], record["type"], record["key"]]
+    content = [*map(record.get, ("operation", "arguments", "author", "trust", "expires_at_us"))]
+    # The copies would take a sixth of the time of an export.
+    if _is_plain_json(place) and _is_plain_json(content):
+        return [_digest_of_plain(place), _digest_of_plain([content])]
+    return [digest_of(*place), digest_of(to_json(content))]
+
+
+def _with_digests(record: Record) -> Record:
+    """Add the digests of a record's location and content to its metadata; return the record.
+
+    An import uses them to detect that the exported file was edited.
+    """
+    record["metadata"] = {**record.get("metadata", {}), _DIGESTS: _digests_of(record)}
+    return record
+
+
+def detect_record_edits(record: Record) -> tuple[bool, bool] | None:
+    """Return whether a record's location, and whether its content, was edited after the export.
+
+    Both are compared with the digests in its metadata. Returns ``None`` if it has none.
+    """
+    exported = record.get("metadata", {}).get(_DIGESTS)
+    if type(exported) is not list or len(exported) != 2:
+        return None
+    place, content = _digests_of(record)
+    return exported[0] != place, exported[1] != content
+
+
+def kind_of(record: Mapping[str, Any]) -> str:
+    """Return the name of the datatype that a record writes.
+
+    For an operation on a member of a map, this is the datatype of that member.
+    """
+    named: list[Any] = record["arguments"]
+    is_member = record["type"] == "map" and record["operation"] == "apply" and len(named) > 1
+    kind = named[1] if is_member else record["type"]
+    return kind if type(kind) is str else ""
+
+
+def counted_by(record: Mapping[str, Any]) -> tuple[list[str] | None, str, str] | None:
+    """Return path, datatype and operation of a counter's record; ``None`` for any other."""
+    arguments, path = counter_arguments(record), None
+    kind, operation = kind_of(record), record["operation"]
+    if record["type"] == "map" and operation == "apply" and len(arguments) == 4:
+        path, operation = list(arguments[0]), arguments[2]
+    if kind not in _COUNTERS or operation not in _COUNTED or not arguments:
+        return None
+    if operation == "transfer" and record["arguments"][-1] != STRANDED_WITH:
+        return None
+    return (path, kind, operation) if type(arguments[-1]) is int else None
+
+
+def counter_arguments(record: Mapping[str, Any]) -> list[Any]:
+    """Return the arguments of a counter's record without a trailing ``STRANDED_WITH``.
+
+    The amount is then the last argument.
+    """
+    arguments: list[Any] = record["arguments"]
+    return arguments[:-1] if STRANDED_WITH in arguments[-1:] else arguments
+
+
+def counter_key(space: Iterable[str], record: Mapping[str, Any]) -> str:
+    """Return the key, in the space of imports, that holds the imported amounts of a counter."""
+    found = counted_by(record)
+    path, kind, operation = found or (None, "", "")
+    named = json.dumps([[*space], record["type"], record["key"], path, kind, _COUNTED[operation]])
+    return "counter:" + hashlib.blake2b(named.encode(), digest_size=16).hexdigest()
+
+
+def _add_parts(record: Record, replica: Replica, cluster: str) -> None:
+    """Add to a counter's record how much each cluster has counted: this one, and imported ones."""
+    table = replica.state.find(IMPORTS_SPACE, MapType.code)
+    key = counter_key(record["space"], record)
+    slot = None if table is None else table.slots.get(key)
+    parts: dict[str, Any] = {}
+    if slot is not None:
+        parts = DATATYPES["map"].value(slot, SpaceReader(0))
+    amount = counter_arguments(record)[-1] * (-1 if "decrement" in operation_names(record) else 1)
+    own = amount - sum(part[0] for source, part in parts.items() if source != cluster)
+    metadata = {name: item for name, item in record.get("metadata", {}).items() if name != ORIGIN}
+    parts[cluster] = [own, record["time_us"]]
+    record["metadata"] = {**metadata, PARTS: parts}
+
+
+def operation_names(record: Record) -> tuple[Any, ...]:
+    """Return the name of a record's operation, and that of the one applied to a map's member."""
+    return (record["operation"], *record["arguments"][2:3])
+
+
+def _record(space: SpaceName, datatype: str, key: str, made: _ExportedOperation) -> Record:
+    """Return the record of one operation, with the metadata of its entry."""
+    operation, arguments, entry, sibling = made
+    # The value is among the arguments, so it is not copied here.
+    view = describe((entry[0], None, entry[2]))
+    record: Record = {
+        "space": list(space),
+        "type": datatype,
+        "key": key,
+        "operation": operation,
+        "arguments": [thaw(argument) for argument in arguments],
+        "author": view.author,
+        "region": view.region,
+        "time_us": view.physical_us,
+        "dot": view.dot,
+    }
+    if sibling:
+        record["sibling"] = True
+    if view.trust:
+        record["trust"] = view.trust
+    if view.expires_at_us is not None:
+        record["expires_at_us"] = view.expires_at_us
+    metadata = for_copy(dict(view.metadata), entry[2].recorded_us, view.region)
+    # Imported siblings all get new times, and compete by the order of their records.
+    metadata.pop(RESCUED, None)
+    if metadata:
+        record["metadata"] = metadata
+    return record
+
+
+def _operations(kind: DataType, place: Any, reader: SpaceReader) -> Iterator[_ExportedOperation]:
+    """Yield the operations that would write this place again."""
+    if kind.name == "map":
+        yield from _map_operations(place, reader)
+    elif kind.nested:
+        yield from _field_operations(kind, place, reader)
+    else:
+        yield from _slot_operations(kind, place, reader)
+
+
+def _slot_operations(
+    kind: DataType, slot: Slot, reader: SpaceReader
+) -> Iterator[_ExportedOperation]:
+    live = sorted(reader.live(slot), key=_write_order)
+    if kind.name == "register" and reader.policy.resolver == EDITS and are_marked(live):
+        live = _as_merged(live, reader)
+    if kind.name in ("register", "multi_value"):
+        for entry in live:
+            yield "set", (entry[1],), entry, len(live) > 1
+    elif kind.name in ("flag", "flag_disable_wins"):
+        yield "enable", (), _representative(live, reader), False
+    else:
+        yield from _counter_operations(kind, slot, reader)
+
+
+def _as_merged(live: list[Entry], reader: SpaceReader) -> list[Entry]:
+    """Return a register's siblings with the merged ones as one, about the persons of them all."""
+    shown = most_trusted(tuple(live)) if reader.policy.protects_values else tuple(live)
+    if len([entry for entry in shown if not is_stub(entry)]) < 2:
+        return live
+    found = [entry for entry in live if entry not in shown]
+    ends_us = [stamp.expires_at_us or 0 for _, _, stamp in shown]
+    for (dot, _, held), value, marks in folded(shown):
+        stamp = copy(held)
+        stamp.metadata = with_persons({**held.metadata, MARKS: marks}, persons_of(shown))
+        stamp.expires_at_us = max(ends_us) if all(ends_us) else None
+        found.append((dot, value, stamp))
+    return found
+
+
+def _rank(entry: Entry, reader: SpaceReader) -> int:
+    """Return the trust of an entry if its space orders trust, else 0."""
+    return entry[2].trust if reader.trust_ordered else 0
+
+
+def _write_order(entry: Entry) -> tuple[int, ...]:
+    """Return the canonical order, except that a rescued entry sorts by its first time."""
+    stamp = entry[2]
+    return stamp.recorded_us if RESCUED in stamp.metadata else stamp.order, *canonical_order(entry)
+
+
+def _representative(entries: Iterable[Entry], reader: SpaceReader) -> Entry:
+    """Return the entry whose author and trust a record gets that stands for several."""
+    return max(entries, key=lambda entry: (_rank(entry, reader), canonical_order(entry)))
+
+
+def _counter_operations(
+    kind: DataType, slot: Slot, reader: SpaceReader
+) -> Iterator[_ExportedOperation]:
+    latest = _representative(as_siblings(slot), reader)
+    value = kind.value(slot, reader)
+    if kind.name == "bounded_counter":
+        stranded = sum(value.get("stranded", {}).values())
+        yield "mint", (value["available"] + value["consumed"] + stranded,), latest, False
+        if value["consumed"]:
+            yield "consume", (value["consumed"],), latest, False
+        if stranded:
+            yield "transfer", (stranded, STRANDED_WITH), latest, False
+    else:
+        yield ("decrement" if value < 0 else "increment"), (abs(value),), latest, False
+
+
+def _field_operations(
+    kind: DataType, place: Mapping[Field, Slot], reader: SpaceReader
+) -> Iterator[_ExportedOperation]:
+    if kind.name in ("set", "set_remove_wins"):
+        for field in sorted(place, key=str):
+            if kind.exists({field: place[field]}, reader):
+                entry = _representative(reader.live(place[field]), reader)
+                yield "add", (field_element(field),), entry, False
+        return
+    if kind.name == "fact":
+        yield from _fact_operations(place, reader)
+        return
+    if isinstance(kind, StreamType):
+        yield from kind.operations_of(place, reader)
+        return
+    entries = [entry for slot in place.values() for entry in reader.live(slot)]
+    if kind.name == "document":
+        # An import refuses an update that follows one of higher trust.
+        for entry in sorted(visible(entries), key=lambda entry: _rank(entry, reader)):
+            yield "update", (update_of(entry),), entry, False
+        return
+    for entry in sorted(entries, key=canonical_order):
+        yield "append", (entry[1],), entry, False
+
+
+def _fact_operations(
+    place: Mapping[Field, Slot], reader: SpaceReader
+) -> Iterator[_ExportedOperation]:
+    """Yield the claims first, because labels can only be written to an existing fact."""
+    place = as_if_unmoved(place) if has_copies(place) else place
+    for field in sorted(place, key=lambda field: (field != CLAIM, str(field))):
+        live = sorted(reader.live(place[field]), key=_write_order)
+        if field != CLAIM:
+            # The label or verdict that rules is the last.
+            live.sort(key=lambda entry: entry[2].trust)
+        if other_of(field):
+            # The two siblings of a conflict are one write.
+            live = list({(pack(one[1]), one[2].order): one for one in live}.values())
+        for entry in live if field == CLAIM or other_of(field) else live[-1:]:
+            changes = part_of(str(field), entry[1])
+            yield "write", (changes,), entry, field == CLAIM and len(live) > 1
+
+
+def _map_operations(
+    place: Mapping[Field, Slot], reader: SpaceReader
+) -> Iterator[_ExportedOperation]:
+    """Yield the operations of every member, according to its datatype."""
+    members: dict[tuple[tuple[str, ...], int], Any] = {}
+    ranks: dict[tuple[tuple[str, ...], int], int] = {}
+    for field, slot in place.items():
+        member = parse_field(field)
+        if member is None:
+            continue
+        at = (member.path, member.datatype)
+        if reader.policy.protects_values:
+            trust = max(entry[2].trust for entry in as_siblings(slot))
+            ranks[at] = max(trust, ranks.get(at, trust))
+        if member.field is None:
+            members[at] = slot
+        else:
+            members.setdefault(at, {})[member.field] = slot
+    # An import refuses a member that hides one of higher trust, so that one follows it.
+    for path, code in sorted(members, key=lambda at: (ranks.get(at, 0), at)):
+        inner = members[path, code]
+        kind = DATATYPES_BY_CODE.get(code)
+        if kind is None or not kind.exists(inner, reader):
+            continue
+        for operation, arguments, entry, sibling in _operations(kind, inner, reader):
+            if kind.name == "register":
+                yield "set", (path, *arguments), entry, sibling
+            else:
+                yield "apply", (path, kind.name, operation, *arguments), entry, sibling
+
+
+# ------------------------------------------------------------------ import
+
+
+def record_transaction(records: Iterable[Record], limits: Limits) -> Transaction:
+    """Return one transaction that writes these records again. They must share author and trust.
+
+    Its operation id is a hash of the records' dots, so that a retry of the same group counts once;
+    ``import_events`` recognises single records. Raises ``InvalidValue`` for a malformed record.
+    """
+    listed = [check_record(record) for record in records]
+    first = listed[0]
+    identity = hashlib.blake2b(digest_size=16)
+    transaction = Transaction(author=first.get("author", ""), trust=first.get("trust", 0))
+    for record in listed:
+        identity.update(repr((record.get("dot"), record["operation"])).encode())
+        transaction.add(
+            Operation(
+                check_space(record["space"], limits),
+                DATATYPES[record["type"]].code,
+                record["key"],
+                record["operation"],
+                tuple(record["arguments"]),
+                record_options(record),
+            )
+        )
+    if all("dot" in record for record in listed):
+        transaction.operation_id = identity.digest()
+    return transaction
+
+
+def record_options(record: Record) -> Options:
+    """Return the options of a record's operation: its origin, expiry and other metadata."""
+    metadata = {n: v for n, v in record.get("metadata", {}).items() if n not in (_DIGESTS, PARTS)}
+    if "dot" in record:
+        metadata.setdefault(ORIGIN, record["dot"])
+    return Options(
+        observed=frozenset() if record.get("sibling") else None,
+        expires_at_us=record.get("expires_at_us"),
+        metadata=metadata,
+    )
+
+
+def check_record(record: Any) -> Record:
+    """Return the record. Raises ``InvalidValue`` for a malformed one."""
+    fine = (
+        type(record) is dict
+        and record.keys() <= _FIELDS
+        and type(record.get("space")) is list
+        and record.get("type") in DATATYPES
+        and type(record.get("key")) is str
+        and type(record.get("operation")) is str
+        and not record["operation"].startswith("_")
+        and type(record.get("arguments")) is list
+        and type(record.get("author", "")) is str
+        and type(record.get("trust", 0)) is int
+        and type(record.get("dot", "")) is str
+        and type(record.get("metadata", {})) is dict
+        and type(record.get("expires_at_us", 0)) is int
+    )
+    if not fine:
+        raise InvalidValue(
+            f"expected an exported record, got {record!r:.120}",
+            hint="a record has space, type, key, operation and arguments, as export writes them",
+        )
+    return record  # type: ignore[no-any-return]
+
+
+def to_json(value: Any) -> Any:
+    """Return a value in the JSON form that the module describes."""
+    kind = type(value)
+    if kind is bytes:
+        return {"$bytes": base64.b64encode(value).decode("ascii")}
+    if kind is float and not math.isfinite(value):
+        return {"$float": str(value)}
+    if kind is list or kind is tuple:
+        return [item if type(item) in _AS_IS else to_json(item) for item in value]
+    if kind is dict:
+        body = {name: one if type(one) in _AS_IS else to_json(one) for name, one in value.items()}
+        return {"$dict": body} if is_tagged(value) else body
+    return value
+
+
+def is_tagged(value: dict[str, Any]) -> bool:
+    """Return whether a dict could be mistaken for the JSON form of another value."""
+    return not value.keys().isdisjoint(_TAGS)
+
+
+def from_text(text: str) -> Any:
+    """Parse a typed value: as JSON if the text is valid JSON, otherwise as the text itself.
+
+    A number is text too unless it is stored and printed as it was typed: ``3.10``, ``12E4``,
+    ``NaN`` and one of 30 digits are texts. Raises ``InvalidValue`` for a list or dict that cannot
+    be stored.
+    """
+    try:
+        value = value_of_json(json.loads(text))
+        if type(value) in (int, float) and str(value) != text.strip():
+            return text
+        return value if type(value) in (list, dict) else freeze(value)
+    except json.JSONDecodeError:
+        return text
+    except (ValueError, RecursionError, InvalidValue) as error:
+        if text.lstrip()[0] not in _OPENING:
+            return text
+        raise InvalidValue(
+            f"{text!r:.60} cannot be stored: {error}", hint="write it as text: in double quotes"
+        ) from error
+
+
+def member_from_text(datatype: str, text: str) -> Any:
+    """Parse a typed member.
+
+    For a map it is a name, or a path as a JSON array; for a set, an element as in ``from_text``.
+    """
+    member = from_text(text)
+    return text if datatype == "map" and type(member) is not list else member
+
+
+def from_json(value: Any) -> Any:
+    """Return the value whose JSON form ``to_json`` made. Raises ``InvalidValue``."""
+    kind = type(value)
+    if kind is list:
+        return [from_json(item) for item in value]
+    if kind is not dict:
+        return value
+    if len(value) == 1:
+        ((tag, body),) = value.items()
+        try:
+            if tag == "$bytes":
+                return base64.b64decode(body, validate=True)
+            if tag == "$float" and body in ("nan", "inf", "-inf"):
+                return float(body)
+            if tag == "$dict":
+                return {name: from_json(item) for name, item in body.items()}
+        except (TypeError, ValueError, AttributeError) as error:
+            encoding = "write bytes in base64 with padding, and " if tag == "$bytes" else ""
+            raise InvalidValue(
+                f"expected a valid {tag}, got {value!r:.80}: {error}",
+                hint=encoding + 'write a dict with this key as {"$dict": …}',
+            ) from error
+    return {name: from_json(item) for name, item in value.items()}
+
+
+def value_of_json(value: Any) -> Any:
+    """Return the value that JSON stands for; raises ``InvalidValue``."""
+    _require_finite(value)
+    return from_json(value)
+
+
+def _require_finite(value: Any) -> None:
+    kind = type(value)
+    if kind is float:
+        # From 1e999, or from NaN and Infinity, which are not JSON but are accepted by the parser.
+        if not math.isfinite(value):
+            raise InvalidValue(
+                "a number is not finite", hint='for infinity, write {"$float": "inf"}'
+            )
+    elif kind is list:
+        for item in value:
+            _require_finite(item)
+    elif kind is dict:
+        for item in value.values():
+            _require_finite(item)
