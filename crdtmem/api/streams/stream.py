@@ -107,9 +107,9 @@ class Stream[R]:
         - ``headers`` are further values by name.
         - ``answers`` is the earlier event, or its dot, that this one answers.
         - ``undoes`` is the event, or its dot, that this one takes back. It becomes a header.
-        - ``basis`` is what a decision relied on: a context, or the result of ``Facts.recall`` or
-          ``Facts.assemble``. It becomes a header, from which ``Space.audit`` shows the facts as
-          they were.
+        - ``basis`` is what a decision relied on: a context, or the result of ``Facts.prompt``,
+          ``recall`` or ``assemble``. It becomes a header, from which ``Space.audit`` shows the
+          facts as they were, if they are in this space or in one above it.
 
         If the stream has a ``rule``, this raises ``Forbidden`` for an author whom it excludes, and
         ``InvalidValue`` for a value that fails its schema.
