@@ -290,7 +290,7 @@ class FileCandidate(Candidate):
         self._refusal = refusal
         self._may_host = True
         self.hosted: Memory | None = None
-        """The memory while this process hosts it, unless the host has to refuse its writes."""
+        """The memory while this process hosts it, unless the host has to refuse some calls."""
         self._last_published = Context()
         super().__init__(str(store), parse_address(FoundSocket(self.socket_path)), **options)
 
@@ -353,7 +353,7 @@ class FileCandidate(Candidate):
         greeting = {STORE_FIELD: str(self.store)}
         host = await Host.open(store, self.socket_path, greeting, self._refusal, self._model)
         try:
-            self.hosted = host.memory if self._refusal is None else None
+            self.hosted = None if host.checks_requests else host.memory
             await self._serve_as(host)
         finally:
             self._last_published = self.published

@@ -15,10 +15,12 @@ import os
 import socket
 import stat
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, Never
 
 from crdtmem.api.shards.one_store import one_shard_fields
+from crdtmem.api.wire.verbs import VERBS
 from crdtmem.common.ownership import in_children
 from crdtmem.common.telemetry import tracer
 from crdtmem.crdt.limits import DEFAULT_LIMITS
@@ -30,6 +32,7 @@ from crdtmem.node.access.rules import RULES
 from crdtmem.node.handlers.facts import fact_verbs
 from crdtmem.node.handlers.memory import memory_verbs, quick_verbs
 from crdtmem.node.handlers.request import Handler, VerbRequest
+from crdtmem.node.handlers.shard_guard import require_owned
 from crdtmem.node.handlers.store import store_verbs
 from crdtmem.node.rpc.connection import ControlService
 from crdtmem.node.rpc.server import ControlServer
@@ -128,6 +131,19 @@ def _refuse_writes(refusal: CrdtmemError) -> dict[str, Handler]:
     return dict.fromkeys(("commit", "erase", "rescue", "reclaim", "move_facts"), refuse)
 
 
+def _refuse_other_shards(memory: Memory, handlers: Mapping[str, Handler]) -> dict[str, Handler]:
+    """Return handlers that raise ``WrongShard`` for another shard's space, which seems empty."""
+
+    def checked(handler: Handler, request: VerbRequest, body: Any) -> None:
+        require_owned(memory, body[0] if type(body) is tuple and body else None)
+        handler(request, body)
+
+    return {
+        name: partial(checked, handler) if VERBS[name].names_space else handler
+        for name, handler in handlers.items()
+    }
+
+
 class Host:
     """Serves a store until ``close``, or until a defect stops its replica."""
 
@@ -142,17 +158,21 @@ class Host:
         self._ended = asyncio.Event()
         self._greeting_fields = greeting
         admission = AdmissionControl(Bounds(connections=_CONNECTIONS))
+        is_one_shard = bool(one_shard_fields(memory.engine.replica.shard))
+        self.checks_requests = is_one_shard or refusal is not None
+        """Whether the calls of this process must be requests too, since the host refuses some."""
+        verbs = client_verbs(memory)
         self.service = ControlService(
             {
                 **dict.fromkeys(RULES, _refuse),
-                **client_verbs(memory),
+                **(_refuse_other_shards(memory, verbs) if is_one_shard else verbs),
                 **store_verbs(memory),
                 **Inspection(memory, admission, lambda: len(self.service.connections)).verbs(),
                 **({} if refusal is None else _refuse_writes(refusal)),
             },
             greeting=self._greeting,
             frame_bytes=memory.limits.frame_bytes,
-            quick=quick_verbs(memory),
+            quick={} if is_one_shard else quick_verbs(memory),
             folds=lambda: memory.engine.state.folds.linked,
             admission=admission,
         )

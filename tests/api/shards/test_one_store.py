@@ -11,8 +11,8 @@ from typing import Any
 import aiohttp
 import pytest
 
-from crdtmem import Memory, Policy, attach
-from crdtmem.errors import ConditionFailed
+from crdtmem import Memory, Policy, attach, attach_sync
+from crdtmem.errors import ConditionFailed, WrongShard
 from crdtmem.node.http.console_server import serving_console
 from crdtmem.runtime.subjects.receipts import faults_of, fingerprint, keys_in
 from tests.api.erasures import is_erasure_complete
@@ -57,6 +57,31 @@ def test_store_of_one_shard_refuses_erasures_and_policies() -> None:
                     assert await memory.space("crm").get("k") == "her-diagnosis"
                     await memory.space("crm").put("other", 1)
                     assert not await memory.erasures()
+
+    run(play)
+
+
+def test_attached_store_of_one_shard_refuses_reads_of_another_shard() -> None:
+    def read(store: Path) -> None:
+        with attach_sync(store) as memory:
+            shop = memory.space("shop")
+            for call in (
+                lambda: shop.get("k"),
+                shop.keys,
+                shop.facts.of(user="mira").get_all,
+                shop.stream("orders").read,
+                lambda: list(memory.export("shop")),
+            ):
+                with pytest.raises(WrongShard, match="'shop' is on shard 1"):
+                    call()
+            assert memory.space("crm").get("k") == "her-diagnosis"
+            assert [record["space"] for record in memory.export()] == [["crm"]]
+
+    async def play() -> None:
+        async with fleet_of(TWO) as fleet:
+            store = await _stopped_store(fleet)
+            await asyncio.to_thread(read, store)
+            assert "is on shard 1" in await _command(store, "get", "shop", "k", code=4)
 
     run(play)
 
