@@ -144,16 +144,17 @@ class LocalReads:
         """Yield the records of ``export`` about the person ``about``, in lists.
 
         ``history`` adds the overwritten and deleted versions, and ``words`` the entries with these
-        texts. ``space`` limits the export to one space, and ``among`` to the spaces for which it
-        returns true.
+        texts. ``space`` limits the export to one space and its groups, and ``among`` to the spaces
+        for which it returns true.
 
         Raises ``InvalidValue`` for an empty name, ``NotCaughtUp`` while this replica still fetches
         older events, and ``HistoryGap`` if it cannot read the archive or, with ``history``, if
         another member has a more complete history or a part of the history arrives meanwhile.
         """
+        from crdtmem.api.transfer.covered_spaces import covering
         from crdtmem.runtime.subjects.export import export_subject
 
-        held = self.stored_name(space)
+        among = covering(self._runtime.engine.replica, space, among)
         async with self._memory.histories.exporting() if history else nullcontext():
             async for part in export_subject(
                 self._runtime,
@@ -161,7 +162,6 @@ class LocalReads:
                 about,
                 history=history,
                 words=words,
-                space=held,
                 among=among,
             ):
                 yield part
@@ -176,17 +176,18 @@ class LocalReads:
     ) -> list[Mention]:
         """Return the entries and events that match ``query``, as ``mentions`` does.
 
-        ``space`` limits the search to one space, and ``among`` to the spaces for which it returns
-        true. Raises ``NotCaughtUp`` while this replica still fetches older events, and
-        ``HistoryGap`` if it cannot read the archive.
+        ``space`` limits the search to one space and its groups, and ``among`` to the spaces for
+        which it returns true. Raises ``NotCaughtUp`` while this replica still fetches older events,
+        and ``HistoryGap`` if it cannot read the archive.
         """
+        from crdtmem.api.transfer.covered_spaces import covering
         from crdtmem.runtime.subjects.requests import find_events, find_mentions
 
         self._runtime.check_alive()
-        name = None if space is None else self._runtime.engine.replica.names.space(space)
-        found = await find_mentions(self._runtime, self._slicer, query, name, among)
+        among = covering(self._runtime.engine.replica, space, among)
+        found = await find_mentions(self._runtime, self._slicer, query, None, among)
         if with_events:
-            found += await find_events(self._runtime, self._slicer, query, name, among)
+            found += await find_events(self._runtime, self._slicer, query, None, among)
         return found
 
     async def recall(

@@ -27,6 +27,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from copy import copy
 from typing import TYPE_CHECKING, Any, Final
 
+from crdtmem.api.transfer.covered_spaces import with_groups
 from crdtmem.api.transfer.import_notes import origin_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, pack, thaw
@@ -129,14 +130,15 @@ def export_records(
 ) -> Iterator[Record | None]:
     """Yield a record per live entry, of one space or of all, sorted by space, type and key.
 
-    The facts of a space with users' spaces come user by user: see ``replica.fact_walks``.
+    The facts of a space with users' spaces come user by user: see ``replica.fact_walks``. A spread
+    space comes with its groups; raises as ``with_groups`` does.
 
     ``None`` is a pause, in which other work may be done. ``among`` filters the spaces. Writes may
     happen between two records: each key is exported whole, in its state at that time.
     """
     in_space = replica.state.in_space
     if space is not None:
-        names = [space]
+        names = with_groups(replica, space)
     else:
         held = set(_spaces_with_policy(replica))
         for some in sliced(list(in_space)):

@@ -17,10 +17,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from crdtmem.api.backend import InternalBackend
 from crdtmem.api.holders import members_hint
+from crdtmem.api.transfer.covered_spaces import IS_DIVIDED
 from crdtmem.api.undo.writes import AuthorWrites
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
@@ -28,9 +30,10 @@ from crdtmem.crdt.datatypes.codes import FACT, REGISTER
 from crdtmem.crdt.facts.findings import is_team_space
 from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, Policy, policy_key, policy_space
 from crdtmem.crdt.policy_choices import value_of
+from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import Forbidden, HistoryGap, LimitExceeded
+from crdtmem.errors import Forbidden, HistoryGap, InvalidValue, LimitExceeded
 from crdtmem.replica.changes import Change, Part
 
 Progress = Callable[[int, int | None], None]
@@ -235,7 +238,14 @@ async def _add_live_keys(
 
     Also records the space in ``found.cut``. Returns the context at which the history resumes.
     """
-    for one in await memory.mentions(author=writes.author, since=writes.since_us, space=space):
+    search = partial(memory.mentions, author=writes.author, since=writes.since_us)
+    try:
+        written = await search(space=space)
+    except InvalidValue as error:
+        if IS_DIVIDED not in error.details:
+            raise
+        written = await search()
+    for one in [one for one in written if space is None or composed(one.space) == composed(space)]:
         found.keys[one.space, one.key, DATATYPES[one.datatype].code] = None
     if space and is_team_space(space):
         _add([(space, key, FACT) for key in await memory.keys(space, FACT)], writes, found.keys)

@@ -65,12 +65,11 @@ async def export_subject(
     *,
     history: bool = False,
     words: Iterable[str] = (),
-    space: SpaceName | None = None,
     among: Callable[[SpaceName], bool] | None = None,
 ) -> AsyncIterator[list[Record]]:
     """Yield the records about a subject, in parts.
 
-    ``space`` limits them to one space, and ``among`` to the spaces for which it is true.
+    ``among`` limits them to the spaces for which it is true.
     ``history`` adds the overwritten and deleted versions that the log still holds, and
     ``words`` the live entries and events that a search for each of these texts finds.
     """
@@ -80,21 +79,21 @@ async def export_subject(
             hint='pass about="alice"',
         )
     (name,) = subjects_of(subject)
-    await require_events(runtime, space, among)
+    await require_events(runtime, None, among)
     unmarked = new_search(runtime.engine, Person.called(name))
     if history:
         await add_past_keys(runtime, slicer, unmarked)
     found = [
         place
         for place in await places_about(runtime, slicer, name, unmarked)
-        if is_sought(place[0], space, among) and not _has_only_verdicts(place)
+        if is_sought(place[0], None, among) and not _has_only_verdicts(place)
     ]
     queries = [MentionQuery(words=text) for text in subjects_of(words)]
-    found = await _with_mentioned(runtime, slicer, found, queries, space, among)
+    found = await _with_mentioned(runtime, slicer, found, queries, among)
     events = {
         one.dot
         for query in queries
-        for one in await find_events(runtime, slicer, query, space, among)
+        for one in await find_events(runtime, slicer, query, None, among)
     }
     replica = runtime.engine.replica
     live: list[list[Record]] = []
@@ -106,7 +105,7 @@ async def export_subject(
             yield [
                 record
                 for one in part
-                if is_sought(one.space, space, among)
+                if is_sought(one.space, None, among)
                 and published.covers(one.entry[0])
                 and not (one.datatype == FACT and other_of(one.field))
                 for record in overwritten_records(*one)
@@ -118,10 +117,10 @@ async def export_subject(
         await asyncio.sleep(0)
     async for records in _live_records(runtime, found, history=history):
         yield records
-    async for rows in archived_events(runtime, space, among):
+    async for rows in archived_events(runtime, None, among):
         yield _records_about(name, events, rows, replica.erased)
     async for rows in stored_events(runtime, "" if events else name):
-        sought = [row for row in rows if is_sought(row.space, space, among)]
+        sought = [row for row in rows if is_sought(row.space, None, among)]
         sought = sought if history else _uncut(replica.state, sought)
         yield _records_about(name, events, sought, replica.erased)
 
@@ -131,14 +130,11 @@ async def _with_mentioned(
     slicer: Slicer,
     found: list[Found],
     queries: list[MentionQuery],
-    space: SpaceName | None,
     among: Callable[[SpaceName], bool] | None,
 ) -> list[Found]:
     """Return ``found`` with the entries that some searches list, and the rest of their files."""
     mentions = [
-        one
-        for query in queries
-        for one in await find_mentions(runtime, slicer, query, space, among)
+        one for query in queries for one in await find_mentions(runtime, slicer, query, None, among)
     ]
     if not mentions:
         return found

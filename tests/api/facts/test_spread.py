@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections import Counter
+from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
@@ -20,7 +22,7 @@ from crdtmem import (
     Unreachable,
 )
 from crdtmem.api.transfer.importing.formats import read_events
-from crdtmem.api.transfer.importing.writing import import_events
+from crdtmem.api.transfer.importing.writing import import_events, require_one_space
 from crdtmem.crdt.facts.user_groups import group_of, groups_of
 from crdtmem.crdt.placement import Placement
 from tests.support.inside import run
@@ -105,6 +107,12 @@ def test_users_lie_on_all_shards_follow_a_split_and_are_exported_and_erased() ->
             assert await spread.count(everybody=True) == len(USERS)
             records = [record async for record in client.export(about=owners[2])]
             assert f"{owners[2]} likes tea." in repr(records)
+            with pytest.raises(InvalidValue, match="several shards"):
+                await client.mentions(about=owners[2], space="app")
+            for about in ("", owners[2]):
+                with pytest.raises(InvalidValue, match="several shards"):
+                    await anext(client.export("app", about=about))
+            assert await client.mentions(about=owners[2], space=spread.group_of(owners[2]))
             await client.erase(owners[2], reason="asked")
             assert await spread.count(everybody=True) == len(USERS) - 1
 
@@ -160,6 +168,42 @@ def test_default_agent_finds_and_learns_the_users_of_all_shards() -> None:
             await asyncio.to_thread(chat, fleet.url(0))
 
     run(scene)
+
+
+def test_export_and_search_of_a_spread_space_cover_its_groups() -> None:
+    with SyncMemory.open("memory:") as memory:
+        spread = memory.space("app").spread_facts
+        for drink in ("tea", "coffee"):
+            spread.of(user="alice").add(f"Alice likes {drink}.", key="drink")
+        spread.of(user="bruno").add("Bruno likes rain.")
+        memory.space("app", "other").facts.of(user="alice").add("Alice likes snow.")
+
+        def liked(found: Iterable[object]) -> set[str]:
+            return {*re.findall(r"likes (\w+)", repr([*found]))}
+
+        assert liked(memory.export("app")) == {"coffee", "rain"}
+        assert liked(memory.export("app", about="alice", history=True)) == {"tea", "coffee"}
+        for found in (
+            memory.mentions(about="alice", space="app"),
+            memory.mentions("alice", space="app"),
+        ):
+            assert {one.space for one in found} == {spread.group_of("alice")}
+
+
+def test_export_of_a_spread_space_is_imported_into_the_groups_of_another(tmp_path: Path) -> None:
+    async def body(memory: Memory) -> None:
+        await memory.space("app").put("plan", "free")
+        for user in USERS:
+            await memory.space("app").spread_facts.of(user=user).add(f"{user} likes tea.")
+        path = tmp_path / "app.jsonl"
+        path.write_text("".join([json.dumps(one) + "\n" async for one in memory.export("app")]))
+        require_one_space(read_events(path))
+        await import_events(memory, read_events(path), ("copy",), redirect=True)
+        assert await memory.space("copy").get("plan") == "free"
+        for user in USERS:
+            assert await memory.space("copy").spread_facts.of(user=user).count() == 1
+
+    with_memory(fresh_url(), body)
 
 
 def test_import_spreads_an_export_and_the_memories_of_mem0(tmp_path: Path) -> None:

@@ -162,9 +162,7 @@ def test_export_has_each_version_and_event_of_the_person_in_the_chosen_spaces_on
                 await space.put(name + key, value)
             await space.stream("e").publish(4)
         for chosen in {"space": ("s",)}, {"among": ("s",).__eq__}:
-            parts = export.export_subject(
-                memory.runtime, memory.slicer, "ann", history=True, **chosen
-            )
+            parts = memory.local_reads.export_about("ann", history=True, **chosen)
             keys = [one["key"] async for part in parts for one in part]
             assert keys == ["anna", "anna", "annb", "e"]
 

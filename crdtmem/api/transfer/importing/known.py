@@ -31,6 +31,7 @@ from cachetools import FIFOCache
 from crdtmem.api.facts.placing import place_statement
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning, placement_of, tenant_of
+from crdtmem.api.transfer.covered_spaces import without_group
 from crdtmem.api.transfer.export import (
     PARTS,
     admission_key,
@@ -383,11 +384,11 @@ class ImportPlanner:
             space, key = check_space(record["space"], self._memory.limits), record["key"]
             named = policy_space(key) if space == SYSTEM_SPACE else space
             if self._redirect and named is not None:
-                if self._redirected not in (None, named):
+                if self._redirected and without_group(named) != without_group(self._redirected):
                     refuse(event, *several_spaces(named, self._redirected))
                 self._redirected = named
                 space, key = (
-                    (SYSTEM_SPACE, policy_key(self._space))
+                    (SYSTEM_SPACE, policy_key(self._group_like(named) or self._space))
                     if space == SYSTEM_SPACE
                     else (self._place_of(event), key)
                 )
@@ -719,16 +720,26 @@ class ImportPlanner:
 
     def _place_of(self, event: ImportEvent) -> SpaceName:
         """Return the space to which an event is written; a policy counts for its space."""
-        if event.shape == "record" and not self._redirect:
+        if event.shape == "record":
             # The record is not checked yet. A malformed one is refused when it is planned.
             labels, key = event.body.get("space"), event.body.get("key")
             named = tuple(labels) if isinstance(labels, list | tuple) else ()
             if named == SYSTEM_SPACE and type(key) is str:
                 named = policy_space(key) or ()
-            return named if named and all(type(one) is str for one in named) else self._space
+            named = named if all(type(one) is str for one in named) else ()
+            if not self._redirect:
+                return named or self._space
+            if group := self._group_like(named):
+                return group
         if event.shape == "item":
             return place_of_item(event, self._space, below=self._redirect)
         return self._base_of(event)
+
+    def _group_like(self, exported: SpaceName) -> SpaceName | None:
+        """Return the group of the import's space that stands for an exported group, if any."""
+        if without_group(exported) == exported or without_group(self._space) != self._space:
+            return None
+        return (*self._space, exported[-1])
 
     def _base_of(self, event: ImportEvent) -> SpaceName:
         """Return the import's space; with ``spread``, the group of an event's fact."""

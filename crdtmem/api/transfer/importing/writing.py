@@ -20,6 +20,7 @@ from itertools import groupby
 from typing import Any, Final
 
 from crdtmem.api.session import MemoryProtocol
+from crdtmem.api.transfer.covered_spaces import without_group
 from crdtmem.api.transfer.export import digest_of, record_transaction
 from crdtmem.api.transfer.importing.events import (
     ImportEvent,
@@ -149,7 +150,7 @@ def _transaction_of(events: list[ImportEvent], space: SpaceName, limits: Limits)
 
 
 def require_one_space(events: Iterable[ImportEvent]) -> None:
-    """Raise ``InvalidValue`` for exported records of several spaces.
+    """Raise ``InvalidValue`` for exported records of several spaces; groups count as their space.
 
     Reads up to the first event that is no exported record.
     """
@@ -161,7 +162,7 @@ def require_one_space(events: Iterable[ImportEvent]) -> None:
         named: SpaceName | None = tuple(body["space"]) if type(body["space"]) is list else None
         if named == SYSTEM_SPACE and type(body["key"]) is str:
             named = policy_space(body["key"])
-        if named is not None and first not in (None, named):
+        if named and first and without_group(named) != without_group(first):
             refuse(event, *several_spaces(named, first))
         first = first or named
 
