@@ -140,8 +140,8 @@ class LocalReads:
         words: Iterable[str] = (),
         space: SpaceName | None = None,
         among: Callable[[SpaceName], bool] | None = None,
-    ) -> AsyncIterator[list[dict[str, Any]]]:
-        """Yield the records of ``export`` about the person ``about``, in lists.
+    ) -> AsyncIterator[Iterable[dict[str, Any]]]:
+        """Yield the records of ``export`` about the person ``about``, in parts.
 
         ``history`` adds the overwritten and deleted versions, and ``words`` the entries with these
         texts. ``space`` limits the export to one space and its groups, and ``among`` to the spaces

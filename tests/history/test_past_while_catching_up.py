@@ -316,7 +316,7 @@ def test_export_omits_the_entries_that_are_erased_while_it_reads_the_log() -> No
             parts = scene.present.local_reads.export_about("ann", history=True)
             assert {one["operation"] for one in await anext(parts)} == {"overwritten"}
             await scene.present.erase("ann", reason="asked")
-            assert "paint" not in repr([part async for part in parts])
+            assert "paint" not in repr([one async for part in parts for one in part])
 
     asyncio.run(run())
 

@@ -25,6 +25,7 @@ import json
 import math
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from copy import copy
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.api.transfer.covered_spaces import with_groups
@@ -187,13 +188,13 @@ def _table_records(
     """Yield the records of one datatype in a space."""
     name, kind = main_space_of(table.space), DATATYPES_BY_CODE[table.datatype]
     notes = replica.state.find(IMPORTS_SPACE, REGISTER)
-    yield from views.load(table)
-    for key in (yield from sorted_in_slices(list(views.of(table).slots))):
+
+    def records_of(key: str) -> Iterator[Record | None]:
         place = listed_slot(views, replica.facts.users, table, key)
         gone = replica.state.outsiders
         reader = SpaceReader(now_us, replica.policy(name), outsiders=gone).of_key(place)
         if place is None or not kind.exists(place, reader):
-            continue
+            return
         place = leftovers.removed_from(kind.code, key, place)
         operations = [] if place is None else list(_operations(kind, place, reader))
         if kind.code == DOCUMENT:
@@ -205,6 +206,36 @@ def _table_records(
             if counted_by(record) is not None:
                 _add_parts(record, replica, cluster)
             yield _with_digests(record)
+
+    yield from views.load(table)
+    for key in (yield from sorted_in_slices(list(views.of(table).slots))):
+        yield from read_anew_after_erasures(replica, partial(records_of, key))
+
+
+def read_anew_after_erasures[T: Record | None](
+    replica: Replica, read: Callable[[], Iterable[T]]
+) -> Iterator[T]:
+    """Yield the records of one key; if an erasure comes between two, the rest of a new read."""
+    sent: list[Record] = []
+    while True:
+        erasures, known = replica.erased.digest, {*map(_identity_of, sent)}
+        for record in read():
+            if record is not None:
+                if known and _identity_of(record) in known:
+                    continue
+                sent.append({**record})  # The reader may change the record.
+            yield record
+            if replica.erased.digest != erasures:
+                break
+        else:
+            return
+
+
+def _identity_of(record: Record) -> bytes:
+    """Return what tells a record from the others of its key, also after a counter has changed."""
+    if (counted := counted_by(record)) is not None:
+        return pack([*counted[:2], _COUNTED[counted[2]]])
+    return pack([record["dot"], record["operation"], record["arguments"]])
 
 
 def _without_removed_text(

@@ -8,15 +8,16 @@ writes them into the history before the entries that followed.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Set
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Set
 from functools import partial
-from itertools import chain, takewhile
+from itertools import chain
 from typing import Any, Final
 
 from crdtmem.api.transfer.export import (
     Record,
     event_record,
     overwritten_records,
+    read_anew_after_erasures,
     records_of_search_hit,
 )
 from crdtmem.crdt.batch import SpaceName
@@ -36,6 +37,7 @@ from crdtmem.crdt.subjects import subjects_of
 from crdtmem.crdt.table import State
 from crdtmem.crdt.table_walks import TableViews
 from crdtmem.errors import InvalidValue
+from crdtmem.replica.replica import Replica
 from crdtmem.replica.subjects.erased import ErasedSubjects, Found
 from crdtmem.replica.subjects.mentions import MentionQuery, is_sought
 from crdtmem.replica.subjects.store_items import Person
@@ -66,8 +68,8 @@ async def export_subject(
     history: bool = False,
     words: Iterable[str] = (),
     among: Callable[[SpaceName], bool] | None = None,
-) -> AsyncIterator[list[Record]]:
-    """Yield the records about a subject, in parts.
+) -> AsyncIterator[Iterator[Record]]:
+    """Yield the records about a subject, in parts, which omit what is erased until its turn.
 
     ``among`` limits them to the spaces for which it is true.
     ``history`` adds the overwritten and deleted versions that the log still holds, and
@@ -96,27 +98,36 @@ async def export_subject(
         for one in await find_events(runtime, slicer, query, None, among)
     }
     replica = runtime.engine.replica
-    live: list[list[Record]] = []
+    live: dict[int, list[Record]] = {}
     erasures, published = replica.erased.digest, replica.state.vector.copy()
+
+    def read_now(at: int) -> Iterator[Record]:
+        held, now_us = runtime.engine.replica, runtime.date_us()
+        return records_of_search_hit(held, found[at], now_us, with_deleted=history)
+
+    def read(at: int) -> Iterable[Record]:
+        return live.pop(at) if at in live and replica.erased.digest == erasures else read_now(at)
+
     if history:
         # Reading the log takes long. An entry that is overwritten meanwhile would be in no part.
-        live = [records async for records in _live_records(runtime, found, history=True)]
+        for numbers in sliced(range(len(found)), _PLACES_AT_ONCE):
+            live |= {at: [*read_now(at)] for at in numbers}
+            await asyncio.sleep(0)
         async for part in _past_versions(runtime, name, found, frozenset(unmarked.keys)):
-            yield [
+            yield (
                 record
                 for one in part
                 if is_sought(one.space, None, among)
                 and published.covers(one.entry[0])
                 and not (one.datatype == FACT and other_of(one.field))
+                and _is_shown(replica, one)
                 for record in overwritten_records(*one)
-            ]
-    # After an erasure, the remaining places are read again.
-    for records in takewhile(lambda _: replica.erased.digest == erasures, live):
-        del found[:_PLACES_AT_ONCE]
-        yield records
+            )
+    for numbers in sliced(range(len(found)), _PLACES_AT_ONCE):
+        yield chain.from_iterable(
+            read_anew_after_erasures(runtime.engine.replica, partial(read, at)) for at in numbers
+        )
         await asyncio.sleep(0)
-    async for records in _live_records(runtime, found, history=history):
-        yield records
     async for rows in archived_events(runtime, None, among):
         yield _records_about(name, events, rows, replica.erased)
     async for rows in stored_events(runtime, "" if events else name):
@@ -151,20 +162,6 @@ async def _with_mentioned(
     return [(*key, chosen) for key, chosen in merged.items()]
 
 
-async def _live_records(
-    runtime: Runtime, found: list[Found], *, history: bool
-) -> AsyncIterator[list[Record]]:
-    """Yield the records of the found entries that are still live, a slice of places at a time."""
-    for places in sliced(found, _PLACES_AT_ONCE):
-        replica, now_us = runtime.engine.replica, runtime.date_us()
-        yield [
-            one
-            for place in places
-            for one in records_of_search_hit(replica, place, now_us, with_deleted=history)
-        ]
-        await asyncio.sleep(0)
-
-
 def _has_only_verdicts(place: Found) -> bool:
     """Return whether a place is another person's fact, with verdicts on the subject's facts."""
     return place[1] == FACT and all(map(other_of, place[3]))
@@ -182,7 +179,7 @@ def _uncut(state: State, rows: list[EventRow]) -> list[EventRow]:
 
 def _records_about(
     name: str, dots: set[str], rows: Iterable[EventRow], erased: ErasedSubjects
-) -> list[Record]:
+) -> Iterator[Record]:
     """Return the records of the events about a subject, and of those with one of ``dots``."""
     named = [
         row
@@ -190,7 +187,7 @@ def _records_about(
         if name in subjects_of_event(row.data) or (dots and row.data and event_of(row).dot in dots)
     ]
     shown = filter(None, map(erased.shown_event, named))
-    return [event_record(row.space, row.stream, event_of(row)) for row in shown]
+    return (event_record(row.space, row.stream, event_of(row)) for row in shown)
 
 
 async def _past_versions(
@@ -198,7 +195,7 @@ async def _past_versions(
 ) -> AsyncIterator[list[Logged]]:
     """Yield a subject's overwritten and deleted entries from the log, in lists, in log order.
 
-    ``found`` holds the live entries, which are skipped, as are erased ones.
+    ``found`` holds the live entries, which are skipped.
     """
     replica, known = runtime.engine.replica, DotBitmap()
     for number, (space, code, key, chosen) in enumerate(found, 1):
@@ -215,18 +212,20 @@ async def _past_versions(
     async for logged in search_log(runtime, partial(_versions_in, name, unmarked)):
         part: list[Logged] = []
         for one in logged:
-            dot, _, stamp = one.entry
+            dot = one.entry[0]
             if dot in known or (one.space, one.key) in documents:
                 continue
             known.update((dot,))
-            replica.erased.pseudonymise(dot, stamp)
-            place = one[:4]
-            is_erased = (
-                replica.erased.erasure_by_subject(dot, stamp, replica.state.vector) is not None
-            )
-            if not is_erased and not replica.erased.erasure_by_place(*place, dot):
-                part.append(one)
+            part.append(one)
         yield part
+
+
+def _is_shown(replica: Replica, one: Logged) -> bool:
+    """Return whether no erasure takes a logged entry; gives an erased author a pseudonym."""
+    (dot, _, stamp), erased = one.entry, replica.erased
+    erased.pseudonymise(dot, stamp)
+    is_erased = erased.erasure_by_subject(dot, stamp, replica.state.vector) is not None
+    return not is_erased and not erased.erasure_by_place(*one[:4], dot)
 
 
 def _versions_in(name: str, unmarked: Set[Key], record: LogRecord) -> list[Logged]:

@@ -58,6 +58,28 @@ def test_read_of_the_log_ends_at_its_limit_of_records_or_bytes(
     assert ("".join(one.key for one in found), position) == ("abcde"[1:last], last)
 
 
+@pytest.mark.parametrize("options", [{}, {"about": "ann"}, {"about": "ann", "history": True}])
+def test_open_export_omits_what_is_erased_between_two_records(options):
+    async def has_more_after(taken, memory):
+        space = memory.session(about="ann").space("s")
+        for number in range(3):
+            await space.put("k", f"secret {number}")
+            await space.log("l").append(f"secret {number}")
+            await space.stream("e").publish(f"secret {number}")
+            await memory.space("s").log("l").append(f"public {number}")
+        records = memory.export("s", **options)
+        before = [await anext(records, None) for _ in range(taken)]
+        await memory.erase("ann", reason="asked")
+        after = [one async for one in records]
+        assert "secret" not in repr(after)
+        assert repr(before + after).count("public") == (0 if options else 3)
+        is_at_end.append(None in before)
+
+    is_at_end = []
+    while not any(is_at_end):
+        with_memory(fresh_url(), partial(has_more_after, len(is_at_end) + 1))
+
+
 def test_history_obeys_the_places_and_pseudonyms_of_another_erasure():
     async def body(memory):
         space = memory.session(about="ann", author="bo").space("s")
