@@ -8,7 +8,6 @@ removes the entries that only it holds: see ``replica.subjects.eraser``.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Generator, Iterable
 from dataclasses import dataclass
 from functools import partial
@@ -90,8 +89,6 @@ from crdtmem.runtime.subjects.unmarked import (
 from crdtmem.runtime.subjects.waits import own_wait_reason
 from crdtmem.store.streams.archive import ARCHIVE_NEEDED_HINT, Archive, extent_of
 from crdtmem.store.streams.table import EventTable
-
-_log: Final = logging.getLogger("crdtmem")
 
 _REST: Final = "shard-rest-of-"
 _MOST_BACKUPS: Final = 100
@@ -626,14 +623,10 @@ async def _events_in(runtime: Runtime, spaces: set[SpaceName]) -> AsyncIterator[
 
 
 async def _own_entries(runtime: Runtime, slicer: Slicer, subject: str) -> list[Mention]:
-    """Return the entries that are marked with a subject, and those events that can be read here."""
+    """Return the entries and events that are marked with a subject; raises as ``find_events``."""
     query = MentionQuery(about=subject)
     marked = await find_mentions(runtime, slicer, query)
-    try:
-        return marked + await find_events(runtime, slicer, query, None, None)
-    except (HistoryGap, NotCaughtUp) as error:
-        _log.warning("an erasure with derived leaves the facts that cite unread events: %s", error)
-        return marked + await find_events(runtime, slicer, query, None, None, only_stored=True)
+    return marked + await find_events(runtime, slicer, query, None, None)
 
 
 async def _derived_from(runtime: Runtime, slicer: Slicer, sources: frozenset[str]) -> list[Mention]:

@@ -170,7 +170,10 @@ def test_archived_events_are_found_and_erased_by_their_words(tmp_path: Path) -> 
             await memory.mentions("alice")
         assert "set archive" in gap.value.hint
         await memory.space("a").facts.of(user="bob").add("Likes tea.")
-        await memory.erase("bob", reason="asked for it", derived=True)
+        with pytest.raises(HistoryGap, match="cannot be searched here"):
+            await memory.erase("bob", reason="asked for it", derived=True)
+        assert await memory.space("a").facts.of(user="bob").get_all()
+        await memory.erase("bob", reason="asked for it")
         assert not await memory.space("a").facts.of(user="bob").get_all()
 
     with_memory(store, scene, archive=_url(tmp_path))
