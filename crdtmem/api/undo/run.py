@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import logging
 from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass, replace
 from functools import cache, partial
@@ -47,7 +46,6 @@ from crdtmem.crdt.own_records import BRIDGES
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_space
 from crdtmem.crdt.protection import orders_by_trust
 from crdtmem.crdt.slices import sliced
-from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.table_index import REQUEST_PREFIX, TASK_PREFIX
 from crdtmem.crdt.text.counted import counted
 from crdtmem.crdt.text.timestamps import Moment
@@ -64,7 +62,7 @@ from crdtmem.replica.tasks import SPACE_LABEL, latest_request, latest_task
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
 
 CUT: Final = "the history begins later: what the author deleted or counted before it may stay"
-"""The warning for a space whose history is cut within the period."""
+"""The reason that is given for a space whose history is cut within the period."""
 
 _BRIDGE_REASON: Final = "a bridge needs it, or it would take the undone items again"
 
@@ -82,7 +80,6 @@ _ATTEMPTS: Final = 5
 _STEPS: Final = 1_000
 _ID_BYTES: Final = 16
 _REFUSED: Final = Forbidden, InvalidValue, LimitExceeded, UnknownName
-_log = logging.getLogger("crdtmem.undo")
 
 
 class UndoSession(Protocol):
@@ -103,6 +100,9 @@ class Undone:
 
     A *field* is an element of a set, a path of a map, a part of a fact, the dot of an entry of a
     log or stream, or ``None`` for a value without fields.
+
+    If the history of a space has expired for a part of the period, the list begins with an outcome
+    for that space, ``()`` for all spaces. Its key and datatype are empty, and ``left`` says why.
     """
 
     space: SpaceName
@@ -136,7 +136,7 @@ async def undo(
     """Undo what an author has written since a moment: see ``MemoryProtocol.undo``.
 
     ``session`` writes the restored values. ``on_cut`` is called with each space whose history has
-    expired within the period, ``()`` for all spaces; by default a warning is logged.
+    expired within the period, ``()`` for all spaces; by default the result lists these spaces.
     """
     if type(author) is not str or not author:
         raise InvalidValue(
@@ -148,7 +148,8 @@ async def undo(
     report, named = progress or _ignore, space_name(space)
     # The client of a single shard does not know the placement.
     tenants, began_us = partial(tenant_of, memory), memory.now_us()
-    on_cut = cache(on_cut or _warn)
+    cut: list[SpaceName] = []
+    on_cut = cache(on_cut or cut.append)
     written: list[Undone] = []
     try:
         for _ in range(_ROUNDS):
@@ -167,7 +168,7 @@ async def undo(
             undone = _with_earlier(undone, written)
             written = [] if dry_run else [one for one in undone if one.undone]
             if not any([await run.is_outdated(named, began_us) for run, _ in searched]):
-                return undone
+                return [Undone(name, "", "", (), {CUT: (None,)}) for name in cut] + undone
         raise NotCaughtUp(
             "writes of the period keep arriving at this node",
             hint="undo again later, or at another member",
@@ -211,10 +212,6 @@ async def _undo_keys(run: _Run, found: AuthorKeys, report: Progress) -> list[Und
     for keys in sliced([*run.lacking_older_facts], _FIRST_BATCH):
         await run.undo([[key] for key in keys])
     return undone
-
-
-def _warn(space: SpaceName) -> None:
-    _log.warning("undo in %s: %s", space_text(space) or "all spaces", CUT)
 
 
 def _ignore(done: int, total: int | None) -> None:

@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from crdtmem import Memory, Policy, SyncMemory
 from crdtmem.api.undo.places import GAP_REASON
+from crdtmem.api.undo.run import CUT
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import ConditionFailed
@@ -123,6 +124,7 @@ def test_undo_lists_what_the_history_no_longer_holds() -> None:
         await agent.put("new", 2)
         undone = await memory.undo(author="agent", since=since)
         assert {one.key: (one.undone, one.left) for one in undone} == {
+            "": ((), {CUT: (None,)}),
             "old": ((), {GAP_REASON: (None,)}),
             "later": ((None,), {}),
             "new": ((None,), {}),

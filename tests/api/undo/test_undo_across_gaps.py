@@ -151,9 +151,7 @@ def test_undo_is_refused_if_a_snapshot_arrives_during_it(monkeypatch: pytest.Mon
     asyncio.run(run())
 
 
-def test_undo_across_a_cut_by_retention_warns_and_keeps_the_counts_of_others(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
+def test_undo_across_a_cut_by_retention_says_so_and_keeps_the_counts_of_others() -> None:
     async def run() -> None:
         world = await PastWorld.open()
         memory, counter = world.memory, world.memory.space("s").counter("k")
@@ -164,10 +162,9 @@ def test_undo_across_a_cut_by_retention_warns_and_keeps_the_counts_of_others(
         await memory.session(author="agent").space("s").counter("reset").reset()
         await _count(memory)
         undone = await memory.undo(author="agent", since=began)
-        assert {one.key: one.left for one in undone} == {"k": {}, "reset": {}}
+        assert {one.key: one.left for one in undone} == {"": {CUT: (None,)}, "k": {}, "reset": {}}
         assert await counter.get() == 3_006
         assert await memory.space("s").counter("reset").get() == 7
-        assert CUT in caplog.text
         await memory.close()
 
     asyncio.run(run())
