@@ -21,6 +21,7 @@ from crdtmem import (
     SyncMemory,
     Unreachable,
 )
+from crdtmem.api.transfer.covered_spaces import IS_DIVIDED
 from crdtmem.api.transfer.importing.formats import read_events
 from crdtmem.api.transfer.importing.writing import import_events, require_one_space
 from crdtmem.crdt.facts.user_groups import group_of, groups_of
@@ -107,8 +108,9 @@ def test_users_lie_on_all_shards_follow_a_split_and_are_exported_and_erased() ->
             assert await spread.count(everybody=True) == len(USERS)
             records = [record async for record in client.export(about=owners[2])]
             assert f"{owners[2]} likes tea." in repr(records)
-            with pytest.raises(InvalidValue, match="several shards"):
+            with pytest.raises(InvalidValue, match="several shards") as refusal:
                 await client.mentions(about=owners[2], space="app")
+            assert refusal.value.details[IS_DIVIDED]
             for about in ("", owners[2]):
                 with pytest.raises(InvalidValue, match="several shards"):
                     await anext(client.export("app", about=about))
