@@ -25,8 +25,10 @@ import json
 import math
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from copy import copy
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from crdtmem.api.transfer.covered_spaces import with_groups
 from crdtmem.api.transfer.import_notes import origin_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, pack, thaw
@@ -129,14 +131,15 @@ def export_records(
 ) -> Iterator[Record | None]:
     """Yield a record per live entry, of one space or of all, sorted by space, type and key.
 
-    The facts of a space with users' spaces come user by user: see ``replica.fact_walks``.
+    The facts of a space with users' spaces come user by user: see ``replica.fact_walks``. A spread
+    space comes with its groups; raises as ``with_groups`` does.
 
     ``None`` is a pause, in which other work may be done. ``among`` filters the spaces. Writes may
     happen between two records: each key is exported whole, in its state at that time.
     """
     in_space = replica.state.in_space
     if space is not None:
-        names = [space]
+        names = with_groups(replica, space)
     else:
         held = set(_spaces_with_policy(replica))
         for some in sliced(list(in_space)):
@@ -185,13 +188,13 @@ def _table_records(
     """Yield the records of one datatype in a space."""
     name, kind = main_space_of(table.space), DATATYPES_BY_CODE[table.datatype]
     notes = replica.state.find(IMPORTS_SPACE, REGISTER)
-    yield from views.load(table)
-    for key in (yield from sorted_in_slices(list(views.of(table).slots))):
+
+    def records_of(key: str) -> Iterator[Record | None]:
         place = listed_slot(views, replica.facts.users, table, key)
         gone = replica.state.outsiders
         reader = SpaceReader(now_us, replica.policy(name), outsiders=gone).of_key(place)
         if place is None or not kind.exists(place, reader):
-            continue
+            return
         place = leftovers.removed_from(kind.code, key, place)
         operations = [] if place is None else list(_operations(kind, place, reader))
         if kind.code == DOCUMENT:
@@ -203,6 +206,36 @@ def _table_records(
             if counted_by(record) is not None:
                 _add_parts(record, replica, cluster)
             yield _with_digests(record)
+
+    yield from views.load(table)
+    for key in (yield from sorted_in_slices(list(views.of(table).slots))):
+        yield from read_anew_after_erasures(replica, partial(records_of, key))
+
+
+def read_anew_after_erasures[T: Record | None](
+    replica: Replica, read: Callable[[], Iterable[T]]
+) -> Iterator[T]:
+    """Yield the records of one key; if an erasure comes between two, the rest of a new read."""
+    sent: list[Record] = []
+    while True:
+        erasures, known = replica.erased.digest, {*map(_identity_of, sent)}
+        for record in read():
+            if record is not None:
+                if known and _identity_of(record) in known:
+                    continue
+                sent.append({**record})  # The reader may change the record.
+            yield record
+            if replica.erased.digest != erasures:
+                break
+        else:
+            return
+
+
+def _identity_of(record: Record) -> bytes:
+    """Return what tells a record from the others of its key, also after a counter has changed."""
+    if (counted := counted_by(record)) is not None:
+        return pack([*counted[:2], _COUNTED[counted[2]]])
+    return pack([record["dot"], record["operation"], record["arguments"]])
 
 
 def _without_removed_text(
