@@ -122,22 +122,34 @@ class TakeRecord:
         position but no stored prefix. Each later one uses its name, as in ``notes:1``, so that the
         rows of two tables never overwrite each other, unless its sink asks for ``plain_keys``.
         ``sources`` gives one with the same name from another source a prefix of its own.
-        Raises ``ConfigError`` if it asks so after it has written keys with a prefix.
+        Raises ``ConfigError`` if it asks so after it has written keys with a prefix, or if it has
+        written keys without one while another region chose another table as the first.
         """
         sink = self._sink
         if sink.become == "events":
             return ""
         owners = self._memory.space(*self._bridges_space, "owners")
         first, owner = await read_latest_write(owners.register(sink.become))
-        if owner.contested:
-            _logger.warning(
-                "two tables or topics began to be taken into this space in two regions at once, "
-                "and may replace each other's keys: take one of them into another space"
-            )
         fixed, _ = await read_latest_write(self._register("prefixes"))
+        has_begun = self.position is not None or bool(self.done.number)
+        if owner.contested and not sink.plain_keys:
+            shared = (
+                "two tables or topics began to be taken into this space in two regions at once, "
+                "and replace each other's keys"
+            )
+            if fixed != "" or first == sink.stream:
+                _logger.warning("%s: the bridge that is not of %.80r stops", shared, first)
+            elif has_begun:
+                raise ConfigError(
+                    shared,
+                    hint="run both bridges with --remove, delete their keys, and start them "
+                    "again; if the two have no key in common, pass --plain-keys instead",
+                )
+            else:
+                fixed = None
         if fixed is not None and not (fixed and sink.plain_keys):
             return str(fixed)
-        if fixed and (self.position is not None or self.done.number):
+        if fixed and has_begun:
             raise ConfigError(
                 f"this take has written keys that begin with {fixed!r:.80}, which --plain-keys "
                 "would leave behind",

@@ -13,13 +13,14 @@ from crdtmem import ConfigError, Memory, Policy, Unreachable
 from crdtmem.client.client import connect
 from crdtmem.common.wall_clock import now_us
 from crdtmem.integrations.bridge.metrics import registry_of
-from crdtmem.integrations.bridge.sink import AS, Sink
+from crdtmem.integrations.bridge.sink import AS, Sink, read_latest_write
 from crdtmem.integrations.bridge.source import SourceItem
 from crdtmem.integrations.bridge.take_record import TakeRecord
 from crdtmem.integrations.bridge.taker import Taker
 from tests.integrations.bridge.systems import Log, Rows
 from tests.support.keyed import make_key
 from tests.support.memories import fresh_url, with_memory
+from tests.support.regions import Regions, in_regions
 from tests.support.serving import Served, run
 from tests.support.waiting import eventually
 
@@ -262,6 +263,28 @@ def test_take_with_a_prefix_gets_plain_keys_only_after_its_removal() -> None:
         assert await memory.space("shop").keys() == ["c-1", "o-1", "orders:o-1"]
 
     with_memory(fresh_url(), body)
+
+
+def test_one_of_two_first_takes_in_two_regions_stops_until_it_is_removed() -> None:
+    async def body(regions: Regions) -> None:
+        memory = regions[0]
+        for one, what in zip(regions.memories, ("tickets", "notes"), strict=True):
+            await take(one, Rows(SourceItem("1", what)), what=what)
+        await regions.exchange()
+        first, _ = await read_latest_write(
+            memory.space("shop", "bridges", "owners").register("values")
+        )
+        (second,) = {"tickets", "notes"} - {first}
+        with pytest.raises(ConfigError, match="replace each other's keys"):
+            await take(memory, Rows(SourceItem("1", second)), what=second)
+        for what in (first, second):
+            await Taker(memory, Rows(), Sink(("shop",), "values", what), f"b {what}").remove()
+        await memory.space("shop").delete("1")
+        for what in (second, first):
+            await take(memory, Rows(SourceItem("1", what)), what=what)
+        assert await memory.space("shop").get_many(["1", f"{second}:1"]) == [first, second]
+
+    in_regions(body, "eu", "us")
 
 
 def test_event_has_the_time_of_its_take_on_request() -> None:
