@@ -34,6 +34,7 @@ from crdtmem.integrations.bridge.postgres.server import (
     require_unambiguous_table,
 )
 from crdtmem.integrations.bridge.postgres.shape import TableShape, locked_shape
+from crdtmem.integrations.bridge.postgres.slot import slots_of
 from crdtmem.integrations.bridge.postgres.tables import drop_unused_tables
 from crdtmem.integrations.bridge.postgres.take import Take, TakeTransaction
 from crdtmem.integrations.bridge.postgres.triggers import drop_triggers
@@ -447,9 +448,20 @@ class PostgresSource(Dated):
     # ------------------------------------------------------------------ the end
 
     async def remove(self) -> Sequence[str]:
-        """Delete all that this take has created; return a line for each thing."""
+        """Delete all that this take has created; return a line for each thing.
+
+        Raises ``ConfigError`` if the role may not drop the slot, which would go on retaining WAL.
+        """
         async with self._take.transaction_with_lease() as work:
             removed = await drop_triggers(work) + await self._recording.slot.stop(work)
+            left = await slots_of(work)
+        if left:
+            raise ConfigError(
+                "the bridge's replication slot cannot be dropped, and goes on retaining WAL",
+                hint="let an administrator run "
+                + "".join(f"SELECT pg_drop_replication_slot('{name}'); " for name in left)
+                + "then repeat --remove",
+            )
         async with self._take.transaction_with_lease(renew=False) as work:
             await work.all(LOCK_TABLES)
             for table in ("outbox", "ledger", "gaps", "deleted"):

@@ -241,9 +241,14 @@ def test_take_turns_to_triggers_and_can_be_removed(
         own.start()
         assert await titles_after_take(memory, own) == ["old", "new"]
         assert reason in caplog.text
+        if "ROLE" in change:
+            with pytest.raises(ConfigError, match="goes on retaining WAL") as refusal:
+                await taker(memory, own).remove()
+            with psycopg.connect(own.url, autocommit=True) as admin:
+                admin.execute(refusal.value.hint.partition(" run ")[2].partition(";")[0])
         assert "the schema crdtmem" in await taker(memory, own).remove()
         with psycopg.connect(own.url) as admin:
-            assert len(rows(admin, SLOTS)) == ("ROLE" in change)
+            assert not rows(admin, SLOTS)
 
     with_memory(fresh_url(), body)
 
