@@ -7,7 +7,7 @@ record. ``audit_retention`` deletes old ones.
 
 A record is written when the request arrives, since a node that stops can write none afterwards. The
 answer adds its ``result``: ``done``, or the code of the error. If the store cannot be written, the
-request is carried out all the same, and only the log of the process names it.
+request is carried out all the same, and its record waits in RAM until the store works again.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.policy import AUDIT_SPACE, SYSTEM_SPACE, policy_space
 from crdtmem.crdt.space_names import parse_space, space_text
-from crdtmem.errors import CrdtmemError, InvalidValue
+from crdtmem.errors import CrdtmemError, InvalidValue, StoreError
 from crdtmem.memory.memory import Memory
 from crdtmem.node.access.audit_retention import AuditRetention, record_of
 from crdtmem.node.access.grant import Grant
@@ -43,6 +43,7 @@ ELSEWHERE: Final = "a space of another shard"
 _READ: Final = "read"
 _DONE: Final = "done"
 _MOST_TEXT: Final = 500
+_RETRY_S: Final = 1.0
 _log = logging.getLogger("crdtmem.audit")
 
 
@@ -238,6 +239,8 @@ class Audit:
         self.retention = AuditRetention(memory)
         # By the prefix of a ring's keys, the position that was written last.
         self._positions: dict[str, int] = {}
+        # By key, the records that wait for a failing store. The rings bound their number.
+        self._unwritten: dict[str, dict[str, Any]] = {}
         self.retirement_result: tuple[Operation, ...] = ()
         """Marks the latest ``retire`` as done; the node commits it with its last transaction."""
 
@@ -324,10 +327,31 @@ class Audit:
         return f"{ring}{position:04d}"
 
     async def _write(self, key: str, record: dict[str, Any]) -> None:
+        """Write a record, after those that wait for the store."""
+        waits = bool(self._unwritten) or await self._is_store_failing(key, record, _log.warning)
+        # An earlier record of this key may have begun to wait meanwhile, and would replace this.
+        if not waits and key not in self._unwritten:
+            return
+        is_first, self._unwritten[key] = not self._unwritten, record
+        while is_first and self._unwritten:
+            key, record = next(iter(self._unwritten.items()))
+            if await self._is_store_failing(key, record, _log.debug):
+                await asyncio.sleep(_RETRY_S)
+            elif self._unwritten[key] is record:
+                del self._unwritten[key]
+
+    async def _is_store_failing(
+        self, key: str, record: dict[str, Any], log: Callable[..., None]
+    ) -> bool:
+        """Try to commit a record; return whether it has to be tried again."""
         try:
             await commit_as_node(self._memory, [_operation(key, record)])
+        except StoreError as error:
+            log("the audit log is written when the store works again: %s", error)
+            return True
         except CrdtmemError as error:
             _log.warning("the audit log was not written: %s", error)
+        return False
 
     def _latest(self, ring: str) -> int:
         """Return the position in a ring that was written last; -1 for an empty ring."""

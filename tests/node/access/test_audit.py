@@ -11,7 +11,7 @@ from crdtmem.client.client import Client, connect
 from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.policy import AUDIT_SPACE, Policy
-from crdtmem.errors import CrdtmemError, InvalidValue
+from crdtmem.errors import CrdtmemError, InvalidValue, StoreFull
 from crdtmem.node.access import audit
 from crdtmem.node.access.grant import Grant, Role
 from crdtmem.node.access.key_records import commit_as_node
@@ -59,6 +59,30 @@ def test_first_read_of_each_space_by_a_key_is_recorded(tmp_path: Path) -> None:
             await served.ask("GET", "/v1/spaces/team/register", None, bearer(other))
             wanted = ["space team", "all spaces of the key", "space team/notes", "space team"]
             assert sorted(await records(owner, 4)) == sorted(wanted)
+
+    run(tmp_path, scene)
+
+
+def test_records_are_written_once_a_full_store_has_room(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    refused: list[Operation] = []
+
+    async def refuse(_memory: Any, operations: list[Operation]) -> None:
+        refused.extend(operations)
+        raise StoreFull("the disk is full")
+
+    async def scene(served: Served) -> None:
+        monkeypatch.setattr(audit, "_RETRY_S", 0.01)
+        monkeypatch.setattr(audit, "commit_as_node", refuse)
+        for space in ("team", "sales"):
+            served.node.audit.note("export", space, None)("done")
+        await eventually(lambda: len(refused) > 4, "retries")
+        monkeypatch.setattr(audit, "commit_as_node", commit_as_node)
+        async with await connect(served.node.readiness()["control"]) as owner:
+            assert sorted(await records(owner, 2, "export")) == ["sales", "team"]
+            rows = await owner.call("audit", (100, "export"))
+            assert [row["result"] for row in rows] == ["done", "done"]
 
     run(tmp_path, scene)
 
