@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import platform
+import sys
 from hashlib import blake2b
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -11,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from crdtmem.cli.base import node_options, own_store_file, parse_space
+from crdtmem.cli.exit_codes import EXIT_FOUND
 from crdtmem.cli.folder import SyncPrinter, require_watcher, run_with_memory
 from crdtmem.cli.register import AGENTS
 
@@ -105,6 +107,8 @@ def _sync(
     mark = blake2b(f"{agent.home}\n{text}".encode(), digest_size=8).hexdigest()
     journal = own_store_file().with_name(f"sessions-{mark}.db")
 
+    skipped: dict[str, str] = {}
+
     async def work(client: Client, *, is_named: bool = True) -> None:  # noqa: ARG001
         name = parse_space(text)
         printer = SyncPrinter(as_json=as_json)
@@ -133,10 +137,12 @@ def _sync(
         with printer:
             if not (once or dry_run):
                 await keep_equal(agent.root, name, client, open_sessions, report, is_strict=True)
-            left_alone = await make_equal(open_sessions(), report)
-        printer.end(left_alone, is_equal=not (left_alone or undone))
+            skipped.update(await make_equal(open_sessions(), report))
+        printer.end(skipped, is_equal=not (skipped or undone))
 
     run_with_memory(work, where)
+    if skipped:
+        sys.exit(EXIT_FOUND)
 
 
 def _project(text: str) -> tuple[str, Path]:

@@ -39,13 +39,13 @@ def test_session_arrives_in_the_folder_that_the_user_names(
     ann.say("hello", second=1)
     be(ann)
     assert "is in no project with a git remote" in sync(code=2).err
-    outcome = sync("--all-projects")
+    outcome = sync("--all-projects", code=6)
     assert "--project NAME=PATH names it" in outcome.err
     assert outcome.out == "incomplete; nothing had changed\n"
     assert "expected NAME=PATH of a folder" in sync("--project=notes", code=2).err
     assert "equal; 1 sent" in sync(f"--project=notes={ann.checkout}").out
     be(bob)
-    assert "notes: no checkout is known here" in sync("--all-projects").err
+    assert "notes: no checkout is known here" in sync("--all-projects", code=6).err
     shown = sync(f"--project=notes={bob.checkout}", "--dry-run", "--json").out
     events = [json.loads(line)["event"] for line in shown.splitlines()]
     assert events == ["to be received", "incomplete"]
