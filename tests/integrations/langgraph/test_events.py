@@ -15,7 +15,7 @@ from langgraph.graph import START, MessagesState, StateGraph
 from langgraph.prebuilt import ToolNode, tools_condition
 from langgraph.types import Command, interrupt
 
-from crdtmem import Shared, open_calls
+from crdtmem import CrdtmemError, Shared, open_calls
 from crdtmem.integrations.langgraph import CrdtSaver
 from crdtmem.integrations.langgraph.events import CrdtEvents
 
@@ -155,9 +155,11 @@ def test_graph_without_messages_answers_with_its_result_on_a_running_loop(memory
 def test_closed_memory_does_not_disturb_a_run(caplog: pytest.LogCaptureFixture) -> None:
     memory = Shared("memory:")
     memory.close()
-    with CrdtEvents(memory) as events:
-        config = {"configurable": {"thread_id": "ada"}, "callbacks": [events]}
-        state = asyncio.run(agent(AIMessage("Hi.")).ainvoke({"messages": [("user", "Hi")]}, config))
+    events = CrdtEvents(memory)
+    config = {"configurable": {"thread_id": "ada"}, "callbacks": [events]}
+    state = asyncio.run(agent(AIMessage("Hi.")).ainvoke({"messages": [("user", "Hi")]}, config))
+    with pytest.raises(CrdtmemError, match="lacks 2 events"):
+        events.close()
     assert state["messages"][-1].content == "Hi."
     assert all("events of agents are lost" in line for line in caplog.messages)
     assert len(caplog.messages) == 2

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from langgraph.graph import START, MessagesState, StateGraph
 
-from crdtmem import NotCovered
+from crdtmem import CrdtmemError, NotCovered
 from crdtmem.integrations.langgraph import CrdtSaver
 from crdtmem.integrations.langgraph.events import CrdtEvents
 from tests.support.unreplicated import two_regions
@@ -28,5 +28,7 @@ def test_events_of_thread_with_unreplicated_persons_are_dropped() -> None:
             say("bob", [events])
             with pytest.raises(NotCovered):
                 say("ann", [events])
+            with pytest.raises(CrdtmemError, match="lacks 2 events"):
+                events.close()
         published = outage.regions.sync("us").space("runs").stream("events").read().events
         assert [(one.key, one.kind) for one in published] == [("bob", "message"), ("bob", "answer")]
