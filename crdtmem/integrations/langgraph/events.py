@@ -7,7 +7,6 @@ run from the graph's call on the stack.
 
 from __future__ import annotations
 
-import logging
 from typing import Any, NamedTuple
 
 from langchain_core.runnables.config import var_child_runnable_config
@@ -23,8 +22,6 @@ from crdtmem.integrations.langgraph.saver import CrdtSaver
 from crdtmem.integrations.langgraph.users import users_on_stack
 from crdtmem.integrations.run_events import RunEvents
 from crdtmem.synchronous.reach import call_for
-
-_log = logging.getLogger("crdtmem.langgraph")
 
 
 class _Marks(NamedTuple):
@@ -79,11 +76,11 @@ class CrdtEvents(RunEvents, GraphCallbackHandler):
                 ids = ids or await threads.space(THREADS, graph).keys(reverse=True, limit=1)
                 return frozenset[str]().union(*[await threads.persons(graph, key) for key in ids])
 
+            space = saver._space_of({"configurable": {"thread_id": thread}})
             try:
-                space = saver._space_of({"configurable": {"thread_id": thread}})
                 users = await call_for(memory, thread, space, read)
-            except Forbidden as error:
-                _log.warning("an event lacks the persons of the thread %r: %s", thread, error)
+            except Forbidden:  # The API key of the events may cover only their space.
+                users = await saver.ask_for(thread, space, read)
             # An erasure leaves the thread without persons, while the run still has their data.
             users = users.union(run.threads[thread].about if thread in run.threads else ())
         options = saver.writer(memory, author=saver._author).options

@@ -140,7 +140,8 @@ class CrdtStore(BaseStore, AdapterMemory):
         try:
             await self._context_of(run, users, _START_S)
         except (CrdtmemError, TimeoutError) as error:
+            run.stores[self._number] = Context()  # Any erasure may be later than the run's start.
             _log.warning(
-                "a run's items are not guarded against erasures until it reaches the store: %r",
+                "the store is away, so this run stores no item of a user who was ever erased: %r",
                 error,
             )

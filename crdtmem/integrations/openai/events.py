@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
@@ -11,14 +10,11 @@ from typing import Any, Final
 from agents.tracing import TracingProcessor, get_current_span, get_current_trace
 
 from crdtmem.agent import users_in
-from crdtmem.errors import Forbidden
 from crdtmem.integrations.openai.session import CrdtSession
 from crdtmem.integrations.openai.users import Running, running
 from crdtmem.integrations.run_events import RunEvents
 from crdtmem.recall.shared_cache import SharedCache
 from crdtmem.synchronous import Shared
-
-_log = logging.getLogger("crdtmem.agent")
 
 _OPEN_SPANS: Final = 100_000
 _NO_RUN: Final = Running(frozenset(), None)
@@ -51,10 +47,7 @@ class CrdtEvents(RunEvents, TracingProcessor):
             return await super()._session(memory, user)
         users, session = user
         if not users and isinstance(session, CrdtSession):
-            try:
-                users = await session._persons(memory)
-            except Forbidden as error:
-                _log.warning("an event lacks the persons of its run's session: %s", error)
+            users = await session._persons(memory)
         return memory.session(about=sorted({*self._about, *users}))
 
     def on_span_start(self, span: Any) -> None:

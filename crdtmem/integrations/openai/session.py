@@ -20,6 +20,7 @@ from agents.memory import (
 from crdtmem.api.facts.messages import USER, text_of_content
 from crdtmem.api.session import MemoryProtocol, Session
 from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import Forbidden
 from crdtmem.integrations.openai.users import running
 from crdtmem.integrations.transcripts import Transcript, adapter_memory
 from crdtmem.synchronous import Shared
@@ -119,7 +120,10 @@ class CrdtSession:
         def read(one: MemoryProtocol) -> Awaitable[frozenset[str]]:
             return Transcript(one, one.session(), self._space, self.session_id).inherited_persons()
 
-        return self._held or await call_for(memory, self.session_id, self._space, read)
+        try:
+            return self._held or await call_for(memory, self.session_id, self._space, read)
+        except Forbidden:  # The API key of the events may cover only their space.
+            return await self._memory.ask_for(self.session_id, self._space, read)
 
     async def pop_item(self) -> Any:
         """Remove and return the last item, ``None`` if there is none."""

@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 from uuid import UUID
 
 import pytest
@@ -16,7 +17,7 @@ from langgraph.graph import START, MessagesState, StateGraph
 from langgraph.prebuilt import ToolNode, tools_condition
 from langgraph.runtime import Runtime
 
-from crdtmem import ConditionFailed, Shared
+from crdtmem import ConditionFailed, Shared, Unreachable, connect
 from crdtmem.api.langgraph import copying
 from crdtmem.api.langgraph.threads import Threads
 from crdtmem.integrations.langgraph import CrdtSaver, CrdtStore
@@ -24,7 +25,8 @@ from crdtmem.integrations.langgraph.events import CrdtEvents
 from tests.integrations.erasure import SECRET
 from tests.integrations.langgraph.chats import Plain, chat_graph
 from tests.integrations.langgraph.scenes import config_of, joined, keys_below, with_regions
-from tests.support.inside import run
+from tests.support.inside import run, settings_of, started
+from tests.support.keyed import make_key
 from tests.support.shard_fleet import fleet_of
 from tests.support.waiting import eventually_answered
 
@@ -120,6 +122,40 @@ def check_items_and_events(memory: Shared, items: Shared, thread: object) -> Non
 def test_store_in_another_memory_refuses_only_the_erased_run(memory: Shared, thread: Any) -> None:
     with Shared("memory:") as items:
         check_items_and_events(memory, items, thread)
+
+
+def test_store_that_is_away_at_the_start_of_a_run_notices_the_erasure(memory: Shared) -> None:
+    away = patch.object(CrdtStore, "ask_for", side_effect=Unreachable("it is down"))
+
+    def delete() -> None:
+        away.stop()
+        erase(items)
+
+    with Shared("memory:") as items:
+        graph = agent(delete).compile(CrdtSaver(memory), store=CrdtStore(items))
+        away.start()
+        with pytest.raises(ConditionFailed):
+            graph.invoke({"messages": [SECRET, DELETE]}, ALICE)
+        assert roots_with(items, SECRET) == set()
+
+
+def test_events_whose_key_cannot_read_the_thread_get_its_persons(tmp_path: Path) -> None:
+    def check(url: str, key: str) -> None:
+        with Shared(url) as memory, Shared(url, key=key) as limited:
+            graph = agent(list).compile(CrdtSaver(memory))
+            graph.invoke({"messages": SECRET}, ALICE)
+            with CrdtEvents(limited) as events:
+                graph.invoke({"messages": SECRET}, {**config_of("a"), "callbacks": [events]})
+            assert "runs" in roots_with(memory, SECRET)
+            erase(memory)
+            assert roots_with(memory, SECRET) == set()
+
+    async def scene() -> None:
+        url = f"unix://{tmp_path}/n/sock"
+        async with started(settings_of(tmp_path, "n")), connect(url) as owner:
+            await asyncio.to_thread(check, url, (await make_key(owner, "write", "runs"))["key"])
+
+    run(scene)
 
 
 def test_store_on_another_shard_refuses_only_the_erased_run() -> None:

@@ -11,11 +11,13 @@ from agents import Agent, RunConfig, Runner, function_tool
 from agents.testing import ScriptedModel, assistant_message, function_call
 from agents.tracing import set_trace_processors
 
-from crdtmem import Memory, Shared
+from crdtmem import Memory, Shared, connect
 from crdtmem.integrations.openai import CrdtEvents, CrdtMemory, CrdtSession
 from tests.integrations.erasure import SECRET, erase_alice
 from tests.integrations.openai.marks import repeats_run_sync
 from tests.integrations.remembered import erase, erasing_tool
+from tests.support import inside
+from tests.support.keyed import make_key
 
 
 @function_tool
@@ -49,6 +51,19 @@ def test_erased_user_leaves_sessions_and_events(tmp_path: Path) -> None:
         assert say("bob", "I am here") == 13
         found = memory.run(lambda held: held.space("runs").stream("events").read()).events
         assert {event.key for event in found} == {"bob's"}
+
+
+def test_session_tells_its_persons_to_events_whose_key_cannot_read_it(tmp_path: Path) -> None:
+    async def scene() -> None:
+        url = f"unix://{tmp_path}/n/sock"
+        async with inside.started(inside.settings_of(tmp_path, "n")), connect(url) as owner:
+            await CrdtSession("a", owner, about="alice").add_items(
+                [{"role": "user", "content": "I"}]
+            )
+            async with connect(url, key=(await make_key(owner, "write", "runs"))["key"]) as limited:
+                assert await CrdtSession("a", owner)._persons(limited) == {"alice"}
+
+    inside.run(scene)
 
 
 def test_session_of_an_open_memory_marks_its_items() -> None:
