@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final, Literal, Self
@@ -34,7 +34,7 @@ from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.space_names import parse_space, space_text
 from crdtmem.crdt.text.timestamps import Moment
-from crdtmem.errors import InvalidValue
+from crdtmem.errors import CrdtmemError, InvalidValue
 from crdtmem.learning.authors import PreferredAuthor
 from crdtmem.learning.counts import Learned
 from crdtmem.learning.extractor import Extractor
@@ -70,14 +70,15 @@ class AgentMemory:
     - ``space`` holds the turns and facts: labels, or a text such as ``"team/support"``.
     - ``spread=True`` makes ``space`` a spread one, as ``Space.spread_facts`` does: its new users
       are divided among spaces below it, and so among shards. Other programs find that out.
-    - ``facts_per_user`` has no effect: each new user gets a table, which is packed when idle.
+    - ``facts_per_user`` is ignored, whatever its value. Each new user gets a separate table unless
+      the space has ``Policy(facts_per_user=False)``: see ``docs/users.md``.
     - ``author`` is that of turns, answers and the tool ``remember``, unless a session or an API key
       has one.
     - ``budget_tokens`` limits the memories in a prompt, and the answer of the tool ``recall``.
       That tool may always use 200 tokens, even if the budget is smaller.
     - ``place="message"`` puts the memories before the user's last message, so that a provider can
-      cache the history. ``"system"`` puts them after the system prompt, which is the default
-      except with Pydantic AI.
+      cache the history. ``"system"`` puts them after the system prompt. That is the default of
+      ``Memories.added_to``; an adapter chooses it only if the provider may store the conversation.
     - ``rerank`` is that of ``Facts.recall``, for prompts and for the tool ``recall``. Its time
       counts for ``timeout_ms``, but not the loading of a cross-encoder, by the first call.
     - ``if_unreachable`` says what a call does if the memory fails or takes over ``timeout_ms``:
@@ -327,13 +328,15 @@ class AgentMemory:
         model fails or ``calls_per_hour`` is used up. The rest wait for the next learner. So do all
         turns if Ctrl-C or a cancellation ends a ``with`` block. On an event loop use
         ``async with``, which waits without blocking.
+
+        Raises the memory's error if the end of a turn, such as a rejection, still cannot be stored.
         """
         try:
             if self.parts.turns.unsettled and self.parts.link.may_block:
                 sync_method(Unsettled.settle)(self.parts.turns.unsettled, is_last=True)
-            self._work.close()
         finally:
-            self._memory.close()
+            with self._memory:
+                self._work.close()
 
     def __enter__(self) -> Self:
         return self
@@ -341,14 +344,28 @@ class AgentMemory:
     def __exit__(self, _kind: object = None, error: object = None, *_: object) -> None:
         if isinstance(error, _INTERRUPTS):
             self._work.stop()
-        self.close()
+        with _keeping(error):
+            self.close()
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, _kind: object = None, error: object = None, *_: object) -> None:
-        try:
-            await self.parts.turns.unsettled.settle(is_last=True)
-            await (self._work.astop() if isinstance(error, _INTERRUPTS) else self._work.aclose())
-        finally:
-            await self._memory.__aexit__()
+        async with self._memory:
+            try:
+                with _keeping(error):
+                    await self.parts.turns.unsettled.settle(is_last=True)
+            finally:
+                is_interrupted = isinstance(error, _INTERRUPTS)
+                await (self._work.astop() if is_interrupted else self._work.aclose())
+
+
+@contextmanager
+def _keeping(error: object) -> Iterator[None]:
+    """Add a failure to the error that ends a ``with`` block, if there is one, and else raise it."""
+    try:
+        yield
+    except CrdtmemError as failure:
+        if not isinstance(error, BaseException):
+            raise
+        error.add_note(f"The end of a turn is not stored either: {failure}")

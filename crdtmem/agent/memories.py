@@ -58,7 +58,7 @@ class Memories:
     lacks_handover: bool = False
     """Whether a message has the token of a hand-over whose writes have not all arrived."""
     withdrawn: tuple[str, ...] = field(default=(), compare=False)
-    """The ids of the turns and facts that this call has deleted, for an edit or a regeneration."""
+    """The ids of the turns and facts that an edit or a regeneration deletes once it is stored."""
     _number: int = field(default=-1, compare=False, repr=False)
     silent_regions: dict[str, int] = field(default_factory=dict, compare=False)
     """With a team: the regions that the node does not reach, with the milliseconds of silence."""

@@ -111,16 +111,24 @@ class Unsettled:
         return any(one.name == name and one.are_open for one in [*self._turns])
 
     async def settle(self, *, is_last: bool = False) -> None:
-        """End the writes of ended turns, up to the first failure; at last also of running turns."""
+        """End the writes of ended turns, up to the first failure.
+
+        With ``is_last``, those of running turns end too. No later turn tries again then, so a
+        failure gives all up, and is raised.
+        """
         for writes in [*self._turns]:
             if writes.is_ending or (writes.state == "tentative" and not is_last):
                 continue
             self._turns.pop(writes, None)
             try:
-                if not await writes.try_to_end(logging.WARNING if is_last else logging.INFO):
+                if not await (writes.end() if is_last else writes.try_to_end(logging.INFO)):
                     return
+            except CrdtmemError as error:
+                self._turns.clear()
+                error.add_note("The end of a turn, such as its rejection, is not stored.")
+                raise
             finally:
-                if writes.are_open:
+                if writes.are_open and not is_last:
                     self._turns[writes] = None
 
 

@@ -4,12 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import gc
+from contextlib import nullcontext
 from functools import partial
 from unittest.mock import AsyncMock, patch
 
 import pytest
 
-from crdtmem import AgentMemory, LimitExceeded, Memory, Policy, Shared, Unreachable, connect_sync
+from crdtmem import (
+    AgentMemory,
+    LimitExceeded,
+    Memory,
+    Policy,
+    QuotaExceeded,
+    Shared,
+    Unreachable,
+    connect_sync,
+)
 from crdtmem.agent.link import MemoryLink
 from crdtmem.agent.message_store import MessageStore
 from crdtmem.api.facts.holds import NAMED, Hold, holds_of
@@ -339,6 +349,8 @@ def test_forget_deletes_at_once_if_no_hold_can_be_written(shared, one, monkeypat
         assert turn.call_tool("forget", name) == "Forgotten."
         assert stored(shared) == []
         turn.reject()
+    with pytest.raises(QuotaExceeded) if obstacle == "quota" else nullcontext():
+        one.close()  # A full space has no room for the rejection either.
 
 
 @pytest.mark.slow
@@ -439,6 +451,26 @@ def test_rejection_that_the_memory_misses_is_stored_with_the_next_turn(shared, o
     one.of("bob").before("Hello.")
     say(other, [CARD, "Hello."], "")
     assert (stored(shared), NUTS in prompt(other)) == (["Hello.", NUTS], True)
+
+
+@pytest.mark.parametrize("end", ["close", "async with", "error"])
+def test_close_tells_of_a_rejection_that_the_memory_still_misses(shared, one, end):
+    async def leave():
+        async with one:
+            pass
+
+    def fail():
+        with one:
+            raise KeyError
+
+    with patch.object(MemoryLink, "ask", autospec=True, side_effect=MemoryLink.ask) as ask:
+        with one.of("alice", "may").turn(CARD) as turn:
+            turn.call_tool("remember", FREE)
+            ask.side_effect = Unreachable("it is down")
+            turn.reject()
+        with pytest.raises(KeyError if end == "error" else Unreachable, match="end of a turn"):
+            {"close": one.close, "async with": lambda: asyncio.run(leave()), "error": fail}[end]()
+        one.close()
 
 
 def test_rejection_after_the_end_of_the_block_keeps_the_message_out(shared, one, other):
