@@ -43,6 +43,8 @@ class OpenTurn(NamedTuple):
     """The ``mark_of`` the message."""
     asked: tuple[str, ...] = ()
     """The ids of its stored messages, if the turn comes from its ``Memories``."""
+    is_resumed: bool = False
+    """Whether the turn has begun in another process."""
 
     @classmethod
     def of(cls, memories: Memories) -> OpenTurn | None:
@@ -101,9 +103,10 @@ class OpenTurns:
         """Note that the last message of the user begins a turn."""
         asked = _of_user(said)
         question = _digest([one.text.strip() for one in asked[-1:]])
-        turn = OpenTurn(at, question, next(self._numbers), mark_of(asked))
-        if said and said[-1].role != USER and (earlier := self.forgetting(scopes)).matters:
-            # The turn has begun in another process, and a tool has run here.
+        is_resumed = bool(said) and said[-1].role != USER
+        turn = OpenTurn(at, question, next(self._numbers), mark_of(asked), (), is_resumed)
+        if is_resumed and (earlier := self.forgetting(scopes)).matters:
+            # A tool of the turn has run here.
             self.note_forgetting(scopes, ())
             if earlier.asked_in is not None:
                 self.note_request(scopes, turn.number)

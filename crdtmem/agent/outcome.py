@@ -25,6 +25,7 @@ from crdtmem.api.facts.rejections import Placed
 from crdtmem.api.session import Session
 from crdtmem.crdt.version_vector import Context
 from crdtmem.learning.dated_writes import unless_erased
+from crdtmem.learning.forget_requests import ForgetRequests
 from crdtmem.learning.holding import carry_out
 
 
@@ -65,6 +66,8 @@ class Outcome:
                 turns.note_wording(speaker.scopes, course.pending[-1], course.opened)
             await self.carry_out_left_over(session)
             (spoken,) = await speaker.as_stored([answer])
+            if spoken.text and await self._confirms_request_elsewhere(session):
+                spoken = spoken._replace(text="")
             said = [*await messages.prepare(session, course, course.pending, spoken), spoken]
             writer = speaker.in_turn(session, course.opened)
             if turns.forgetting(speaker.scopes, number).matters:
@@ -95,6 +98,15 @@ class Outcome:
             # The history keeps the original of a redacted message, which is not to be stored later.
             self._note_blocked(changed)
             await course.writes.try_to_end()
+
+    async def _confirms_request_elsewhere(self, session: Session) -> bool:
+        """Return whether a resumed turn answers a request that another process has carried out."""
+        course, speaker = self._course, self._speaker
+        question = question_of(course.said)
+        if not (question and course.opened and course.opened.is_resumed) or course.pending:
+            return False
+        (stored,) = await speaker.as_stored([question])
+        return await ForgetRequests(session, speaker.space, speaker.scopes).has(stored)
 
     async def _note_origins(
         self, session: Session, origins: AnswerOrigins, basis: Assembled | None

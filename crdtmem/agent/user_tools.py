@@ -224,9 +224,14 @@ class UserTools:
         for request in [one for one in asking if one.id != plan.named.id]:
             rest = Message(USER, without_request(str(request), matters), "", request.valid_at_us)
             await MessageStore(speaker).store(fenced, [rest])
+        last = await speaker.as_stored([one for one in self._said if one.role == USER][-1:])
+        unstored = [one for one in last if is_request(one.text, matters, has_begun_turn=True)]
+        unstored = [one for one in unstored if one.text.strip() not in map(str, asking)]
 
         async def delete(writer: Session) -> list[Fact]:
             requests = ForgetRequests(writer, speaker.space, speaker.scopes)
+            for request in unstored:
+                await requests.note_unstored(request, matters)
             return [gone for one in asking for gone in await requests.delete(one, matters)]
 
-        return await speaker.author.write(fenced, delete) if asking else []
+        return await speaker.author.write(fenced, delete) if asking or unstored else []

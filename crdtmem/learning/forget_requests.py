@@ -7,11 +7,16 @@ asks for that nor repeats the matter is stored whole.
 A program may pass its whole transcript later, from any process. So a set for each conversation has
 the digests of the withheld messages; it is erased with the user. A request with an id also gets a
 marker, for a region that stores the transcript before that set has reached it.
+
+A request may still be unstored when its turn fails or pauses. Only that process knows the matter,
+so the set then has the request's digest with the positions of the words that may be stored.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from difflib import SequenceMatcher
+from typing import Final
 
 from crdtmem.api.facts import Fact
 from crdtmem.api.facts.linked import (
@@ -43,6 +48,9 @@ from crdtmem.learning.matters import (
 )
 from crdtmem.learning.turns import parts_of, turn_id
 from crdtmem.replica.transaction import Operation
+
+_UNSTORED: Final = ":"
+"""Stands between the digest of an unstored request and the positions of its other words."""
 
 
 def is_request(text: str, matters: Sequence[Matter], *, has_begun_turn: bool) -> bool:
@@ -79,6 +87,17 @@ def _digest_of(message: Message) -> str:
     return _digest(message.text, text_digest(message.id) if message.role == USER else "")
 
 
+def _positions_of(rest: str, text: str) -> list[int]:
+    """Return the places of the words of a text that remain in its ``rest``."""
+    matcher = SequenceMatcher(None, text.split(), rest.split(), autojunk=False)
+    return [at for one in matcher.get_matching_blocks() for at in range(one.a, one.a + one.size)]
+
+
+def _words_at(positions: str, text: str) -> str:
+    kept = {*positions.split()}
+    return " ".join([word for at, word in enumerate(text.split()) if str(at) in kept])
+
+
 class ForgetRequests:
     """The requests to forget of one conversation."""
 
@@ -105,6 +124,28 @@ class ForgetRequests:
         going = [one for one in learned if _is_fact_of_request(str(one), matters)]
         return await delete_forgotten(facts, [], [*going, *await telling(facts, [turn])])
 
+    async def note_unstored(self, request: Message, matters: Sequence[Matter]) -> None:
+        """Let other processes recognise a request that its turn has not stored yet."""
+        rest = without_request(request.text, matters)
+        positions = " ".join(map(str, _positions_of(rest, request.text)))
+        # A marker would keep the rest out too.
+        markers = () if rest else self._marking(request)
+        await self._note([f"{_digest_of(request)}{_UNSTORED}{positions}"], markers)
+
+    async def has(self, question: Message) -> bool:
+        """Return whether any process has taken a user's message for a request to forget."""
+        known, unstored = await self._noted()
+        if _digest_of(question) not in known | unstored.keys():
+            return False
+        # A request is not stored, so this is a later message with its text, such as "Yes".
+        return str(await self.last_question()) != question.text.strip()
+
+    async def _noted(self) -> tuple[set[str], dict[str, str]]:
+        """Return the digests of withheld messages, and the positions for unstored requests."""
+        known = {one for one in await self._withheld.get() if isinstance(one, str)}
+        parted = [one.partition(_UNSTORED) for one in sorted(known) if _UNSTORED in one]
+        return known, {digest: positions for digest, _, positions in parted}
+
     async def screened(
         self,
         said: Sequence[Message],
@@ -118,7 +159,7 @@ class ForgetRequests:
         ``own`` has the indexes of the messages of the turn that has forgotten the ``matters``.
         ``follows_request`` says that this turn's request is known, and is not among them.
         """
-        known, new, kept = {*await self._withheld.get()}, list[str](), list[Message]()
+        (known, unstored), new, kept = await self._noted(), list[str](), list[Message]()
         markers: list[Operation] = []
         for at, message in enumerate(said):
             digest, text = _digest_of(message), message.text
@@ -127,6 +168,9 @@ class ForgetRequests:
                 text = "" if follows_request else text
                 if is_request(text, matters, has_begun_turn=at in own):
                     follows_request, text = True, without_request(text, matters)
+                elif text and digest in unstored:
+                    follows_request, text = True, _words_at(unstored[digest], text)
+                if follows_request and digest not in known:
                     new.append(digest)
                     markers += self._marking(message)
             elif follows_request or digest in known:

@@ -243,3 +243,53 @@ def test_forgetting_a_part_of_a_long_message_lists_the_other_parts(talk):
     first, last = sorted([one for one in talk.ids() if "budget" in one], key=len, reverse=True)
     answer = talk.chat().call_tool("forget", talk.ids()[first] + "_text")
     assert talk.ids()[last] in answer
+
+
+def forget_in_turn(talk, asked, end, request="Scratch what I said of Marco."):
+    """Let a turn forget Marco, and end it without an answer."""
+    arguments = {"memory_id": talk.ids()[MARCO], "request": request}
+    with talk.chat().turn([asked]) as turn:
+        assert turn.call_tool("forget", arguments).startswith("Forgotten.")
+        if end == "accept and pause":
+            turn.accept()
+        if end != "fail":
+            turn.pause()
+
+
+@pytest.mark.parametrize("name", ["", "2"], ids=["no id", "id"])
+@pytest.mark.parametrize("rest", ["", "And my allergy is nuts."])
+@pytest.mark.parametrize("end", ["fail", "pause", "accept and pause"])
+def test_other_process_stores_only_the_rest_of_an_unfinished_request(talk, end, rest, name):
+    asked = message(f"Scratch what I said of Marco. {rest}", name)
+    confirmed = message("I have forgotten Marco.", role="assistant")
+    forget_in_turn(talk, asked, end)
+    with AgentMemory(talk.regions.shared("eu"), learn=True) as other:
+        chat = other.of("alice", "may")
+        if end != "fail":
+            with chat.turn([asked], resumes=True) as turn:
+                turn.finish(confirmed)
+            assert not [text for text in talk.ids() if "Marco" in text]
+        for _ in range(2):
+            chat.store([asked, confirmed])
+    assert talk.agent.wait_for_learning()
+    assert talk.ids().keys() == ({rest, NUTS} if rest else set())
+
+
+def test_retry_of_a_failed_request_in_another_process_stores_nothing(talk):
+    forget_in_turn(talk, asked := message("Scratch what I said of Marco.", "2"), "fail")
+    other = AgentMemory(talk.regions.shared("eu"))
+    with other, other.of("alice", "may").turn([asked]) as turn:
+        turn.finish("I know nothing of Marco.")
+    assert not talk.ids()
+
+
+@pytest.mark.parametrize("text", ["Book a table.", "Yes, do it."])
+def test_resumed_turn_that_has_asked_for_nothing_keeps_its_answer(talk, text):
+    forget_in_turn(talk, message("Yes, do it.", ""), "pause", "Yes, do it.")
+    with talk.chat().turn([asked := message(text, "")]) as turn:
+        turn.accept()
+        turn.pause()
+    other = AgentMemory(talk.regions.shared("eu"))
+    with other, other.of("alice", "may").turn([asked], resumes=True) as turn:
+        turn.finish("It is booked.")
+    assert talk.ids().keys() == {text, "It is booked."}
