@@ -8,11 +8,11 @@ deleted or put on hold during the model's call, the answer must not bring it bac
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.briefing import Review, ReviewRequest
-from crdtmem.crdt.facts.turns import ASSISTANT_TURN, ORIGINS
+from crdtmem.crdt.facts.turns import ASSISTANT_TURN, ORIGINS, USER_TURN
 from crdtmem.learning.briefings import as_they_are
 
 
@@ -27,17 +27,17 @@ class ReadFence:
         self._facts = facts
         self._erasures = erasures
         self._shown: dict[str, Fact] = {}
-        self._learned: set[str] = set()
+        self._said: set[str] = set()
 
-    def note_shown(self, learned: Iterable[Fact], shown: Iterable[Fact]) -> None:
-        """Note the turns and facts that the extractor gets, and those that it learns from."""
-        self._learned.update([one.id for one in learned])
-        self._shown |= {one.id: one for one in shown}
+    def note_shown(self, said: Sequence[Fact], others: Iterable[Fact]) -> None:
+        """Note the messages of a call, and the other turns and facts that the extractor gets."""
+        self._said.update([one.id for one in said])
+        self._shown |= {one.id: one for one in (*said, *others)}
 
     def covering(self, wanted: ReviewRequest) -> ReviewRequest:
         """Return a request whose review also tells ``check`` about deletions and holds."""
         ids = sorted({*wanted.ids, *[one.id for one in self._repeating_answers()]})
-        return wanted._replace(ids=ids, shown=sorted(self._shown.keys() - self._learned))
+        return wanted._replace(ids=ids, shown=sorted(self._shown.keys() - self._said))
 
     def _repeating_answers(self) -> list[Fact]:
         """Return the answers that lose sentences if a memory which they repeat is deleted."""
@@ -48,6 +48,10 @@ class ReadFence:
         """Raise ``RemovedSinceRead`` if a shown text has gone by the time of a review."""
         answers = [(one, review.present.get(one.id, one)) for one in self._repeating_answers()]
         if review.lacks_shown or any(now is None or str(now) != str(old) for old, now in answers):
+            raise RemovedSinceRead
+        gone = [self._shown[name] for name in self._said if not review.present.get(name, True)]
+        # If a user's turn has gone, ``TurnWrites`` drops the answers from that turn on.
+        if gone and all(one.source != USER_TURN for one in gone):
             raise RemovedSinceRead
         if review.erasures == self._erasures:
             return

@@ -171,7 +171,7 @@ class TurnFacts:
         self, said: Sequence[Fact], before: Sequence[Fact], known: Sequence[Fact]
     ) -> Answers:
         self._count_call()
-        self._fence.note_shown(of_user(said), (*said, *before, *known))
+        self._fence.note_shown(said, (*before, *known))
         known = lent_to(self._extractor, known, said[0])
         if len(said) == 1 or (extract_many := extract_many_of(self._extractor)) is None:
             return [await self._extractor.extract(said[0], before, known)]

@@ -210,6 +210,23 @@ def test_turn_that_is_removed_during_the_call_leaves_no_fact(is_erased):
     with_memory(fresh_url(), body)
 
 
+def test_reply_between_the_turns_of_a_call_is_not_read_after_its_deletion():
+    async def body(memory):
+        await say(memory, *SAID[:2])
+        asked, facts = [], facts_of(memory)
+
+        async def complete(_, question):
+            asked.append(question.count("robot"))
+            if len(asked) == 1:
+                await facts.delete((await facts.search("robot"))[0].id)
+            return with_later_turns(question)
+
+        await learn_all(memory, ModelExtractor.using(complete, "scripted"))
+        assert (asked, len(await holding(memory))) == ([2, 1], 2)
+
+    with_memory(fresh_url(), body)
+
+
 def test_turn_of_lower_trust_shares_no_commit():
     async def body(memory):
         await say(memory, SAID[0])
@@ -265,7 +282,7 @@ def test_repetitions_are_one_line_and_are_replaced_together():
 
 
 @pytest.mark.parametrize(
-    ("text", "reads"), [("I have a pet{}.", 3), ("I moved to Town{}.", 4), ("I moved to Oslo.", 5)]
+    ("text", "reads"), [("I have a pet{}.", 5), ("I moved to Town{}.", 6), ("I moved to Oslo.", 7)]
 )
 def test_requests_of_a_turn_do_not_grow_with_earlier_turns(monkeypatch, text, reads):
     calls, expected = Counter(), {"read": reads, "nearest": 1, "find_facts": 1, "_commit": 1}

@@ -579,7 +579,7 @@ def _cases_of_tasks() -> list[Case]:
              _without_context),
         Case("thread", (("team", "threads", "t", "-"), ""), None, _is_empty_thread),
         Case("briefing", (_TEAM, ({"user": b"alice"}, "k", (), "")), None, _without_context),
-        Case("review", (_TEAM, ({"user": b"alice"}, "alice", (), ("k",))), None, _without_context),
+        Case("review", (_TEAM, ({"user": b"alice"}, "alice", (), ("k",), ("k",))), None, _without_context),
         Case("task_home", (_TASKS,), _tells_its_replica, _without_context),
         Case("await_task", (_TASKS, "task/1", 10), _by_registers("settled", "task/1", 10),
              _without_context),
