@@ -36,7 +36,7 @@ def summary(record: Record) -> dict[str, Any]:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.product_model", description=__doc__)
     parser.add_argument("--runs", type=int, default=6, help="clusters, each with a new model")
-    parser.add_argument("--steps", type=int, default=80, help="most steps on each")
+    parser.add_argument("--steps", type=int, default=80, help="steps on each")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--released", action="store_true", help="add the previous release's client")
     parser.add_argument("--postgres", action="store_true", help="add PostgreSQL: a store, bridges")

@@ -1,4 +1,4 @@
-"""Plays the rules: as a state machine of hypothesis, as a tour of all, or as a given sequence."""
+"""Plays the rules: in a drawn sequence, as a tour of all, or as a given sequence."""
 
 from __future__ import annotations
 
@@ -7,11 +7,6 @@ from contextlib import contextmanager
 from itertools import chain
 from random import Random
 from typing import Any
-
-from hypothesis import HealthCheck, Phase, seed, settings
-from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, precondition, run_state_machine_as_test
-from hypothesis.stateful import rule as machine_rule
 
 from crdtmem.system.open_files import open_files_limit
 from tests.product_model.product import Product, Record
@@ -72,60 +67,22 @@ def tour(rounds: int, first_seed: int = 0) -> list[str]:
 
 
 def run_machine(record: Record, *, runs: int, steps: int, first_seed: int = 0) -> None:
-    """Let hypothesis draw sequences of rules, each on a new cluster.
+    """Play drawn sequences of rules, each on a new cluster.
 
-    In every second run, the space of most steps keeps its facts per user from the beginning.
+    In every second run, the space of most steps keeps its facts per user from the beginning. Nodes
+    draw ids of their own and a run takes seconds, so a failure is told, and not shrunk.
     """
-
-    class WholeProduct(RuleBasedStateMachine):
-        def __init__(self) -> None:
-            super().__init__()
-            self.product: Product | None = None
-            self.played: list[str] = []
-            self.has_failed = False
-
-        def play(self, name: str, draw: int) -> None:
-            if self.product is None:
-                self.product = Product(record)
-                self.product.start()
-                if record.runs % 2:
-                    Step(self.product, Random(draw), labels=SHOP).play("keep_facts_per_user")
-                record.runs += 1
-            self.played.append(name)
-            self.has_failed = True
-            # Hypothesis often draws one number twice; equal steps would test less.
-            Step(self.product, Random(f"{draw} {len(self.played)}")).play(name)
-            self.has_failed = False
-
-        def teardown(self) -> None:
-            if self.product is None:
-                return
-            try:
-                for name in () if self.has_failed else LAST:
-                    self.play(name, 0)
-            finally:
-                self.product.close()
-
-    for name in RULES:
-        setattr(WholeProduct, name, _machine_rule(name))
-    # A run takes seconds, and nodes draw ids of their own: a failure is told, not shrunk.
-    options = settings(
-        max_examples=runs,
-        stateful_step_count=steps,
-        phases=[Phase.generate],
-        database=None,
-        derandomize=False,
-        deadline=None,
-        suppress_health_check=list(HealthCheck),
-        report_multiple_bugs=False,
-    )
-    run_state_machine_as_test(seed(first_seed)(WholeProduct), settings=options)
+    for seed in range(first_seed, first_seed + runs):
+        with started(record) as product:
+            if seed % 2 == 0:
+                Step(product, Random(seed), labels=SHOP).play("keep_facts_per_user")
+            for number, name in enumerate(chain(drawn(steps, seed), LAST)):
+                Step(product, Random(f"{seed} {number}")).play(name)
 
 
-def _machine_rule(name: str) -> Any:
-    def play_rule(self: Any, draw: int) -> None:
-        self.play(name, draw)
-
-    play_rule.__name__ = name
-    made = machine_rule(draw=st.integers(0, 1 << 30))(play_rule)
-    return precondition(lambda self: name not in COSTLY or name not in self.played)(made)
+def drawn(steps: int, seed: int) -> list[str]:
+    """Return some rules that are drawn alike; a costly one comes at most once."""
+    chance, names = Random(seed), list[str]()
+    for _ in range(steps):
+        names.append(chance.choice([one for one in RULES if one not in COSTLY or one not in names]))
+    return names

@@ -52,7 +52,6 @@ class Record:
     """Whether the cluster is one of several shards, and is split by the rule ``split_shard``."""
     spread: bool = False
     """Whether the model's spaces lie on all shards; then every door must reach them all."""
-    runs: int = 0
     rules: Counter[str] = field(default_factory=Counter)
     answers: Counter[str] = field(default_factory=Counter)
     packed: int = 0

@@ -180,10 +180,16 @@ class Step:
         self.product.record.fields.note(plain(reference))
         return reference
 
-    def write(self, call: Call, *, role: str = "write", may: tuple[str, ...] = ()) -> Any:
-        """Make a call through the first of the drawn doors that has it; return its plain answer."""
+    def write(
+        self, call: Call, *, role: str = "write", may: tuple[str, ...] = (), is_retry: bool = False
+    ) -> Any:
+        """Make a call through the first of the drawn doors that has it; return its plain answer.
+
+        A retry takes the door of the last write, since HTTP compares the whole request.
+        """
         self._refuse_unless_allowed(call, role)
-        self.rng.shuffle(self.doors)
+        if not is_retry:
+            self.rng.shuffle(self.doors)
         for door in self._opened(call):
             if (answer := self._asked(door, call)) is not None:
                 self.product.trace.append(f"  {door.name}: {call}")

@@ -282,7 +282,7 @@ def commit_transaction(step: Step) -> None:
     steps = space.put(REGISTERS[0], value), space.counter("visits").increment(3)
     transaction = step.session.transaction(operation_id=f"order-{len(step.model.tags)}")
     step.write(within(transaction, *steps))
-    step.write(within(transaction, *steps))
+    step.write(within(transaction, *steps), is_retry=True)
     register, counter = step.place("register", REGISTERS[0]), step.place("counter", "visits")
     step.model.write(register, step.written(value))
     step.model.write(counter, step.written(3, ""), beside=True)
