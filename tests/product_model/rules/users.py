@@ -106,9 +106,10 @@ def move_facts(step: Step) -> None:
 def spread_users(step: Step) -> None:
     """Add a fact in its user's group, where every door and all later rules find it."""
     spread, authored, main = step.space.spread_facts, step.authored.spread_facts, step.labels
-    groups = {user: tuple(step.read(spread.group_of(user))) for user in PERSONS}
     text = f"grows tomatoes. {step.text('fact', step.user)}"
     added = step.write(authored.of(user=step.user).add(text))
+    # After the write, which a key for other spaces is refused: ``group_of`` asks no node.
+    groups = {user: tuple(step.read(spread.group_of(user))) for user in PERSONS}
     step.cluster.has_groups = True
     step.labels = groups[step.user]
     note_fact(step, added["id"], text)
