@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+import google.adk.tools
 import httpx
 import pytest
 from google import genai
@@ -14,7 +15,7 @@ from google.adk.events import Event
 from google.adk.memory.memory_entry import MemoryEntry
 from google.adk.models import BaseLlm, Gemini, LlmResponse
 from google.adk.sessions import InMemorySessionService
-from google.adk.tools import AgentTool, load_memory, preload_memory
+from google.adk.tools import AgentTool
 from google.genai import types
 
 from crdtmem import AgentMemory, Shared
@@ -150,8 +151,11 @@ def test_tools_work_for_the_user_of_the_session_whatever_the_model_names(shared,
     assert "Likes tea." in str(model.seen[-1].contents[-1].parts[0].function_response.response)
 
 
-@pytest.mark.parametrize("tool", [load_memory, preload_memory], ids=lambda tool: tool.name)
-def test_service_without_the_plugin_serves_the_tools_of_adk(shared, tool):
+@pytest.mark.filterwarnings("ignore:PreloadMemoryTool:DeprecationWarning")
+@pytest.mark.parametrize("name", ["load_memory", "preload_memory"])
+def test_service_without_the_plugin_serves_the_tools_of_adk(shared, name):
+    tool = getattr(google.adk.tools, name)
+
     async def store(callback_context):
         await callback_context.add_session_to_memory()
 
@@ -162,7 +166,7 @@ def test_service_without_the_plugin_serves_the_tools_of_adk(shared, tool):
     with memory.memory:
         say(runner, "I moved to Oslo.")
         assert memory.memory.wait_for_learning()
-        model.replies += [calling("load_memory", query="city")] if tool is load_memory else []
+        model.replies += [calling("load_memory", query="city")] * (name == "load_memory")
         say(runner, "Where do I live?", "june")
     assert "The user lives in Oslo." in shown(model)
     assert stored(shared) == [
