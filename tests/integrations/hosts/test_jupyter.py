@@ -65,7 +65,8 @@ def test_readme_runs_twice_as_a_notebook_and_within_a_coroutine(notebook: Notebo
     cells = [block.text for block in blocks(README) if block.language == "python"]
     coroutines = [f"async def main():\n{indent(cell, '    ')}\nawait main()" for cell in cells]
     for run in (cells, cells, coroutines):
-        fleet, _, facts, _ = map(notebook.run, run)
+        profile, fleet, _, facts, _ = map(notebook.run, run)
+        assert profile == "{'allergies': ['nuts'], 'city': 'Oslo'}\n"
         # Later runs also recall the turns of the agent.
         assert "\n- Alice prefers the night train." in facts
         assert "\n- Alice cannot eat nuts." in facts
@@ -89,6 +90,7 @@ def test_page_runs_in_a_kernel_and_its_cells_run_again(page: Path, notebook: Not
     text = page.read_text(encoding="utf-8")
     if page.stem == "frameworks":  # Two frameworks refuse run_sync in a notebook.
         text = re.sub(r"(\w+)\.run_sync(\((?:[^()]|\([^()]*\))*\))", r"(await \1.run\2)", text)
+        text = text.replace("\ndef turn(", "\nasync def turn(").replace("*turn(", "*await turn(")
     # A command of this page replaces a rule, so its first version is rightly refused afterwards.
     again = "" if page.stem == "audit" else "\n```python\n# again\n```\n"
     run_page(text + again, notebook.folder, run)
