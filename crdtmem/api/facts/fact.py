@@ -104,8 +104,12 @@ class Claim(Tabular):
         return self.recorded_at_us, parse_dot(self.dot) or 0
 
     def __str__(self) -> str:
-        if self.text is not None:
-            return self.text
+        text: object = self.text
+        if type(text) is str:
+            return text
+        if text is not None:
+            # A resolver such as ``keep_all`` puts a list in place of a contested text.
+            return " / ".join(map(str, text)) if isinstance(text, list | tuple) else str(text)
         parts = (self.subject, self.predicate, self.object)
         return " ".join([str(part) for part in parts if part is not None])
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from crdtmem import Policy
 from crdtmem.api.facts import Decision, Fact, Facts, Proposal
 from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.limits import DEFAULT_LIMITS
@@ -309,5 +310,19 @@ def test_refused_conditional_update_reports_current_claim() -> None:
         held = await existing(facts, made.id)
         for error in refused:
             assert [claim["text"] for claim in error.details["siblings"]] == [held.text]
+
+    with_memory(fresh_url(), body)
+
+
+def test_contested_sentence_has_a_text_under_the_resolver_keep_all() -> None:
+    async def body(memory: Memory) -> None:
+        await memory.space("s").set_policy(Policy(resolver="keep_all"))
+        facts = memory.space("s").facts.of(user="ann")
+        await facts.add("Ann rows.", key="hobby")
+        await facts.add("Ann swims.", key="hobby", valid_at="2019-05-01T12:00:00Z")
+        (fact,) = await facts.get_all()
+        assert str(fact) == "Ann rows. / Ann swims."
+        assert (await facts.recall("Ann swims")).hits[0].fact.id == fact.id
+        assert "Ann rows." in (await facts.prompt("Does Ann row?")).text
 
     with_memory(fresh_url(), body)

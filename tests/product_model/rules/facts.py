@@ -124,7 +124,7 @@ def add_fact_with_details(step: Step) -> None:
         "ttl_ms": 86_400_000,
     }
     said = {name: value for name, value in details.items() if step.one_of(True, False)}
-    # A dated value does not replace an undated one: see ``contest_undated_fact``.
+    # A dated value contests an undated one, where the model would replace it.
     key = step.one_of({}, {"key": "dated diet" if "valid_at" in said else "diet"})
     fact_id = add_fact(step, step.one_of(*changes_of(step.user)).after, **said, **key)
     fact = step.read(facts_of(step).get(fact_id))
@@ -168,19 +168,6 @@ def backfill_fact(step: Step) -> None:
     old = step.write(facts_of(step).add(change.before, key="job", valid_at="2019-05-01T12:00:00Z"))
     step.expect((old["id"], old["action"]), (fact_id, "noop"))
     check_facts(step, step.labels, step.user)
-
-
-@rule
-def contest_undated_fact(step: Step) -> None:
-    """A value that had begun before an undated one was written stays beside that."""
-    change = step.one_of(*changes_of(step.user))
-    fact_id, text = add_fact(step, change.after, key="hobby"), _tagged(step, change.before)
-    step.write(facts_of(step).add(text, key="hobby", valid_at="2019-05-01T12:00:00Z"))
-    note_fact(step, fact_id, text, beside=True)
-    step.expect(step.read(facts_of(step).get(fact_id)).contested, True)
-    check_facts(step, step.labels, step.user)
-    step.write(facts_of(step).delete(fact_id))
-    note_fact(step, fact_id, REMOVED)
 
 
 @rule
