@@ -18,7 +18,7 @@ from crdtmem.cli.register import AGENTS
 
 if TYPE_CHECKING:
     from crdtmem.client.client import Client
-    from crdtmem.integrations.sessions import Sessions
+    from crdtmem.integrations.sessions import ClaudeCode, Codex, Sessions
 
 
 @click.group("sessions")
@@ -95,15 +95,9 @@ def _sync(
         require_watcher()
     named = dict(map(_project, projects))
     from crdtmem.integrations.folder.service import keep_equal, make_equal
-    from crdtmem.integrations.sessions import ClaudeCode, Codex, Sessions
+    from crdtmem.integrations.sessions import Sessions
 
-    settings = AGENTS[program].path()
-    if program == "codex":
-        agent: ClaudeCode | Codex = Codex(settings.parent, settings)
-    else:
-        home = os.environ.get("CLAUDE_CONFIG_DIR")
-        agent = ClaudeCode(Path(home) if home else settings.parent / ".claude", settings)
-    text = space or f"sessions/{program}"
+    agent, text = _agent_of(program), space or f"sessions/{program}"
     mark = blake2b(f"{agent.home}\n{text}".encode(), digest_size=8).hexdigest()
     journal = own_store_file().with_name(f"sessions-{mark}.db")
 
@@ -143,6 +137,16 @@ def _sync(
     run_with_memory(work, where)
     if skipped:
         sys.exit(EXIT_FOUND)
+
+
+def _agent_of(program: str) -> ClaudeCode | Codex:
+    from crdtmem.integrations.sessions import ClaudeCode, Codex
+
+    settings = AGENTS[program].path()
+    if program == "codex":
+        return Codex(settings.parent, settings)
+    home = os.environ.get("CLAUDE_CONFIG_DIR")
+    return ClaudeCode(Path(home) if home else settings.parent / ".claude", settings)
 
 
 def _project(text: str) -> tuple[str, Path]:

@@ -151,7 +151,7 @@ class LocalReads:
         older events, and ``HistoryGap`` if it cannot read the archive or, with ``history``, if
         another member has a more complete history or a part of the history arrives meanwhile.
         """
-        from crdtmem.api.transfer.covered_spaces import covering
+        from crdtmem.api.covered_spaces import covering
         from crdtmem.runtime.subjects.export import export_subject
 
         among = covering(self._runtime.engine.replica, space, among)
@@ -180,7 +180,7 @@ class LocalReads:
         which it returns true. Raises ``NotCaughtUp`` while this replica still fetches older events,
         and ``HistoryGap`` if it cannot read the archive.
         """
-        from crdtmem.api.transfer.covered_spaces import covering
+        from crdtmem.api.covered_spaces import covering
         from crdtmem.runtime.subjects.requests import find_events, find_mentions
 
         self._runtime.check_alive()

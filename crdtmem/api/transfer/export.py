@@ -28,7 +28,7 @@ from copy import copy
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from crdtmem.api.transfer.covered_spaces import with_groups
+from crdtmem.api.covered_spaces import with_groups
 from crdtmem.api.transfer.import_notes import origin_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, pack, thaw

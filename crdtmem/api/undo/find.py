@@ -21,8 +21,8 @@ from functools import partial
 from typing import Final
 
 from crdtmem.api.backend import InternalBackend
+from crdtmem.api.covered_spaces import IS_DIVIDED
 from crdtmem.api.holders import members_hint
-from crdtmem.api.transfer.covered_spaces import IS_DIVIDED
 from crdtmem.api.undo.writes import AuthorWrites
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES

@@ -128,12 +128,19 @@ async def export_subject(
             read_anew_after_erasures(runtime.engine.replica, partial(read, at)) for at in numbers
         )
         await asyncio.sleep(0)
-    async for rows in archived_events(runtime, None, among):
+    async for rows in _event_rows(runtime, "" if events else name, among, history=history):
         yield _records_about(name, events, rows, replica.erased)
-    async for rows in stored_events(runtime, "" if events else name):
+
+
+async def _event_rows(
+    runtime: Runtime, about: str, among: Callable[[SpaceName], bool] | None, *, history: bool
+) -> AsyncIterator[list[EventRow]]:
+    """Yield the archived events, and then the stored ones that ``stored_events`` selects."""
+    async for rows in archived_events(runtime, None, among):
+        yield rows
+    async for rows in stored_events(runtime, about):
         sought = [row for row in rows if is_sought(row.space, None, among)]
-        sought = sought if history else _uncut(replica.state, sought)
-        yield _records_about(name, events, sought, replica.erased)
+        yield sought if history else _uncut(runtime.engine.replica.state, sought)
 
 
 async def _with_mentioned(

@@ -21,7 +21,7 @@ from crdtmem import (
     SyncMemory,
     Unreachable,
 )
-from crdtmem.api.transfer.covered_spaces import IS_DIVIDED
+from crdtmem.api.covered_spaces import IS_DIVIDED
 from crdtmem.api.transfer.importing.formats import read_events
 from crdtmem.api.transfer.importing.writing import import_events, require_one_space
 from crdtmem.crdt.facts.user_groups import group_of, groups_of

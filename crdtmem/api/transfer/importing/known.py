@@ -28,10 +28,10 @@ from typing import Any, Final, NamedTuple
 
 from cachetools import FIFOCache
 
+from crdtmem.api.covered_spaces import without_group
 from crdtmem.api.facts.placing import place_statement
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning, placement_of, tenant_of
-from crdtmem.api.transfer.covered_spaces import without_group
 from crdtmem.api.transfer.export import (
     PARTS,
     admission_key,

@@ -19,8 +19,8 @@ from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Any, Final
 
+from crdtmem.api.covered_spaces import without_group
 from crdtmem.api.session import MemoryProtocol
-from crdtmem.api.transfer.covered_spaces import without_group
 from crdtmem.api.transfer.export import digest_of, record_transaction
 from crdtmem.api.transfer.importing.events import (
     ImportEvent,
