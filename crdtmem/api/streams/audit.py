@@ -224,4 +224,4 @@ async def _fact(facts: PastFacts, fact: str, context: str) -> str:
         turns = [one.describe() for one in sources if one and one.source in SPEAKERS]
         return "; learned from: ".join([found.describe(), *turns])
     above = facts.above()
-    return await _fact(above, fact, context) if above else f"{fact}: not here"
+    return await _fact(above, fact, context) if above else f"{fact}: not in this space or above it"

@@ -44,7 +44,7 @@ def test_audit_names_what_cannot_be_read_of_a_basis() -> None:
         stream = memory.space("a").stream("s")
         context = str(await memory.joined())
         for basis, known in (
-            ({"context": context, "facts": ["f", 5]}, ["f: not here", "5: not here"]),
+            ({"context": context, "facts": ["f", 5]}, ["f: not in this", "5: not in this"]),
             ({"context": "c1.x", "facts": ["f"]}, ["f: "]),
             ({"facts": ["f"]}, ["f: "]),
             ({"context": context, "facts": 5}, []),
