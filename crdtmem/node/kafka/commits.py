@@ -13,13 +13,14 @@ from operator import itemgetter
 from typing import Final
 
 from crdtmem.crdt.entries import Field, Slot, as_siblings
-from crdtmem.crdt.streams.fields import ATTRIBUTE, GROUP, OFFSETS, joined_position
+from crdtmem.crdt.streams.fields import GROUP, OFFSETS, joined_position
 from crdtmem.crdt.streams.topic import STRIPES
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import CrdtmemError
 from crdtmem.node.kafka.caller import Body, Caller
 from crdtmem.node.kafka.lines import Line
 from crdtmem.node.kafka.names import Place, place_of
+from crdtmem.node.kafka.owners import as_owner, owner_after_commit, require_owner, stored_offsets
 from crdtmem.node.kafka.positions import NO_OFFSET, Positions
 from crdtmem.node.kafka.service import now_ms
 from crdtmem.node.kafka.wire.codec import Request
@@ -64,11 +65,10 @@ def groups_in(fields: Mapping[Field, Slot]) -> list[str]:
 def _positions(
     caller: Caller, place: Place, group: str, lines: Iterable[Line], lasts: Mapping[int, int]
 ) -> Positions:
-    fields = caller.fields(place)
-    held = fields.get(GROUP + group)
+    held = caller.fields(place).get(GROUP + group)
     native = None if held is None else joined_position(as_siblings(held))
-    stored = [value for _, value, _ in as_siblings(fields.get(ATTRIBUTE + OFFSETS + group))]
-    return Positions(stored, native, lines, lasts)
+    stored = stored_offsets(caller, place, group)
+    return Positions(stored, native, lines, lasts, as_owner(caller, group))
 
 
 async def code_of(caller: Caller, work: Awaitable[None]) -> Code:
@@ -84,7 +84,7 @@ async def _store(caller: Caller, topic: str, body: Body, parts: Sequence[Body]) 
     another region since, as when a cut heals, is concurrent with the member's commit, and stays.
     """
     place = await caller.existing(topic, consumes=True)
-    service, group = caller.service, body["group_id"]
+    service, group, is_member = caller.service, body["group_id"], bool(body.get("member_id"))
     if not parts:
         return
     async with service.commit_locks.setdefault((place, group), asyncio.Lock()):
@@ -98,6 +98,7 @@ async def _store(caller: Caller, topic: str, body: Body, parts: Sequence[Body]) 
             async with asyncio.timeout(_FIRST_ENDS_S if is_first else _ENDS_S):
                 for log in logs:
                     ends[log] = await log.ends(log.line.offset(lasts))
+        require_owner(caller, place, group, is_member=is_member)
         positions = _positions(caller, place, group, lines, lasts)
         if not positions.exists:
             positions.begin(
@@ -127,7 +128,8 @@ async def _store(caller: Caller, topic: str, body: Body, parts: Sequence[Body]) 
             # So would a cut.
             for writer, first in (await service.logs.first_parted(place, floor, released)).items():
                 released = released.meet(VersionVector({**released, writer: first - 1}))
-        stored = "set", OFFSETS + group, positions.as_value(released)
+        owner = owner_after_commit(caller, group, is_member=is_member)
+        stored = "set", OFFSETS + group, positions.as_value(released, owner)
         await caller.change(place, ("commit", group, str(Context(floor))), stored)
 
 
@@ -229,7 +231,13 @@ async def _offsets(caller: Caller, asked: Body) -> Body:
     group, wanted, shards = asked["group_id"], asked["topics"], caller.shards
     if code := check_coordinator(caller, group):
         return {"error_code": code, "topics": []}
-    ask = shards.asking("OffsetFetch", {"group_id": group}, "topics", "topics", version=7)
+    # Only the coordinator knows the members. It tells other shards by a field that has no other
+    # use here, since there are no transactions.
+    is_member = caller.service.has_members(caller.group(group))
+    if shards.is_coordinated_elsewhere:
+        is_member = bool(asked.get("require_stable"))
+    passed_on = {"group_id": group, "require_stable": is_member}
+    ask = shards.asking("OffsetFetch", passed_on, "topics", "topics", version=7)
     if wanted is None:
         indexes = {"partition_indexes": caller.partitions}
         found = [
@@ -249,17 +257,21 @@ async def _offsets(caller: Caller, asked: Body) -> Body:
     wanted = [{"name": name, "partition_indexes": list(one)} for name, one in by_topic.items()]
     own, found = await shards.divide(wanted, _NAME, ask)
     for topic in own:
-        code = await code_of(caller, _require_readable(caller, topic["name"]))
+        code = await code_of(caller, _require_readable(caller, topic["name"], group, is_member))
         if code == Code.COORDINATOR_LOAD_IN_PROGRESS:
             return {"error_code": code, "topics": []}
         is_unknown = code == Code.INVALID_TOPIC_EXCEPTION
         refused = _without_offsets(topic, Code.NONE if is_unknown else code)
         found.append(refused if code else await _of_topic(caller, group, topic, every=True))
+    codes = {part.get("error_code") for topic in found for part in topic["partitions"]}
+    # Clients expect this code for the whole group. From a shard, that would mean "try again".
+    if Code.GROUP_AUTHORIZATION_FAILED in codes and not shards.is_coordinated_elsewhere:
+        return {"error_code": Code.GROUP_AUTHORIZATION_FAILED, "topics": []}
     return {"topics": found}
 
 
-async def _require_readable(caller: Caller, topic: str) -> None:
-    caller.place(topic, consumes=True)
+async def _require_readable(caller: Caller, topic: str, group: str, is_member: bool) -> None:
+    require_owner(caller, caller.place(topic, consumes=True), group, is_member=is_member)
 
 
 def _without_offsets(topic: Body, code: Code) -> Body:

@@ -8,7 +8,8 @@ from typing import Any, Final
 
 from crdtmem.node.kafka.caller import Body, Caller
 from crdtmem.node.kafka.commits import check_coordinator, code_of, groups_in
-from crdtmem.node.kafka.names import place_of
+from crdtmem.node.kafka.names import Place, place_of
+from crdtmem.node.kafka.owners import require_owner
 from crdtmem.node.kafka.placement import CLAIM_PATIENCE_MS
 from crdtmem.node.kafka.produce import NO_TRANSACTIONS
 from crdtmem.node.kafka.service import now_ms
@@ -20,6 +21,9 @@ _NO_BROKER: Final = {"node_id": -1, "port": -1}
 _MOST_LISTED: Final = 10_000
 _LOADING: Final = Code.COORDINATOR_LOAD_IN_PROGRESS
 """Kafka never answers SyncGroup, Heartbeat or LeaveGroup with this code, and clients fail on it."""
+
+_OF_DELETION: Final = {Code.GROUP_ID_NOT_FOUND: 0, Code.GROUP_AUTHORIZATION_FAILED: 1, Code.NONE: 2}
+"""Of the outcomes in a group's topics the highest is reported, and any other error before these."""
 
 
 async def find_coordinator(caller: Caller, request: Request) -> Body:
@@ -148,8 +152,16 @@ async def describe_groups(caller: Caller, request: Request) -> Body:
     return {"groups": described}
 
 
+async def _forget(caller: Caller, place: Place, group: str) -> None:
+    require_owner(caller, place, group, is_member=False)
+    await caller.change(place, ("forget", group))
+
+
 async def delete_groups(caller: Caller, request: Request) -> Body:
-    """Answer DeleteGroups: a group without members is forgotten in all the client's topics."""
+    """Answer DeleteGroups: a group without members is forgotten in all the client's topics.
+
+    Offsets that belong to keys with other rights are those of another group, and stay.
+    """
     service, shards = caller.service, caller.shards
     codes: dict[str, Code] = {}
     for name in request.body["groups_names"]:
@@ -161,12 +173,11 @@ async def delete_groups(caller: Caller, request: Request) -> Body:
     free = {name for name, code in codes.items() if code == Code.GROUP_ID_NOT_FOUND}
 
     def note(name: str, code: Code) -> None:
-        if code != Code.GROUP_ID_NOT_FOUND and codes[name] in (Code.GROUP_ID_NOT_FOUND, Code.NONE):
-            codes[name] = code
+        codes[name] = max(codes[name], code, key=lambda one: _OF_DELETION.get(one, 3))
 
     async for topic, fields in caller.topics():
         for name in free.intersection(groups_in(fields)):
-            note(name, await code_of(caller, caller.change(place_of(topic), ("forget", name))))
+            note(name, await code_of(caller, _forget(caller, place_of(topic), name)))
     for number in shards.numbers if free else ():
         answer = await shards.ask(number, "DeleteGroups", {"groups_names": sorted(free)})
         theirs = {one["group_id"]: one["error_code"] for one in answer["results"]} if answer else {}

@@ -9,6 +9,7 @@ A group that begins at the latest offsets never commits in a partition that gets
 older records there stay unread for a native consumer, but are *released*: retention may cut them.
 
 Of concurrent commits the higher offset of each partition counts; a later commit may step back.
+If they have different ``owners``, each owner goes on from its own.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.node.kafka.lines import LAST_OFFSET, Line
 
 NO_OFFSET: Final = -1
-_RELEASED, _CHOSEN = "released", "chosen"
+_RELEASED, _CHOSEN, _OWNER = "released", "chosen", "owner"
 
 
 class Position(NamedTuple):
@@ -41,14 +42,16 @@ class Positions:
 
     def __init__(
         self,
-        stored: Iterable[Any],
+        stored: Sequence[Any],
         native: VersionVector | None,
         lines: Iterable[Line] = (),
         lasts: Mapping[int, int] | None = None,
+        owner: str = "",
     ) -> None:
         """``stored`` are the attribute's concurrent values; ``native`` is ``None`` if no group.
 
         ``lasts`` are the last events of the writers, which only a line of several needs.
+        ``owner`` stands for the rights of the client that asks.
         """
         self.exists = native is not None
         self._lines = {link.writer: line for line in lines for link in line}
@@ -57,10 +60,13 @@ class Positions:
         # A client has committed the offset 0 there; other partitions have it by default.
         self._chosen: set[tuple[int, int]] = set()
         floors = VersionVector()
+        is_owner = bool(owner) and owner in map(owner_in, stored)
         for value in stored:
             held = {row[:2]: Position(*row[2:]) for row in _rows(value, int, int, int, int, str)}
             vectors = stored_holds(value)
             floors.join(vectors[0] if vectors else self._cursor(_passed(held)))
+            if is_owner and owner_in(value) not in ("", owner):
+                continue
             for partition, position in held.items():
                 self._held[partition] = max(position, self._held.get(partition, position))
             for row in _rows(value, str, int, int, int):
@@ -168,7 +174,9 @@ class Positions:
             cursor.join((line if line.name == name else Line.of(name)).vector(lowest))
         return cursor
 
-    def as_value(self, released: VersionVector | None = None) -> list[tuple[Any, ...]]:
+    def as_value(
+        self, released: VersionVector | None = None, owner: str = ""
+    ) -> list[tuple[Any, ...]]:
         """Return the value of the attribute; ``released`` is the position for retention."""
         floor = self.floor
         return [
@@ -176,7 +184,16 @@ class Positions:
             *[(_RELEASED, *partition, last) for partition, last in self._uncommitted()],
             *[(_CHOSEN, *partition) for partition in sorted(self._chosen)],
             (HOLDS, tuple(floor.flat()), tuple((released or floor).flat())),
+            *([(_OWNER, owner)] if owner else []),
         ]
+
+
+def owner_in(value: Any) -> str:
+    """Return the owner that a value of the attribute names; empty if it names none."""
+    for row in value if type(value) is tuple else ():
+        if type(row) is tuple and [*map(type, row)] == [str, str] and row[0] == _OWNER:
+            return str(row[1])
+    return ""
 
 
 def _rows(value: Any, *types: type) -> list[Any]:

@@ -33,6 +33,7 @@ _READS_AT_ONCE: Final = 8
 """Fetches that read at the same time; each holds some megabytes."""
 
 _MOST_KNOWN: Final = 50_000
+_MOST_REFUSED: Final = 1_000
 _SETTLING_MS: Final = 1_500
 """By then other nodes tell of new partitions too, and librdkafka's cached metadata is outdated."""
 
@@ -50,7 +51,7 @@ def now_ms() -> int:
 
 @lru_cache(1 << 14)
 def claim_of(group: GroupId) -> bytes:
-    """Return the short name under which nodes claim a group."""
+    """Return the short name under which nodes claim a group. Stored offsets have it too."""
     return hashlib.blake2b(repr(group).encode(), digest_size=8).digest()
 
 
@@ -78,6 +79,8 @@ class Service:
         self.commit_locks: WeakValueDictionary[Any, asyncio.Lock] = WeakValueDictionary()
         self.known_offsets: FIFOCache[tuple[Place, str, int], int] = FIFOCache(_MOST_KNOWN)
         """By topic, group and partition, the offset that a client has last fetched or committed."""
+        self.refused_groups: FIFOCache[tuple[Place, str, str], None] = FIFOCache(_MOST_REFUSED)
+        """The topics, groups and API keys whose refusal is in the log already: see ``owners``."""
         self._writers = 0
         self._reassign_ms: list[int] = []
         self._brokers: dict[str, Brokers] = {}

@@ -371,6 +371,23 @@ async def _shards(brokers: Brokers, *numbers: int) -> None:
         node.settings = node.settings.model_copy(update={"kafka": kafka})
 
 
+async def _assert_refused_at_other_shard(brokers: Brokers, address: str, offset: int) -> None:
+    """Keys with other rights can neither use nor delete the offsets of ``g`` in ``far.calls``."""
+    operator, refused = await brokers.fleet.client(), Code.GROUP_AUTHORIZATION_FAILED
+    rival, reader = [
+        await brokers.connect(address, await make_key(operator, role, "far", "team", "more"))
+        for role in ("write", "read")
+    ]
+    assert await rival.commit({0: 0}, topic="far.calls") == {refused}
+    deleted = await rival.ask("DeleteGroups", groups_names=["g"])
+    assert deleted["results"][0]["error_code"] == refused
+    assert (await reader.committed(topic="far.calls"))[0] == offset
+    await reader.join()
+    asked = {"group_id": "g", "topics": [{"name": "far.calls", "partition_indexes": [0]}]}
+    for client in (rival, reader):
+        assert (await client.ask("OffsetFetch", 7, **asked))["error_code"] == refused
+
+
 def test_client_of_one_shard_reaches_topics_and_commits_of_all() -> None:
     async def scene() -> None:
         async with brokers_of() as brokers:
@@ -401,6 +418,7 @@ def test_client_of_one_shard_reaches_topics_and_commits_of_all() -> None:
             )
             assert await stranger.topics() == [TOPIC]
             assert (await stranger.topic("far.calls"))["error_code"] != Code.NONE
+            await _assert_refused_at_other_shard(brokers, addresses[0], offset)
             deleted = await near.ask("DeleteGroups", groups_names=["g"])
             assert deleted["results"][0]["error_code"] == Code.NONE
             assert (await near.committed(topic="far.calls"))[0] == -1

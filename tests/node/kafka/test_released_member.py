@@ -39,6 +39,19 @@ def test_released_member_reads_records_and_commits_and_is_a_writer(tmp_path: Pat
                 {"a": 2, "b": 1},
             ]
             assert (await stream.read(after=cursor)).events == []
+            # Offsets get an owner only once no member is left that would drop it.
+            member = await client.join("h")
+            generation = {"generation_id_or_member_epoch": member["generation_id"]}
+            assert await client.commit(
+                offsets, "h", member_id=member["member_id"], **generation
+            ) == {0}
+
+            async def has_group() -> bool:
+                return "h" in await stream.groups()
+
+            await eventually_answered(has_group, "commit of a member")
+            stored = (await old.read("team", "stream", "calls")).value["attributes"]["offsets h"]
+            assert stored[-1][0] == "holds"
 
     with (
         ReleasedNode(folder(tmp_path, "old"), "--region=old", version=PREVIOUS_RELEASE) as old,

@@ -20,10 +20,15 @@ def _door(step: Step) -> Kafka:
     return step.product.door(Kafka, step.one_of(*sorted(step.cluster.nodes)), step.key)
 
 
+def _tool(step: Step, door: Kafka) -> Kafka:
+    """Return the owner's client of the same node: drawn keys could not share a group's offsets."""
+    return step.product.door(Kafka, door.region)
+
+
 def _fetch_unread(step: Step, space: Space, group: str) -> dict[int, list[Any]]:
     """Fetch from the offsets of a group: that gives exactly what it has not committed."""
     held, topic, door = step.model.streams[space], topic_of(space, STREAM), _door(step)
-    found = door.fetch(topic, door.committed(topic, group))
+    found = door.fetch(topic, _tool(step, door).committed(topic, group))
     step.product.check_not_erased(found, f"the records of {topic}")
     read = held.groups.get(group, set()) | held.ahead.get(group, set())
     dots = [door.dot(index, one[0]) for index, records in found.items() for one in records]
@@ -81,7 +86,7 @@ def commit_offsets(step: Step) -> None:
     taken = {at: one[:most] for at, one in _fetch_unread(step, step.labels, group).items() if one}
     offsets = {index: records[-1][0] + 1 for index, records in taken.items()}
     step.product.trace.append(f"  Kafka at {door.region}: commit {offsets} for {group}")
-    door.commit(topic_of(step.labels, STREAM), group, offsets)
+    _tool(step, door).commit(topic_of(step.labels, STREAM), group, offsets)
     step.cluster.settle()
     ahead = held.ahead.setdefault(group, set())
     ahead.update(door.dot(index, one[0]) for index, records in taken.items() for one in records)

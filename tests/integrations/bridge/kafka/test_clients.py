@@ -267,6 +267,44 @@ def test_librdkafka_signs_in_over_tls(guarded: tuple[str, str, Path]) -> None:
     assert told[0].code() == KafkaError._AUTHENTICATION
 
 
+def test_consumers_report_that_their_group_belongs_to_another_key(tmp_path: Path) -> None:
+    async def keys_of(node: NodeProcess) -> list[str]:
+        async with await connect(node.url) as client:
+            return [(await make_key(client, "write", "team", one))["key"] for one in "ab"]
+
+    with NodeProcess(tmp_path, "--kafka=127.0.0.1:0") as node:
+        first, second = [
+            {
+                "bootstrap.servers": node.ready["kafka"],
+                "security.protocol": "SASL_PLAINTEXT",
+                "sasl.mechanism": "PLAIN",
+                "sasl.username": "anyone",
+                "sasl.password": key,
+            }
+            for key in asyncio.run(keys_of(node))
+        ]
+        send(first, "team.shared")
+        take(first, "team.shared", 10)
+        with closing(Consumer({"group.id": "team.shared", **second})) as consumer:
+            consumer.subscribe(["team.shared"])
+            assert consumer.poll(PATIENCE_S).error().code() == KafkaError.GROUP_AUTHORIZATION_FAILED
+
+        async def read() -> None:
+            async with AIOKafkaConsumer(
+                "team.shared",
+                group_id="team.shared",
+                bootstrap_servers=node.ready["kafka"],
+                security_protocol="SASL_PLAINTEXT",
+                sasl_plain_username="anyone",
+                sasl_plain_password=second["sasl.password"],
+            ) as consumer:
+                await asyncio.wait_for(consumer.getone(), PATIENCE_S)
+
+        with pytest.raises(errors.GroupAuthorizationFailedError):
+            asyncio.run(read())
+        assert len(take(first, "team.shared", len(SENT) - 10)) == len(SENT) - 10
+
+
 def test_aiokafka_signs_in_over_tls(guarded: tuple[str, str, Path]) -> None:
     address, key, certificate = guarded
     settings = {

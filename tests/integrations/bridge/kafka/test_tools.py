@@ -43,6 +43,8 @@ def test_console_tools_create_write_read_and_reset(address: str) -> None:
     (behind,) = [row for row in of_group("--describe") if row["LAG"] not in ("0", "-")]
     assert (behind["LAG"], behind["LOG-END-OFFSET"]) == ("4", ends[behind["PARTITION"]])
 
+    assert of_group("--all-topics", "--reset-offsets", "--to-current", "--execute")
+    assert [row["LAG"] for row in of_group("--describe") if row["LAG"] not in ("0", "-")] == ["4"]
     assert len(of_group("--reset-offsets", "--to-earliest", "--topic", topic, "--execute")) == 4
     assert consume(10) == lines
 
