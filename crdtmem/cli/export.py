@@ -18,6 +18,7 @@ from crdtmem.cli.exit_codes import json_text, print_json
 from crdtmem.cli.progress import Watching
 from crdtmem.cli.terminal import one_line
 from crdtmem.client.client import Client
+from crdtmem.crdt.space_names import parse_space
 from crdtmem.crdt.text.counted import counted
 from crdtmem.errors import InvalidValue
 
@@ -73,7 +74,7 @@ def export_command(
         raise _exists(path)
 
     async def export(client: Client) -> int:
-        count, name = 0, None if space is None else await find_space(client, space, to_read=True)
+        count, name = 0, None if space is None else parse_space(space)
         with _output(path) as lines, Watching("exporting", quiet=as_json or to_output) as watching:
             async for record in client.export(name, about=about, history=history, words=words):
                 lines.write(json_text(record) + "\n")
@@ -81,6 +82,8 @@ def export_command(
                 if count % 1_000 == 0:
                     watching.update(count, None)
                 name = name or tuple(record["space"])
+        if space is not None and not count:
+            await find_space(client, space, to_read=True)
         if history and name is not None:
             # Each page of versions lists the gaps of the node, whatever its key.
             missing = (await client.history(name, "register", "any", limit=1)).missing

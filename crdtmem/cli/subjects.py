@@ -113,6 +113,8 @@ def subject_command(name: str, words: tuple[str, ...], as_json: bool, **where: A
         print_json({"subject": name, "entries": [one.as_value() for one in found], **shard})
     elif found:
         _show(found)
+        if shard:
+            click.echo(f"not searched: {shards_text(shard[OTHER_SHARDS])}")
     else:
         more = "" if words else "; --find WORDS lists what does not name the person"
         place = f" on shard {shard[ONLY_SHARD]}" if shard else ""

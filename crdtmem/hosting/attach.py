@@ -51,8 +51,8 @@ def attach(
     it is at this moment and stays unchanged; writes raise ``StoreReadOnly``.
 
     The store of a shard that no node has open shows and changes that shard alone, and a warning is
-    logged. Erasures and policies raise ``ConditionFailed`` there, and reads and writes of another
-    shard's spaces raise ``WrongShard``.
+    logged. Erasures, policies and the export of a person raise ``ConditionFailed`` there, and calls
+    about another shard's spaces raise ``WrongShard``.
 
     ``model`` is the embedding model of recall, as in ``Memory.open``. Only the first process can
     change it: if the host or node has another model, ``ConfigError`` is raised.

@@ -32,7 +32,7 @@ from crdtmem.node.access.rules import RULES
 from crdtmem.node.handlers.facts import fact_verbs
 from crdtmem.node.handlers.memory import memory_verbs, quick_verbs
 from crdtmem.node.handlers.request import Handler, VerbRequest
-from crdtmem.node.handlers.shard_guard import require_owned
+from crdtmem.node.handlers.shard_guard import require_owned_body
 from crdtmem.node.handlers.store import store_verbs
 from crdtmem.node.rpc.connection import ControlService
 from crdtmem.node.rpc.server import ControlServer
@@ -135,11 +135,12 @@ def _refuse_other_shards(memory: Memory, handlers: Mapping[str, Handler]) -> dic
     """Return handlers that raise ``WrongShard`` for another shard's space, which seems empty."""
 
     def checked(handler: Handler, request: VerbRequest, body: Any) -> None:
-        require_owned(memory, body[0] if type(body) is tuple and body else None)
+        require_owned_body(memory, body)
         handler(request, body)
 
+    # An export checks its space itself: see ``require_exportable``.
     return {
-        name: partial(checked, handler) if VERBS[name].names_space else handler
+        name: partial(checked, handler) if VERBS[name].names_space and name != "export" else handler
         for name, handler in handlers.items()
     }
 

@@ -75,6 +75,13 @@ from crdtmem.membership.members import admitted_us
 from crdtmem.membership.node_info import NodeInfo
 from crdtmem.membership.rescue import LostWrite
 from crdtmem.memory.lone_store import explained, refuse_if_lost
+from crdtmem.memory.one_shard import (
+    guard_reads,
+    lone_shard,
+    require_exportable,
+    require_own,
+    require_surely_empty,
+)
 from crdtmem.memory.only_copies import evict
 from crdtmem.memory.reads import LocalReads
 from crdtmem.memory.sweeper import Sweeper
@@ -249,8 +256,9 @@ class Memory(MemoryBase):
           Hugging Face hub, or a folder. It is loaded now, and the store keeps the choice. By
           default the model that was chosen last, or else ``"static"``.
 
-        The store of a shard shows and changes that shard alone, and a warning is logged. Erasures
-        and policies raise ``ConditionFailed`` there.
+        The store of a shard shows and changes that shard alone, and a warning is logged. Erasures,
+        policies and the export of a person raise ``ConditionFailed`` there, and calls about another
+        shard's spaces raise ``WrongShard``.
 
         Raises ``StoreLocked`` if the store is open elsewhere, other ``StoreError``s if it is
         damaged, newer than this version, a backup or cannot be written, ``UnknownName`` or
@@ -297,6 +305,9 @@ class Memory(MemoryBase):
         use_model(memory.recall_indexer, model)
         if tracer() is not None:
             trace_calls(memory)
+        if lone_shard(engine) is not None:
+            guard_reads(memory)
+            memory._peek = None
         memory.runtime.archive = archive
         memory._start(found=found)
         warn_of_other_shards(one_shard_fields(engine.replica.shard))
@@ -572,6 +583,7 @@ class Memory(MemoryBase):
         if it has none. It is the fastest read.
         """
         space = self.engine.replica.names.space(check_space(labels, self.limits))
+        require_own(self.engine, space)
         # Snapshots and new engines replace the slots of a table, never the table.
         table = self.engine.replica.state.table(space, REGISTER)
         careful, as_lists = self.engine.replica.peek, self.engine.replica.policies.as_lists
@@ -656,6 +668,7 @@ class Memory(MemoryBase):
         from crdtmem.api.transfer.export import export_records
 
         self.runtime.check_alive()
+        require_exportable(self.engine, space, about)
         if about or history or words:
             parts = self.local_reads.export_about(about, history=history, words=words, space=space)
             async for part in parts:
@@ -774,9 +787,11 @@ class Memory(MemoryBase):
         return await self.local_reads.recall(space_name(space), query, timeout_ms=timeout_ms)
 
     @property
-    def _local_prompts(self) -> LocalPrompts:
+    def _local_prompts(self) -> LocalPrompts | None:
         from crdtmem.recall.column_prompts import ColumnPrompts
 
+        if lone_shard(self.engine) is not None:
+            return None  # They would read the index past the check of their space.
         return ColumnPrompts(self.recall_indexer, self.search_service)
 
     async def move_facts(
@@ -916,7 +931,9 @@ class Memory(MemoryBase):
 
     async def _held_spaces(self, names: Sequence[SpaceName]) -> list[SpaceName]:
         self.runtime.check_alive()
-        return self.engine.replica.names.held_among(names)
+        if not (held := self.engine.replica.names.held_among(names)):
+            require_surely_empty(self.engine, names)
+        return held
 
     def _times(self) -> NodeTime:
         return NodeTime(self.runtime.date_us(), self.runtime.believed_us())

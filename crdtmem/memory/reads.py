@@ -23,6 +23,7 @@ from crdtmem.crdt.entries import unpack_dot
 from crdtmem.crdt.fold_index import marks_in
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.memory.memory_parts import MemoryParts
+from crdtmem.memory.one_shard import require_own, require_own_below
 from crdtmem.replica.select.newest import SelectOrders
 from crdtmem.replica.select.selection import (
     Page,
@@ -92,6 +93,7 @@ class LocalReads:
         self, query: Query, among: Callable[[SpaceName], bool] | None = None
     ) -> Page:
         """Return a page of items, only of spaces for which ``among`` is true."""
+        require_own_below(self._runtime.engine, query.prefix)
         meanings = await self._meanings() if isinstance(query.near, str) else None
         self._runtime.check_alive()
         scan = Scan(self._runtime.engine.replica, query, self._runtime.date_us(), among)
@@ -109,6 +111,7 @@ class LocalReads:
     ) -> int:
         """Return the number of selected items, only of spaces for which ``among`` is true."""
         self._runtime.check_alive()
+        require_own_below(self._runtime.engine, query.prefix)
         scan = Scan(self._runtime.engine.replica, query, self._runtime.date_us(), among)
         return await self._slicer.run(count_items(scan))
 
@@ -184,6 +187,7 @@ class LocalReads:
         from crdtmem.runtime.subjects.requests import find_events, find_mentions
 
         self._runtime.check_alive()
+        require_own(self._runtime.engine, space)
         among = covering(self._runtime.engine.replica, space, among)
         found = await find_mentions(self._runtime, self._slicer, query, None, among)
         if with_events:

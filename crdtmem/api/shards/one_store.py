@@ -36,12 +36,15 @@ def one_shard_note(what: str, fields: Mapping[str, Any]) -> str:
     return f"{what} holds only shard {fields[ONLY_SHARD]} of its memory, and nothing of {others}"
 
 
-def require_all_shards(what: str, shard: Shard | None) -> None:
-    """Raise ``ConditionFailed`` if a store without a node holds one of several shards."""
+def require_all_shards(what: str, shard: Shard | None, *, or_else: str = "") -> None:
+    """Raise ``ConditionFailed`` if a store without a node holds one of several shards.
+
+    ``or_else`` is a way out that needs no node.
+    """
     if note := one_shard_note("this store", one_shard_fields(shard)):
+        hint = "connect to a running node of any shard, which reaches the others"
         raise ConditionFailed(
-            f"{note}, so it refuses {what}",
-            hint="connect to a running node of any shard, which reaches the others",
+            f"{note}, so it refuses {what}", hint=f"{hint}; or {or_else}" if or_else else hint
         )
 
 
@@ -49,7 +52,7 @@ def warn_of_other_shards(fields: Mapping[str, Any]) -> None:
     """Log that a program has opened the store of one shard. Commands print it on standard error."""
     if note := one_shard_note("this store", fields):
         _log.warning(
-            "%s: listings and exports concern this shard alone; connect to a "
+            "%s: calls that name no space concern this shard alone; connect to a "
             "running node to reach all shards",
             note,
         )

@@ -70,6 +70,7 @@ from crdtmem.errors import CrdtmemError, LimitExceeded, MalformedFrame, NotCover
 from crdtmem.history.written_keys import AuthorWrites, Key
 from crdtmem.memory.lone_store import explained, refuse_if_lost
 from crdtmem.memory.memory import Memory
+from crdtmem.memory.one_shard import lone_shard, require_exportable, require_surely_empty
 from crdtmem.node.access.covered_parts import CoveredParts
 from crdtmem.node.access.grant import Grant
 from crdtmem.node.access.lasting_writes import cancel_when_key_ends
@@ -727,9 +728,11 @@ class _MemoryVerbs:
         require(
             type(requested) is tuple and len(requested) <= _MOST_SPACES_NAMED, "a list of spaces"
         )
-        names = self._memory.engine.replica.names
-        named = filter(shown, map(decode_space, requested))
-        request.set_result([name for name in named if names.is_held(name)])
+        engine, named = self._memory.engine, [*map(decode_space, requested)]
+        held = [name for name in filter(shown, named) if engine.replica.names.is_held(name)]
+        if not held:
+            require_surely_empty(engine, named)
+        request.set_result(held)
 
     async def _covered_spaces(
         self, shown: Callable[[SpaceName], bool] | None, prefix: SpaceName = ()
@@ -996,7 +999,10 @@ class _MemoryVerbs:
     ) -> int:
         """Stream all records, and return their number; other requests are served in between."""
         replica, grant = self._memory.engine.replica, request.grant
-        among = shown_spaces(self._memory, grant)
+        require_exportable(self._memory.engine, space, about)
+        # Without a node, a named space may be one that the store has kept after a split.
+        is_checked = space is not None and grant is None and lone_shard(self._memory.engine)
+        among = None if is_checked else shown_spaces(self._memory, grant)
         if about or history or words:
             count, sender = 0, _RecordSender(request)
             async for some in self._memory.local_reads.export_about(

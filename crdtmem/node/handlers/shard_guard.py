@@ -36,6 +36,16 @@ def require_owned(memory: Memory, labels: Any) -> None:
             raise shard.wrong_shard(space)
 
 
+def require_owned_body(memory: Memory, body: Any) -> None:
+    """Raise ``WrongShard`` if a body names a space or a policy that only other shards have."""
+    labels, shard = _first(body), memory.engine.replica.shard
+    require_owned(memory, labels)
+    if labels == SYSTEM_SPACE and len(body) > 2 and type(body[2]) is str:
+        space = policy_space(body[2])
+        if shard is not None and space and not shard.governs(decode_space(space)):
+            raise shard.wrong_shard(space)
+
+
 def shown_spaces(memory: Memory, grant: Grant | None) -> Callable[[SpaceName], bool] | None:
     """Return the test of whether a listing shows a space to a caller; ``None`` if it shows all."""
     shard = memory.engine.replica.shard
@@ -67,23 +77,14 @@ class ShardGuard:
         }
 
     def _handle(self, handler: Handler, may_wait: bool, request: VerbRequest, body: Any) -> None:
-        labels = _first(body)
-        require_owned(self._memory, labels)
-        if labels == SYSTEM_SPACE and len(body) > 2 and type(body[2]) is str:
-            self._require_governing(policy_space(body[2]))
+        require_owned_body(self._memory, body)
         handler(request, body)
         # An HTTP request awaits its work itself, and is never marked as done.
         if may_wait and hasattr(request, "forget"):
             if len(self._waiting) >= self._sweep_at:
                 self._waiting = {one: at for one, at in self._waiting.items() if not one.done()}
                 self._sweep_at = max(_LEAST_SWEPT, 2 * len(self._waiting))
-            self._waiting[request] = labels
-
-    def _require_governing(self, space: SpaceName | None) -> None:
-        """Raise ``WrongShard`` for a read of a policy that only other shards have."""
-        shard = self._memory.engine.replica.shard
-        if shard is not None and space and not shard.governs(decode_space(space)):
-            raise shard.wrong_shard(space)
+            self._waiting[request] = _first(body)
 
     def _answer(self, answer: Quick, bodies: Sequence[Any]) -> Sequence[Any]:
         known = None

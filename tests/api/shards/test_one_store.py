@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import json
 import logging
 from pathlib import Path
@@ -11,8 +12,11 @@ from typing import Any
 import aiohttp
 import pytest
 
-from crdtmem import Memory, Policy, attach, attach_sync
+from crdtmem import Memory, Policy, SyncMemory, attach, attach_sync
+from crdtmem.api.facts.layout import place_of_user
+from crdtmem.crdt.facts.user_groups import group_of
 from crdtmem.errors import ConditionFailed, WrongShard
+from crdtmem.memory.one_shard import READS
 from crdtmem.node.http.console_server import serving_console
 from crdtmem.runtime.subjects.receipts import faults_of, fingerprint, keys_in
 from tests.api.erasures import is_erasure_complete
@@ -61,9 +65,10 @@ def test_store_of_one_shard_refuses_erasures_and_policies() -> None:
     run(play)
 
 
-def test_attached_store_of_one_shard_refuses_reads_of_another_shard() -> None:
+@pytest.mark.parametrize("opening", [SyncMemory.open, attach_sync])
+def test_store_of_one_shard_refuses_reads_and_writes_of_another_shard(opening: Any) -> None:
     def read(store: Path) -> None:
-        with attach_sync(store) as memory:
+        with opening(store) as memory:
             shop = memory.space("shop")
             for call in (
                 lambda: shop.get("k"),
@@ -71,10 +76,31 @@ def test_attached_store_of_one_shard_refuses_reads_of_another_shard() -> None:
                 shop.facts.of(user="mira").get_all,
                 shop.stream("orders").read,
                 lambda: list(memory.export("shop")),
+                lambda: list(memory.export("shop", about="mira")),
+                lambda: shop.facts.of(user="mira").recall("diagnosis"),
+                lambda: shop.facts.of(user="mira").add("Mira is ill."),
+                lambda: shop.put("k", 1),
+                lambda: shop.counter("n").get(),
+                lambda: shop.set("tags").get(),
+                shop.tasks.counts,
+                shop.tasks.list,
+                shop.policy,
+                lambda: memory.get_many("shop", ["k"]),
+                lambda: memory.history("shop", "register", "k"),
+                lambda: memory.read(space="shop", datatype="register", key="k"),
+                lambda: memory.select("shop"),
+                lambda: memory.count("shop"),
+                lambda: memory.usage("shop"),
+                lambda: memory.conflicts("shop"),
+                lambda: memory.changes("shop"),
+                lambda: memory.mentions(about="mira", space="shop"),
+                lambda: memory.undo(author="ada", since=1, space="shop"),
             ):
                 with pytest.raises(WrongShard, match="'shop' is on shard 1"):
                     call()
             assert memory.space("crm").get("k") == "her-diagnosis"
+            assert memory.space("crm").policy() is not None
+            assert (memory.spaces(), memory.count(), memory.count("crm")) == ([("crm",)], 1, 1)
             assert [record["space"] for record in memory.export()] == [["crm"]]
 
     async def play() -> None:
@@ -82,6 +108,88 @@ def test_attached_store_of_one_shard_refuses_reads_of_another_shard() -> None:
             store = await _stopped_store(fleet)
             await asyncio.to_thread(read, store)
             assert "is on shard 1" in await _command(store, "get", "shop", "k", code=4)
+
+    run(play)
+
+
+def test_each_method_that_reads_a_space_is_guarded() -> None:
+    named = {
+        name
+        for name, method in inspect.getmembers(Memory, inspect.isfunction)
+        if "space" in inspect.signature(method).parameters
+    }
+    check_themselves = {"export", "mentions"}
+    use_others = {"undo", "_register_value"}
+    write = {"_commit_put", "_commit_puts", "_commit_register_values"}
+    tell_of_the_replica = {"_catch_up", "_founding", "_is_upgraded", "_member_ids", "_node_time"}
+    are_for_nodes = {
+        "_read_thread", "_send_briefing", "_send_review", "_send_step", "_shard_clients",
+    }  # fmt: skip
+    assert named - {*READS} == (
+        check_themselves | use_others | write | tell_of_the_replica | are_for_nodes
+    )
+
+
+def test_store_of_one_shard_exports_a_person_only_from_a_named_space(tmp_path: Path) -> None:
+    async def play() -> None:
+        async with fleet_of(TWO) as fleet:
+            store, file = await _stopped_store(fleet), tmp_path / "mira.jsonl"
+            for opening in (Memory.open, attach):
+                async with opening(store) as memory:
+                    with pytest.raises(ConditionFailed, match=r"only shard 0.*export a person"):
+                        await anext(memory.export(about="mira"))
+                    part = [one async for one in memory.export("crm", about="mira")]
+                    assert "her-diagnosis" in str(part)
+            refusal = await _command(store, "export", str(file), "--about", "mira", code=4)
+            assert "running node" in refusal
+            assert not file.exists()
+            assert "not searched: shard 1" in await _command(store, "subject", "mira")
+            assert "her-diagnosis" in await _command(store, "export")
+
+            await fleet.start(0)
+            whole = (await fleet.client()).export(about="mira")
+            assert sorted([one["space"] async for one in whole]) == [["crm"], ["shop"]]
+
+    run(play)
+
+
+@pytest.mark.parametrize("opening", [Memory.open, attach])
+def test_user_of_another_shard_does_not_seem_unknown_in_a_spread_space(opening: Any) -> None:
+    async def play() -> None:
+        async with fleet_of({"": [0], "app": [0, 1]}) as fleet:
+            owner = fleet.map.placement.owner
+            users = {owner(group_of(("app",), f"user{at}")): f"user{at}" for at in range(20)}
+            for user in users.values():
+                spread = (await fleet.client()).space("app").spread_facts
+                await spread.of(user=user).add("I cannot eat nuts.")
+            await fleet.stop(0)
+            async with opening(fleet.folder / "eu-0" / "store.db") as memory:
+                facts = memory.space("app").facts
+                assert await memory.space("app").spread_facts.of(user=users[0]).count() == 1
+                assert await place_of_user(facts, users[0]) == group_of(("app",), users[0])
+                with pytest.raises(WrongShard):
+                    await (
+                        facts._with(await place_of_user(facts, users[1])).of(user=users[1]).count()
+                    )
+                with pytest.raises(WrongShard):
+                    await memory.space("app").spread_facts.count(everybody=True)
+                with pytest.raises(ConditionFailed, match="lies on several shards"):
+                    await memory.count("app", datatype="fact")
+
+    run(play)
+
+
+@pytest.mark.parametrize("opening", [Memory.open, attach])
+def test_store_without_groups_does_not_deny_those_of_another_shard(opening: Any) -> None:
+    async def play() -> None:
+        async with fleet_of({"": [0], "app": [0, 1]}) as fleet:
+            owner, names = fleet.map.placement.owner, [f"user{at}" for at in range(20)]
+            user = next(one for one in names if owner(group_of(("app",), one)) == 1)
+            await (await fleet.client()).space("app").spread_facts.of(user=user).add("No nuts.")
+            await fleet.stop(0)
+            async with opening(fleet.folder / "eu-0" / "store.db") as memory:
+                with pytest.raises(WrongShard):
+                    await place_of_user(memory.space("app").facts, user)
 
     run(play)
 

@@ -28,6 +28,7 @@ from tests.compatibility.released_node import unpacked
 from tests.support.capabilities import needs
 from tests.support.inside import run
 from tests.support.shard_fleet import PATIENCE_MS, Fleet, erase_at_one_shard, fleet_of
+from tests.support.store_commands import command
 from tests.support.waiting import eventually, eventually_answered
 
 pytestmark = pytest.mark.slow
@@ -487,6 +488,8 @@ async def _release(fleet: Fleet, moved: tuple[str, ...]) -> None:
     await fleet.stop(0)
     async with Memory.open(f"sqlite:///{fleet.folder}/eu-0/store.db") as store:
         assert "Timbuktu" in str([one async for one in store.export(moved)])
+    words = "export", "--space", "/".join(moved)
+    assert "Timbuktu" in await asyncio.to_thread(command, fleet.folder / "eu-0/store.db", *words)
     await fleet.start_all()
     await fleet.until_ready()
     await fleet.command().require_finished(fleet.map, 0, 2)
