@@ -290,12 +290,15 @@ class Backend(Protocol):
         """
 
     async def conflicts(
-        self, space: AnySpace | None = None, *, merged: bool = False
+        self, space: AnySpace | None = None, *, merged: bool = False, groups: bool = True
     ) -> list[Conflict]:
         """Return the places that hold concurrent values now, in one space or in all.
 
         Tasks, files whose concurrent edits were merged, and a team's findings that differ only in
         spelling or as older news need no decision. They are listed only with ``merged``.
+
+        A spread space comes with its groups, on whichever shards they lie, unless ``groups`` is
+        false.
         """
 
     async def usage(self, space: AnySpace) -> dict[str, int | None]:
@@ -433,6 +436,7 @@ class Backend(Protocol):
         limit_batches: int = 10_000,
         prolonged: bool = False,
         redacted: bool = False,
+        groups: bool = True,
     ) -> ChangeFeed:
         """Open a ``ChangeFeed`` of one space, or of all.
 
@@ -444,6 +448,9 @@ class Backend(Protocol):
         - ``redacted`` lets the feed continue past the erasure of a person, without the erased
           changes. A feed of all spaces then also continues past changes that a policy's
           ``history_days`` removed.
+        - ``groups=False`` leaves out the groups of a spread space. Otherwise the feed needs all
+          shards on which these may lie. If these are several, it has the ``HistoryGap``s of a feed
+          of all spaces.
 
         Raises ``HistoryGap`` if the log does not reach back to ``after``, or if changes since then
         were erased and ``redacted`` is not set.

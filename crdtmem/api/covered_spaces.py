@@ -1,10 +1,12 @@
-"""Names the spaces that an export or a search of one space covers: itself, and its groups."""
+"""Names the spaces that a call about one whole space covers: itself, and its groups."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
+from crdtmem.api.shards.tenants import concerning
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.facts.user_groups import group_labels, groups_of
 from crdtmem.crdt.policy import HIDDEN_SPACES
@@ -12,10 +14,51 @@ from crdtmem.crdt.space_names import space_text
 from crdtmem.errors import InvalidValue
 
 if TYPE_CHECKING:
+    from crdtmem.api.backend import InternalBackend
+    from crdtmem.crdt.placement import Placement
     from crdtmem.replica.replica import Replica
 
 IS_DIVIDED: Final = "is_divided"
 """The detail of the refusal for a space whose groups lie on several shards."""
+
+_MOST_LABELS: Final = 8
+
+
+@lru_cache(maxsize=256)
+def possible_groups(space: SpaceName) -> tuple[SpaceName, ...]:
+    """Return the groups of a space; none if it is crdtmem's own, or has no room for a label."""
+    can_spread = len(space) < _MOST_LABELS and space not in HIDDEN_SPACES
+    return tuple(groups_of(space)) if can_spread else ()
+
+
+def covered_spaces(space: SpaceName | None) -> tuple[SpaceName, ...]:
+    """Return a space and its possible groups; nothing for ``None``, as ``concerning`` wants it."""
+    return (space, *possible_groups(space)) if space else ()
+
+
+async def with_held_groups(backend: InternalBackend, space: SpaceName) -> list[SpaceName]:
+    """Return a space and those of its groups that hold anything, on any shard, in order."""
+    groups = possible_groups(space)
+    with concerning(groups):
+        return [space, *sorted(await backend._held_spaces(groups) if groups else ())]
+
+
+def shards_of(placement: Placement | None, space: SpaceName) -> dict[int, list[SpaceName]]:
+    """Return a space and its possible groups, by the shard that owns them."""
+    owned: dict[int, list[SpaceName]] = {}
+    for name in covered_spaces(space):
+        owned.setdefault(0 if placement is None else placement.owner(name), []).append(name)
+    return owned
+
+
+def require_one_shard(placement: Placement | None, space: SpaceName) -> None:
+    """Raise ``InvalidValue`` if a space and its groups lie on several shards."""
+    if placement is not None and len(shards_of(placement, space)) > 1:
+        raise InvalidValue(
+            f"the users of {space_text(space)} may lie on several shards",
+            hint="leave the space out to cover all shards, or name one of its subspaces",
+            is_divided=True,
+        )
 
 
 def with_groups(replica: Replica, space: SpaceName) -> list[SpaceName]:
@@ -25,14 +68,9 @@ def with_groups(replica: Replica, space: SpaceName) -> list[SpaceName]:
     """
     if space in HIDDEN_SPACES:
         return [space]
-    names, shard = [space, *groups_of(space)], replica.shard
-    if shard is not None and len({*map(shard.map.placement.owner, names)}) > 1:
-        raise InvalidValue(
-            f"the users of {space_text(space)} may lie on several shards",
-            hint="leave the space out to cover all shards, or name one of its subspaces",
-            is_divided=True,
-        )
-    return sorted(map(replica.names.space, names))
+    if replica.shard is not None:
+        require_one_shard(replica.shard.map.placement, space)
+    return sorted(map(replica.names.space, covered_spaces(space)))
 
 
 def covering(

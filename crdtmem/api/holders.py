@@ -42,7 +42,7 @@ async def _members_with_history(
     vector |= {replica: last - 1 for replica, _, last in sorted(map(tuple, missing))}
     after = Context(VersionVector({replica: last for replica, last in vector.items() if last}))
     try:
-        await (await backend.changes(space, after=after, redacted=True)).close()
+        await (await backend.changes(space, after=after, redacted=True, groups=False)).close()
     except Forbidden:
         return None
     except HistoryGap as gap:

@@ -25,7 +25,7 @@ class KeyWatch:
         self._key = key
 
     async def __aenter__(self) -> Self:
-        self._feed = await self._backend.changes(self._space)
+        self._feed = await self._backend.changes(self._space, groups=False)
         return self
 
     async def __aexit__(self, *error: object) -> None:
@@ -38,7 +38,7 @@ class KeyWatch:
                 part = await self._feed.next()
             except HistoryGap:
                 await self._feed.close()
-                self._feed = await self._backend.changes(self._space)
+                self._feed = await self._backend.changes(self._space, groups=False)
                 return
             if isinstance(part, Lagging) or any(one.key == self._key for one in part.changes):
                 return

@@ -598,6 +598,9 @@ class MemoryProtocol(Backend, Protocol):
         author has written since stays as it is. An event cannot be removed, so an event of the kind
         ``undo`` is published for it.
 
+        A spread space comes with its groups, on whichever shards they lie. A subspace that only has
+        the name of a group stays as it is, and the result lists its keys as ``left``.
+
         Returns an ``Undone`` for each key. With ``dry_run`` nothing is written, and the result says
         what would be. An interrupted call can be repeated, and undoes nothing twice.
 

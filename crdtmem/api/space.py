@@ -443,7 +443,7 @@ class Space[R]:
         )
 
     async def conflicts(self) -> list[Conflict]:
-        """Return the places of this space that hold concurrent values now."""
+        """Return the places of this space, and of its groups, that hold concurrent values now."""
         return Results(await self._backend.conflicts(self.name))
 
     async def settle(

@@ -51,7 +51,7 @@ class ValueSettler(Settler[Conflict, Conflict]):
         self._listed_at = Context()
 
     async def _open(self, after: Context | None) -> ChangeFeed:
-        return await self._backend.changes(self._space)
+        return await self._backend.changes(self._space, groups=False)
 
     def _selects(self, datatype: str, key: str) -> bool:
         return datatype in _DATATYPES and key.startswith(self._prefix)
@@ -60,7 +60,7 @@ class ValueSettler(Settler[Conflict, Conflict]):
         self._listed_at = await joined_at(self._backend, self._space)
         return [
             conflict
-            for conflict in await self._backend.conflicts(self._space)
+            for conflict in await self._backend.conflicts(self._space, groups=False)
             if self._selects(conflict.datatype, conflict.key)
             and not _is_internal(conflict)
             and _listed_dots(conflict) not in self._left_open

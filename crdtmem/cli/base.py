@@ -518,10 +518,18 @@ def parse_space(text: str) -> tuple[str, ...]:
         raise click.BadParameter(message, param_hint="SPACE") from error
 
 
-async def find_space(client: Client, text: str, *, to_read: bool) -> tuple[str, ...]:
-    """Return the space that a text names; ``to_read`` says on standard error if it is empty."""
+async def find_space(
+    client: Client, text: str, *, to_read: bool, groups: bool = False
+) -> tuple[str, ...]:
+    """Return the space that a text names; ``to_read`` says on standard error if it is empty.
+
+    With ``groups``, a space is empty only if its groups are too.
+    """
+    from crdtmem.api.covered_spaces import with_held_groups
+
     space = parse_space(text)
-    if to_read and space not in map(tuple, await client.call("spaces", ([space],))):
+    is_empty = to_read and space not in map(tuple, await client.call("spaces", ([space],)))
+    if is_empty and not (groups and len(await with_held_groups(client, space)) > 1):
         click.echo(await empty_space_message(client, space), err=True)
     return space
 

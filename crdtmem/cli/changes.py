@@ -7,6 +7,7 @@ from typing import Any, Final
 import click
 
 from crdtmem.api.backend import ChangeFeed
+from crdtmem.api.covered_spaces import covered_spaces
 from crdtmem.api.holders import members_hint
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.cli.base import ask, find_space, node_options
@@ -55,8 +56,12 @@ def changes_command(
     cursor = Context() if from_start else None if after is None else Context.parse(after)
 
     async def print_all(client: Client) -> None:
-        name = None if space is None else await find_space(client, space, to_read=not follow)
-        with concerning([] if name is None else [name]):
+        name = (
+            None
+            if space is None
+            else await find_space(client, space, to_read=not follow, groups=True)
+        )
+        with concerning(covered_spaces(name)):
             until = await client.joined()
         printer = _Printer(as_json=as_json)
         at = cursor

@@ -49,7 +49,7 @@ def conflicts_command(space: str | None, limit: int, as_json: bool, **where: Any
     topics: dict[tuple[Any, str], Topic] = {}
 
     async def read(client: Client) -> tuple[list[Conflict], dict[tuple[Any, str], str], int]:
-        name = None if space is None else await find_space(client, space, to_read=True)
+        name = None if space is None else await find_space(client, space, to_read=True, groups=True)
         found = await client.conflicts(name)
         if not as_json:
             found = [*one_per_fork(found, set())]

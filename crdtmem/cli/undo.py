@@ -40,7 +40,7 @@ _INCOMPLETE = (
 @click.option(
     "--space",
     metavar="SPACE",
-    help="Undo only in this space, such as team/notes. Default: all spaces.",
+    help="Undo only in this space and its groups, such as team/notes. Default: all spaces.",
 )
 @click.option("--dry-run", is_flag=True, help="Only list what would be done.")
 @click.option(
@@ -92,7 +92,7 @@ def undo_command(
 
     async def run(client: Client) -> list[Undone]:
         since_us = time_of(since, client.now_us())
-        name = None if space is None else await find_space(client, space, to_read=True)
+        name = None if space is None else await find_space(client, space, to_read=True, groups=True)
         session = client.session(author=by, trust=trust)
         what: dict[str, Any] = {"author": author, "since": since_us, "space": name}
         what |= {"dry_run": dry_run, "on_cut": cut.append}

@@ -19,12 +19,14 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 
+from crdtmem.api.covered_spaces import possible_groups
 from crdtmem.api.lost_writes import log_loss, lost_detail, lost_of, without_lost
 from crdtmem.api.wire.feeds import decode_part
 from crdtmem.api.wire.values import encode_context
 from crdtmem.client.connection import AnswerParts, NodeConnection
 from crdtmem.client.failover import CallBackoff, Nodes, is_at_limit
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.facts.user_groups import names_with_groups
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import (
     Closed,
@@ -59,18 +61,25 @@ class ClientFeed(ChangeReader):
         prolonged: bool = False,
         redacted: bool = False,
         *,
+        groups: bool = False,
+        is_part: bool = False,
         map_version: int = 1,
         after_split: Callable[[Context | None], Awaitable[ChangeReader]] | None = None,
     ) -> None:
         """A shard that was split after ``map_version`` ends the feed with ``WrongShard``.
 
         Then the feed goes on in the one that ``after_split`` opens after its cursor, if given.
+        ``groups`` adds the groups of the space; with ``is_part``, other shards have some of them.
         """
         super().__init__(Context())
         self._map_version, self._after_split = map_version, after_split
         self._successor: ChangeReader | None = None
         self._client = client
         self._space = space
+        self._groups = possible_groups(space) if space and groups else ()
+        self._is_part = is_part
+        # The spaces whose changes are delivered, while the subscription is one of all spaces.
+        self._kept: frozenset[SpaceName] | None = None
         self._limit_batches = limit_batches
         self._flags = (prolonged, redacted) if prolonged or redacted else ()
         self._after: Context | None = None
@@ -164,6 +173,8 @@ class ClientFeed(ChangeReader):
     def _deliver(self, part: Part) -> Part:
         """Return a part without the changes already delivered, and advance the cursor."""
         changes = part.changes
+        if self._kept is not None:
+            changes = [change for change in changes if change.space in self._kept]
         if self._pieces:
             changes = [change for change in changes if change.dot not in self._pieces]
         if part.cursor is None:
@@ -198,12 +209,24 @@ class ClientFeed(ChangeReader):
                 raise Closed("this feed was closed", hint="open another after its cursor")
             return
 
+    async def _needs_all_spaces(self, connection: NodeConnection, deadline_s: float) -> bool:
+        """Return whether only a subscription to all spaces gets a node's changes of the groups."""
+        if self._is_part or connection.is_of_this_release or not self._groups:
+            return self._is_part
+        # A node of the previous release follows one space without its groups.
+        return bool(await connection.call("spaces", (self._groups,), deadline_s))
+
     async def _subscribe(self, connection: NodeConnection, deadline_s: float) -> Context:
         """Subscribe over a separate connection; return the cursor at which the feed begins."""
         more: tuple[int, ...] = self._flags
         if "shard" in connection.greeting:
             more = (*(more or (False, False)), self._map_version)
-        body = (self._space, self._limit_batches, encode_context(self._after), *more)
+        space, self._kept = self._space, None
+        if space is not None and await self._needs_all_spaces(connection, deadline_s):
+            space, self._kept = None, names_with_groups(space)
+        elif self._groups and connection.is_of_this_release:
+            more = (*(self._flags or (False, False)), self._map_version, True)
+        body = (space, self._limit_batches, encode_context(self._after), *more)
         events = connection.events("subscribe", body, idle_ms=None, owned=True)
         try:
             # The first part is empty; its cursor is where the subscription begins.

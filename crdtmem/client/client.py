@@ -337,6 +337,7 @@ class Client(ClusterClient):
         limit_batches: int = 10_000,
         prolonged: bool = False,
         redacted: bool = False,
+        groups: bool = True,
     ) -> ChangeFeed:
         from crdtmem.client.change_feed import ClientFeed
 
@@ -344,16 +345,19 @@ class Client(ClusterClient):
         terms = name, limit_batches, prolonged, redacted
 
         def subscribe(
-            client: ShardClient, cursor: Context | None, map_version: int
+            client: ShardClient, cursor: Context | None, map_version: int, is_part: bool
         ) -> Awaitable[ClientFeed]:
-            return client.open_feed(ClientFeed(client, *terms, map_version=map_version), cursor)
+            one = ClientFeed(
+                client, *terms, groups=groups, is_part=is_part, map_version=map_version
+            )
+            return client.open_feed(one, cursor)
 
         async def routed(cursor: Context | None) -> ChangeReader:
             await self._connected()
-            return await self._shards.changes(name, subscribe, cursor)
+            return await self._shards.changes(name, subscribe, cursor, groups=groups)
 
         # The first map has one shard, so a feed of the cluster is whole until a split.
-        feed = ClientFeed(self, *terms, after_split=routed)
+        feed = ClientFeed(self, *terms, groups=groups, after_split=routed)
         opened: ChangeFeed = await self._either(
             lambda: self._open_feed(feed, begin), lambda _: routed(begin)
         )

@@ -389,11 +389,12 @@ class ClusterClient(Calls, VerbReads, MemoryBase):
         limit_batches: int = 10_000,
         prolonged: bool = False,
         redacted: bool = False,
+        groups: bool = True,
     ) -> ChangeFeed:
         from crdtmem.client.change_feed import ClientFeed
 
         terms = space_name(space), limit_batches, prolonged, redacted
-        feed = ClientFeed(self, *terms, map_version=self._map_version)
+        feed = ClientFeed(self, *terms, groups=groups, map_version=self._map_version)
         return await self._open_feed(feed, None if after is None else Context.of(after))
 
     async def _open_feed(self, feed: ClientFeed, begin: Context | None) -> ClientFeed:

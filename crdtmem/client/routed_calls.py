@@ -297,10 +297,10 @@ class RoutedCalls(Router):
         return sum(counts.values())
 
     async def changes(
-        self, space: SpaceName | None, subscribe: Subscribe, after: Context | None
+        self, space: SpaceName | None, subscribe: Subscribe, after: Context | None, *, groups: bool
     ) -> RoutedFeed:
-        """Open a feed of a space, or of all."""
-        feed = RoutedFeed(self, space, subscribe)
+        """Open a feed of a space, with its ``groups`` or without, or of all."""
+        feed = RoutedFeed(self, space, subscribe, groups=groups)
         try:
             await feed.open(after)
         except BaseException:

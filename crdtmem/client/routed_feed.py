@@ -6,31 +6,39 @@ position of each shard in the entries of that shard's replicas.
 A new shard also delivers its tenants' changes from before the split, whose dots are those of the
 source. While both feeds are in that shared past, no single cursor describes them: so parts have no
 cursor until all feeds have reached the moment at which they were opened.
+
+A space whose groups lie on several shards is followed like all spaces, at just these shards.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from dataclasses import dataclass
 
+from crdtmem.api.covered_spaces import IS_DIVIDED, require_one_shard, shards_of
 from crdtmem.api.lost_writes import lost_of, without_lost
 from crdtmem.api.shards.answers import own_parts
-from crdtmem.api.shards.tenants import united
+from crdtmem.api.shards.tenants import concerning, united
 from crdtmem.client.change_feed import ClientFeed
 from crdtmem.client.cluster_client import ShardClient
-from crdtmem.client.router import Router
+from crdtmem.client.router import Router, Work
 from crdtmem.common.event_loops import retrieve_error
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import shard_of_replica
 from crdtmem.crdt.fold_index import marks_in
+from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import Closed, HistoryGap, WrongShard
+from crdtmem.errors import Closed, HistoryGap, InvalidValue, WrongShard
 from crdtmem.replica.changes import ChangeReader, Lagging, Part
 from crdtmem.replica.shard import lowered
 
-Subscribe = Callable[[ShardClient, Context | None, int], Awaitable[ClientFeed]]
-"""Opens the feed of one shard after a cursor, for a version of the map."""
+Subscribe = Callable[[ShardClient, Context | None, int, bool], Awaitable[ClientFeed]]
+"""Opens the feed of one shard after a cursor, for a version of the map.
+
+The flag says that the shard has only a part of a space's groups.
+"""
 
 
 @dataclass(slots=True)
@@ -53,9 +61,14 @@ class _ShardFeed:
 class RoutedFeed(ChangeReader):
     """The ``ChangeFeed`` of a client whose memory has shards."""
 
-    def __init__(self, router: Router, space: SpaceName | None, subscribe: Subscribe) -> None:
+    def __init__(
+        self, router: Router, space: SpaceName | None, subscribe: Subscribe, *, groups: bool
+    ) -> None:
         super().__init__(Context())
         self._router, self._space, self._subscribe = router, space, subscribe
+        self._groups = groups
+        # Takes the place of ``_space`` once the groups of that are known to lie on several shards.
+        self._divided: SpaceName | None = None
         self._feeds: dict[int, _ShardFeed] = {}
         # The last position that one cursor describes; a new shard's feed begins there or later.
         self._whole = Context()
@@ -77,12 +90,17 @@ class RoutedFeed(ChangeReader):
         async def subscribe(client: ShardClient) -> None:
             assert router.map is not None
             known, number = router.map, client.nodes.shard or 0
+            if self._space is not None and self._groups:
+                require_one_shard(known.placement, self._space)
             joined = await client.joined()
             wanted = former.get(number, after).vector
             # Only the node can tell whether a mark stands for writes that its shard has inherited.
             marks = {name: wanted[name] for name in marks_in(wanted)}
             begin = Context(lowered(wanted, number, joined.vector) | marks)
-            feed = await self._subscribe(client, None if from_now else begin, known.version)
+            is_part = self._divided is not None
+            feed = await self._subscribe(
+                client, None if from_now else begin, known.version, is_part
+            )
             held = joined.vector.items()
             inherited = Context({one: n for one, n in held if shard_of_replica(one) != number})
             replaced = self._feeds.get(number)
@@ -92,20 +110,38 @@ class RoutedFeed(ChangeReader):
                 await replaced.close()
 
         try:
-            if self._space is None:
-                await router.each(router.below(()), subscribe)
-            else:
-                await router.at(self._space, subscribe)
+            await self._at_shards(subscribe)
         except HistoryGap as gap:
             raise self._whole_gap(gap) from None
         behind = [one for one in self._feeds.values() if not one.inherited <= one.position]
         self._is_in_shared_past = self._space is None and bool(behind)
 
+    async def _at_shards(self, subscribe: Work[None]) -> None:
+        """Subscribe at each shard that has a space of this feed."""
+        router = self._router
+        if self._space is not None:
+            try:
+                await router.at(self._space, subscribe)
+            except InvalidValue as error:
+                if IS_DIVIDED not in error.details:
+                    raise
+                self._divided, self._space = self._space, None
+        if self._space is None:
+            await router.each(self._owners if self._divided else router.below(()), subscribe)
+
+    def _owners(self, known: ShardMap) -> list[int]:
+        assert self._divided is not None
+        numbers = sorted(shards_of(known.placement, self._divided))
+        for number in numbers:
+            self._router.require_open(number)
+        return numbers
+
     def _position(self) -> Context:
         """Return the cursor behind all that was delivered."""
         if self._space is None:
             positions = {number: one.position for number, one in self._feeds.items()}
-            return self._whole.merge(united(positions))
+            with concerning([self._divided]) if self._divided else nullcontext():
+                return self._whole.merge(united(positions))
         (only,) = self._feeds.values()
         if not only.inherited <= only.position:
             return only.position

@@ -42,8 +42,8 @@ _CATCH_UP_US: Final = 5_000_000
 class AuthorWrites:
     """A query for the keys that ``author`` wrote after the context ``after``, since ``since_us``.
 
-    ``space`` limits it to one space, and ``among`` to the spaces for which it returns true. The
-    search gives up once it has found more than ``limit`` keys.
+    ``space`` limits it to one space and its groups, and ``among`` to the spaces for which it
+    returns true. The search gives up once it has found more than ``limit`` keys.
     """
 
     space: SpaceName | None
@@ -63,7 +63,7 @@ class AuthorWrites:
             if record.last_sequence <= self.after.vector.get(record.replica, 0):
                 continue
             for segment in filter_visible_segments(
-                chosen_segments(record.data, self._is_by_author), self.space
+                chosen_segments(record.data, self._is_by_author), self.space, groups=True
             ):
                 if segment.stamp.physical_us >= self.since_us:
                     for dot, key, *_ in segment.deltas():
@@ -137,7 +137,7 @@ async def written_keys(
 
 async def _can_start_feed(runtime: Runtime, written: AuthorWrites) -> bool:
     """Return whether a change feed could start at ``written.after`` without a ``HistoryGap``."""
-    async with Feed(runtime, written.space, written.after, 1, redacted=True) as feed:
+    async with Feed(runtime, written.space, written.after, 1, redacted=True, groups=True) as feed:
         try:
             await feed.begin()
         except HistoryGap:

@@ -306,7 +306,7 @@ class FollowingFinders(Follower[ChangeFeed]):
         return None
 
     async def _open(self, after: Context | None) -> ChangeFeed:
-        return await self._backend.changes(self._followed, after=after, redacted=True)
+        return await self._backend.changes(self._followed, after=after, redacted=True, groups=False)
 
     async def _visit_state(self, feed: ChangeFeed) -> None:
         for finder in self._finders.values():

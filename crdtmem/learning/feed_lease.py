@@ -137,7 +137,7 @@ class FeedLease(Lease):
         try:
             async with asyncio.timeout(_LOOK_S):
                 present = (await backend.joined()).vector
-                changes = backend.changes(followed, after=self._quiet, redacted=True)
+                changes = backend.changes(followed, after=self._quiet, redacted=True, groups=False)
                 async with await changes as feed:
                     while not feed.cursor.vector.dominates(present):
                         part = await feed.next()

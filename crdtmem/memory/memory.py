@@ -32,6 +32,7 @@ from weakref import WeakSet
 
 from crdtmem.api.backend import NO_ERASURES, Founding, NodeTime
 from crdtmem.api.conflicts import open_conflicts
+from crdtmem.api.covered_spaces import require_one_shard, with_held_groups
 from crdtmem.api.listing import keys_of
 from crdtmem.api.opening import Opening
 from crdtmem.api.places import (
@@ -789,18 +790,22 @@ class Memory(MemoryBase):
         return await self.local_reads.move_reporting(space_name(space), report, dry_run=dry_run)
 
     async def conflicts(
-        self, space: AnySpace | None = None, *, merged: bool = False
+        self, space: AnySpace | None = None, *, merged: bool = False, groups: bool = True
     ) -> list[Conflict]:
         space = space_name(space)
         self.runtime.check_alive()
-        replica, name = self.engine.replica, self.local_reads.stored_name(space)
-        await self.slicer.run(replica.document_conflicts.catch_up(name))
-        rows = replica.conflicts(name, self.runtime.date_us())
+        spaces: Sequence[SpaceName | None] = [space]
+        if space is not None and groups:
+            require_one_shard(self._placement, space)
+            spaces = await with_held_groups(self, space)
         found: list[Conflict] = []
-        for row in rows:
-            found.append(Conflict(*row))
-            if not len(found) % _CONFLICTS_PER_SLICE:
-                await asyncio.sleep(0)
+        for name in map(self.local_reads.stored_name, spaces):
+            replica = self.engine.replica
+            await self.slicer.run(replica.document_conflicts.catch_up(name))
+            for row in replica.conflicts(name, self.runtime.date_us()):
+                found.append(Conflict(*row))
+                if not len(found) % _CONFLICTS_PER_SLICE:
+                    await asyncio.sleep(0)
         return Results(found if merged else list(open_conflicts(found)))
 
     async def set_aside(self) -> list[LostWrite]:
@@ -973,11 +978,14 @@ class Memory(MemoryBase):
         limit_batches: int = 10_000,
         prolonged: bool = False,
         redacted: bool = False,
+        groups: bool = True,
     ) -> Feed:
         space = space_name(space)
         begin = None if after is None else await self.local_reads.unfolded(after)
-        explain = self.histories.explain
-        feed = Feed(self.runtime, space, begin, limit_batches, prolonged, redacted, explain)
+        if space is not None and groups:
+            require_one_shard(self._placement, space)
+        terms = limit_batches, prolonged, redacted, self.histories.explain
+        feed = Feed(self.runtime, space, begin, *terms, groups=groups)
         self._feeds.add(feed)
         try:
             await feed.begin()

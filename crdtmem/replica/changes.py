@@ -13,13 +13,14 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Self
 
 from crdtmem.crdt.batch import Batch, Segment, SpaceName
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.entries import SEQUENCE_MASK, is_moved, unpack_dot
+from crdtmem.crdt.facts.user_groups import names_with_groups
 from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.prolonging import PROLONGS
@@ -145,22 +146,28 @@ class ChangeReader(ABC):
 
 
 def visible_segments(
-    batch: Batch, space: SpaceName | None, *, prolonged: bool = False
+    batch: Batch, space: SpaceName | None, *, prolonged: bool = False, groups: bool = False
 ) -> Iterator[Segment]:
     """Yield the segments of a batch that a feed shows: see ``filter_visible_segments``."""
-    return filter_visible_segments(batch.segments, space, prolonged=prolonged)
+    return filter_visible_segments(batch.segments, space, prolonged=prolonged, groups=groups)
 
 
 def filter_visible_segments(
-    segments: Iterable[Segment], space: SpaceName | None, *, prolonged: bool = False
+    segments: Iterable[Segment],
+    space: SpaceName | None,
+    *,
+    prolonged: bool = False,
+    groups: bool = False,
 ) -> Iterator[Segment]:
     """Yield the segments that a change feed of ``space`` shows; ``None`` means all visible spaces.
 
     Any Unicode form of the space's name matches, and so do its users' spaces. Segments that only
     prolong an expiry are yielded only if ``prolonged`` is true. Redacted deltas are never yielded,
-    nor those that only move a fact to its user's space.
+    nor those that only move a fact to its user's space. ``groups`` adds the groups of the space.
     """
-    names = () if space is None else (space, *other_forms(space))
+    names: Collection[SpaceName] = ()
+    if space is not None:
+        names = names_with_groups(space) if groups else (space, *other_forms(space))
     for segment in segments:
         if not segment.space or (PROLONGS in segment.stamp.metadata and not prolonged):
             continue
@@ -176,13 +183,18 @@ def _skipped(segment: Segment, after: int) -> int:
 
 
 def changes_of(
-    batch: Batch, space: SpaceName | None = None, *, after: int = 0, prolonged: bool = False
+    batch: Batch,
+    space: SpaceName | None = None,
+    *,
+    after: int = 0,
+    prolonged: bool = False,
+    groups: bool = False,
 ) -> Iterator[Change]:
     """Yield the changes of a batch with sequences beyond ``after``.
 
-    Either of one space, or of all spaces that are not ``HIDDEN_SPACES``.
+    Either of one space, with its ``groups`` or without, or of all but the ``HIDDEN_SPACES``.
     """
-    for segment in visible_segments(batch, space, prolonged=prolonged):
+    for segment in visible_segments(batch, space, prolonged=prolonged, groups=groups):
         stamp, main_space = segment.stamp, main_space_of(segment.space)
         name = DATATYPES_BY_CODE[segment.datatype].name
         removed = segment.values is None

@@ -31,6 +31,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from crdtmem.crdt.batch import Batch, SpaceName
+from crdtmem.crdt.facts.user_groups import names_with_groups
 from crdtmem.crdt.policy import ERASURES_SPACE
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import Closed, HistoryGap, LimitExceeded, WrongShard
@@ -149,12 +150,18 @@ class Feed(ChangeReader):
         prolonged: bool = False,
         redacted: bool = False,
         explain: Callable[[HistoryGap], Awaitable[None]] | None = None,
+        *,
+        groups: bool = False,
     ) -> None:
-        """``explain`` adds to a ``HistoryGap`` its cause and the members that hold the changes."""
+        """``explain`` adds to a ``HistoryGap`` its cause and the members that hold the changes.
+
+        With ``groups``, the feed of a space also has the changes of its groups.
+        """
         published = runtime.engine.replica.state.vector
         super().__init__(Context(published) if after is None else after)
         self._runtime = runtime
         self._space = space
+        self._groups = names_with_groups(space) if space and groups else frozenset[SpaceName]()
         self._limit = limit_batches
         self._prolonged = prolonged
         self._redacted = redacted
@@ -237,6 +244,8 @@ class Feed(ChangeReader):
             self._moved = shard.outdated_map()
         elif not shard.owns(self._space):
             self._moved = shard.wrong_shard(self._space)
+        elif not all(map(shard.owns, self._groups)):
+            self._moved = shard.outdated_map()
         self._queue.push(())
 
     def engine_replaced(self, before: VersionVector, now: VersionVector) -> None:
@@ -354,6 +363,7 @@ class Feed(ChangeReader):
                 after=joined,
                 size=CHANGES_PER_PART,
                 prolonged=self._prolonged,
+                groups=bool(self._groups),
             )
             shard = self._runtime.engine.replica.shard
             if shard is not None and shard.handover is not None and self._space is None:
@@ -448,9 +458,9 @@ class Feed(ChangeReader):
         erased, depth = VersionVector(), len(ERASURES_SPACE)
         for space, begins in runtime.space_beginnings.items():
             if space[:depth] == ERASURES_SPACE:
-                if space[depth:] and self._space in (None, space[depth:]):
+                if space[depth:] and self._follows(space[depth:]):
                     erased.join(begins)
-            elif self._space in (None, space) and not self._vector.dominates(begins):
+            elif self._follows(space) and not self._vector.dominates(begins):
                 raise _gap(self._vector, _spans(begins, self._vector))
         if not self._redacted and not self._vector.dominates(erased):
             # Nothing is left that could name the removed keys.
@@ -459,6 +469,9 @@ class Feed(ChangeReader):
             gap.details["cause"] = "erasure"
             raise gap
         self._checked_beginnings = runtime.space_beginnings
+
+    def _follows(self, space: SpaceName) -> bool:
+        return self._space in (None, space) or space in self._groups
 
     def _arm(self) -> None:
         """Queue batches from now on; everything before is in the log."""

@@ -114,16 +114,24 @@ class SharedChanges:
         return batch
 
     def pieces(
-        self, batch: Batch, space: SpaceName | None, *, after: int, size: int, prolonged: bool
+        self,
+        batch: Batch,
+        space: SpaceName | None,
+        *,
+        after: int,
+        size: int,
+        prolonged: bool,
+        groups: bool = False,
     ) -> list[FeedPiece]:
         """Return the changes of a batch with sequences beyond ``after``, in pieces of ``size``."""
+        shown = {"prolonged": prolonged, "groups": groups}
         if after >= batch.header.first:
             # The feed continues within a batch: a rare case, after a snapshot.
-            return _cut(list(changes_of(batch, space, after=after, prolonged=prolonged)), size)
-        name = (id(batch), space, size, prolonged)
+            return _cut(list(changes_of(batch, space, after=after, **shown)), size)
+        name = (id(batch), space, size, prolonged, groups)
         kept = self._pieces.get(name)
         if kept is None:
-            changes = list(changes_of(batch, space, prolonged=prolonged))
+            changes = list(changes_of(batch, space, **shown))
             kept = batch, _cut(changes, size)
             self._pieces.put(name, kept, _memory_of(batch) + _BYTES_PER_CHANGE * len(changes))
         return kept[1]

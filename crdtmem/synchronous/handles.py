@@ -2383,7 +2383,7 @@ class SyncSpace[R](Shell):
         """
 
     def conflicts(self) -> list[Conflict]:
-        """Return the places of this space that hold concurrent values now."""
+        """Return the places of this space, and of its groups, that hold concurrent values now."""
 
     def settle(
         self, rule: Callable[[Conflict], Any], *, prefix: str = "", follow: bool = True
@@ -2792,11 +2792,16 @@ class SyncMemoryProtocol(Shell):
         next page holds the keys before ``after``.
         """
 
-    def conflicts(self, space: AnySpace | None = None, *, merged: bool = False) -> list[Conflict]:
+    def conflicts(
+        self, space: AnySpace | None = None, *, merged: bool = False, groups: bool = True
+    ) -> list[Conflict]:
         """Return the places that hold concurrent values now, in one space or in all.
 
         Tasks, files whose concurrent edits were merged, and a team's findings that differ only in
         spelling or as older news need no decision. They are listed only with ``merged``.
+
+        A spread space comes with its groups, on whichever shards they lie, unless ``groups`` is
+        false.
         """
 
     def usage(self, space: AnySpace) -> dict[str, int | None]:
@@ -2934,6 +2939,7 @@ class SyncMemoryProtocol(Shell):
         limit_batches: int = 10000,
         prolonged: bool = False,
         redacted: bool = False,
+        groups: bool = True,
     ) -> SyncChangeFeed:
         """Open a ``ChangeFeed`` of one space, or of all.
 
@@ -2945,6 +2951,9 @@ class SyncMemoryProtocol(Shell):
         - ``redacted`` lets the feed continue past the erasure of a person, without the erased
           changes. A feed of all spaces then also continues past changes that a policy's
           ``history_days`` removed.
+        - ``groups=False`` leaves out the groups of a spread space. Otherwise the feed needs all
+          shards on which these may lie. If these are several, it has the ``HistoryGap``s of a feed
+          of all spaces.
 
         Raises ``HistoryGap`` if the log does not reach back to ``after``, or if changes since then
         were erased and ``redacted`` is not set.
@@ -3070,6 +3079,9 @@ class SyncMemoryProtocol(Shell):
         writes restore what each place held before; the history keeps both. A place that another
         author has written since stays as it is. An event cannot be removed, so an event of the kind
         ``undo`` is published for it.
+
+        A spread space comes with its groups, on whichever shards they lie. A subspace that only has
+        the name of a group stays as it is, and the result lists its keys as ``left``.
 
         Returns an ``Undone`` for each key. With ``dry_run`` nothing is written, and the result says
         what would be. An interrupted call can be repeated, and undoes nothing twice.

@@ -84,7 +84,7 @@ class FactSettler(Settler[str, Fact]):
     async def _open(self, after: Context | None) -> AbstractAsyncContextManager[Disagreements]:
         """Return the caller's feed, which stays open; after a gap it skips to the present."""
         if not self._is_feed_new:
-            await self._feed._continue_with(await self._backend.changes(self._space))
+            await self._feed._continue_with(await self._backend.changes(self._space, groups=False))
         self._is_feed_new = False
         return nullcontext(self._feed)
 

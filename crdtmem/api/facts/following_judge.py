@@ -111,7 +111,7 @@ class FollowingJudge(Follower[ChangeFeed]):
     async def _open(self, after: Context | None) -> ChangeFeed:
         judging = self._judging
         space = None if judging.below else judging.space
-        return await judging.backend.changes(space, after=after, redacted=True)
+        return await judging.backend.changes(space, after=after, redacted=True, groups=False)
 
     async def _present(self) -> AsyncIterator[tuple[SpaceName, str]]:
         async for space, fact in self._judging.present_facts():

@@ -575,7 +575,7 @@ class FactsRead:
         changed: dict[str, None] = {}
         if moment.vector.dominates(now.vector):
             return changed
-        feed = await self._backend.changes(self._space, after=moment, redacted=True)
+        feed = await self._backend.changes(self._space, after=moment, redacted=True, groups=False)
         try:
             while not feed.cursor.vector.dominates(now.vector):
                 part = await feed.next()
@@ -631,7 +631,9 @@ class FactsRead:
         does not reach back to that.
         """
         facts = self._for(everybody)
-        return Disagreements(facts, await self._backend.changes(self._space, after=after))
+        return Disagreements(
+            facts, await self._backend.changes(self._space, after=after, groups=False)
+        )
 
     # ------------------------------------------------------------------ instructions
 

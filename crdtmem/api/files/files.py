@@ -152,7 +152,9 @@ class Files:
         merged = [one for one in records if one.exists and one.merges and one.hash is None]
         if not merged or not self.writer.can_write:
             return False
-        listed = {conflict.key for conflict in await self._backend.conflicts(self._space)}
+        listed = {
+            conflict.key for conflict in await self._backend.conflicts(self._space, groups=False)
+        }
         paths = {one.path for one in merged if one.id in listed}
         for path in sorted(paths):
             await self._at(path)

@@ -250,7 +250,7 @@ class FileReader:
         """Return the keys of the registers that have several entries."""
         return {
             conflict.key
-            for conflict in await self._backend.conflicts(self._space, merged=True)
+            for conflict in await self._backend.conflicts(self._space, merged=True, groups=False)
             if conflict.datatype == "register"
         }
 

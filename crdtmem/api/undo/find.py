@@ -20,9 +20,11 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from crdtmem.api.backend import InternalBackend
+from crdtmem.api.backend import ChangeFeed, InternalBackend
 from crdtmem.api.covered_spaces import IS_DIVIDED
 from crdtmem.api.holders import members_hint
+from crdtmem.api.policies import find_policy
+from crdtmem.api.undo.scope import Scope
 from crdtmem.api.undo.writes import AuthorWrites
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
@@ -30,7 +32,6 @@ from crdtmem.crdt.datatypes.codes import FACT, REGISTER
 from crdtmem.crdt.facts.findings import is_team_space
 from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, Policy, policy_key, policy_space
 from crdtmem.crdt.policy_choices import value_of
-from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Forbidden, HistoryGap, InvalidValue, LimitExceeded
@@ -68,38 +69,43 @@ class AuthorKeys:
 
 
 async def caught_up(
-    memory: InternalBackend, author: str, since_us: int, space: SpaceName | None
+    memory: InternalBackend, author: str, since_us: int, scope: Scope
 ) -> AuthorWrites:
     """Return the writes to undo, once the node has what its peers hold. Raises ``NotCaughtUp``."""
     # The node waits before each search, also before this empty one.
-    await memory.written_keys(space, author, since_us, await memory.joined(), 1)
+    await memory.written_keys(scope.searched, author, since_us, await memory.joined(), 1)
     return AuthorWrites(author, since_us, await memory.joined())
 
 
 async def has_late_writes(
-    memory: InternalBackend, writes: AuthorWrites, space: SpaceName | None, began_us: int
+    memory: InternalBackend, writes: AuthorWrites, scope: Scope, began_us: int
 ) -> bool:
     """Return whether writes of the author from before ``began_us`` may have arrived since.
 
     A new gap may hide such writes. Raises ``NotCaughtUp`` if the node lacks writes of its peers.
     """
-    author, since_us = writes.author, writes.since_us
+    author, since_us, space = writes.author, writes.since_us, scope.searched
     keys, reached = await memory.written_keys(space, author, since_us, writes.until, 1)
     end = await memory.joined()
     after = writes.until if keys or reached is None or is_team_space(space) else reached
     if end <= after:
         return False
     try:
-        async with await memory.changes(space, after=after, redacted=True) as feed:
+        async with await _changes(memory, scope, after) as feed:
             while not end <= feed.cursor:
                 part = await feed.next()
                 for one in part.changes if isinstance(part, Part) else ():
-                    is_late = since_us <= one.time_us < began_us
+                    is_late = since_us <= one.time_us < began_us and scope.covers(one.space)
                     if is_late and await _is_by_author(memory, writes, one):
                         return True
     except HistoryGap:
         return True
     return False
+
+
+async def _changes(memory: InternalBackend, scope: Scope, after: Context) -> ChangeFeed:
+    groups = len(scope.spaces) > 1
+    return await memory.changes(scope.searched, after=after, redacted=True, groups=groups)
 
 
 async def _is_by_author(memory: InternalBackend, writes: AuthorWrites, change: Change) -> bool:
@@ -114,35 +120,35 @@ def _is_of_topic(change: Change, space: SpaceName | None) -> bool:
 
 
 async def find_keys(
-    memory: InternalBackend, writes: AuthorWrites, space: SpaceName | None, report: Progress
+    memory: InternalBackend, writes: AuthorWrites, scope: Scope, report: Progress
 ) -> AuthorKeys:
     """Return the keys that the author has written since the moment.
 
     Raises ``HistoryGap`` if changes of the period came to this node in a snapshot.
     """
-    found = AuthorKeys()
-    await _find_policies(memory, writes, space, found)
+    found, space = AuthorKeys(), scope.searched
+    await _find_policies(memory, writes, scope, found)
     after: Context
     try:
         after = found.before = await memory.moment(at_us=max(0, writes.since_us - _SKEW_US))
     except HistoryGap as gap:
         # Before a node has joined, it has no moments: the feed then meets its first snapshot.
         is_newer = gap.details.get("cause") == "snapshot"
-        after = Context() if is_newer else await _add_live_keys(memory, writes, space, gap, found)
+        after = Context() if is_newer else await _add_live_keys(memory, writes, scope, gap, found)
     refusals: list[HistoryGap] = []
     while not writes.until <= after:
         asked = space, writes.author, writes.since_us, after, MOST_KEYS
         keys, reached = await memory.written_keys(*asked)
-        _add(keys, writes, found.keys)
+        _add([key for key in keys if scope.covers(key[0])], writes, found.keys)
         report(len(found.keys), None)
         if reached is not None and writes.until <= reached and not is_team_space(space):
             break
         try:
-            async with await memory.changes(space, after=after, redacted=True) as feed:
+            async with await _changes(memory, scope, after) as feed:
                 while not writes.until <= feed.cursor:
                     part = await feed.next()
                     if isinstance(part, Part):
-                        _add_keys_from_feed(part, writes, space, found.keys)
+                        _add_keys_from_feed(part, writes, scope, found.keys)
                         report(len(found.keys), None)
                     after = feed.cursor
         except HistoryGap as gap:
@@ -150,7 +156,7 @@ async def find_keys(
             if gap.details.get("until_us", writes.since_us) < writes.since_us:
                 found.before = found.before.merge(after)
             elif gap.details.get("cause") == "retention":
-                await _add_live_keys(memory, writes, space, gap, found)
+                await _add_live_keys(memory, writes, scope, gap, found)
             elif "until_us" in gap.details:
                 # The refusal names the end of the last gap.
                 refusals.append(gap)
@@ -183,15 +189,25 @@ def _refusal(gap: HistoryGap, writes: AuthorWrites) -> HistoryGap:
 
 
 async def _find_policies(
-    memory: InternalBackend, writes: AuthorWrites, space: SpaceName | None, found: AuthorKeys
+    memory: InternalBackend, writes: AuthorWrites, scope: Scope, found: AuthorKeys
 ) -> None:
     """Find the policies that the author has set, and the spaces whose history has expired.
 
     No feed shows writes of policies, and a feed of all spaces does not report that a policy's
     ``history_days`` has removed changes of the period.
     """
-    names = [] if space is None else [policy_key(space)]
-    if space is None:
+    space, names = scope.named, []
+    if space is not None:
+        held = await memory._held_spaces(sorted(filter(scope.is_below, scope.spaces)))
+        # Each shard with groups has a copy of the space's policy, which its owner's undo restores.
+        owned = [space] * scope.covers(space) + held
+        names = [*map(policy_key, owned)]
+        if scope.searched is None:
+            for name in owned:
+                policy, _ = await find_policy(memory, name)
+                if _has_expired(memory, policy, writes):
+                    found.cut[space] = None
+    else:
         # Only keys for all spaces may list them, and others could not set them again.
         with suppress(Forbidden):
             names = [key for key in await memory.keys(SYSTEM_SPACE, REGISTER) if policy_space(key)]
@@ -201,19 +217,23 @@ async def _find_policies(
             found.keys[SYSTEM_SPACE, key, REGISTER] = None
         governed = policy_space(key)
         if space is None and governed and governed not in HIDDEN_SPACES and reading.exists:
-            days = Policy.from_stored(value_of(reading.entries)).history_days
-            if days and writes.since_us < memory.now_us() - days * _DAY_US:
+            if _has_expired(memory, Policy.from_stored(value_of(reading.entries)), writes):
                 found.cut[governed] = None
 
 
+def _has_expired(memory: InternalBackend, policy: Policy, writes: AuthorWrites) -> bool:
+    days = policy.history_days
+    return bool(days and writes.since_us < memory.now_us() - days * _DAY_US)
+
+
 def _add_keys_from_feed(
-    part: Part, writes: AuthorWrites, space: SpaceName | None, found: dict[Key, None]
+    part: Part, writes: AuthorWrites, scope: Scope, found: dict[Key, None]
 ) -> None:
     keys = [
         (change.space, change.key, DATATYPES[change.datatype].code)
         for change in part.changes
-        if change.author == writes.author or _is_of_topic(change, space)
-        if change.time_us >= writes.since_us
+        if change.author == writes.author or _is_of_topic(change, scope.named)
+        if change.time_us >= writes.since_us and scope.covers(change.space)
     ]
     _add(keys, writes, found)
 
@@ -230,7 +250,7 @@ def _add(keys: list[Key], writes: AuthorWrites, found: dict[Key, None]) -> None:
 async def _add_live_keys(
     memory: InternalBackend,
     writes: AuthorWrites,
-    space: SpaceName | None,
+    scope: Scope,
     gap: HistoryGap,
     found: AuthorKeys,
 ) -> Context:
@@ -239,13 +259,14 @@ async def _add_live_keys(
     Also records the space in ``found.cut``. Returns the context at which the history resumes.
     """
     search = partial(memory.mentions, author=writes.author, since=writes.since_us)
+    space = scope.named
     try:
-        written = await search(space=space)
+        written = await search(space=scope.searched)
     except InvalidValue as error:
         if IS_DIVIDED not in error.details:
             raise
         written = await search()
-    for one in [one for one in written if space is None or composed(one.space) == composed(space)]:
+    for one in [one for one in written if scope.covers(one.space)]:
         found.keys[one.space, one.key, DATATYPES[one.datatype].code] = None
     if space and is_team_space(space):
         _add([(space, key, FACT) for key in await memory.keys(space, FACT)], writes, found.keys)

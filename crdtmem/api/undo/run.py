@@ -18,7 +18,7 @@ from crdtmem.api.backend import InternalBackend
 from crdtmem.api.bridge_records import RECORD, is_record
 from crdtmem.api.places import AnySpace, moment_us, space_name
 from crdtmem.api.policies import find_policy
-from crdtmem.api.shards.tenants import backends_of, tenant_of
+from crdtmem.api.shards.tenants import tenant_of
 from crdtmem.api.space import Space
 from crdtmem.api.undo.files import ReturningFiles
 from crdtmem.api.undo.find import (
@@ -34,11 +34,12 @@ from crdtmem.api.undo.keys import KeyPlanner, NewGap
 from crdtmem.api.undo.learned import plan_learned
 from crdtmem.api.undo.places import GAP_REASON, UndoContext
 from crdtmem.api.undo.replacements import plan_withdrawals
+from crdtmem.api.undo.scope import Scope, is_group, scopes_of
 from crdtmem.api.undo.writes import AuthorWrites, NotUndone, UndoPlan, UndoStep, new_plan
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, pack
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
-from crdtmem.crdt.datatypes.codes import REGISTER, SET
+from crdtmem.crdt.datatypes.codes import FACT, REGISTER, SET
 from crdtmem.crdt.entries import UNDOES
 from crdtmem.crdt.facts.turns import is_marker_key
 from crdtmem.crdt.file_keys import file_of, is_file_key
@@ -67,6 +68,8 @@ CUT: Final = "the history begins later: what the author deleted or counted befor
 _BRIDGE_REASON: Final = "a bridge needs it, or it would take the undone items again"
 
 _TASK_REASON: Final = "the home of a task has decided about it: cancel, remove or retry the task"
+
+_NO_GROUP_REASON: Final = "no fact shows that this subspace is a group: name it to undo it"
 
 _FIRST_BATCH: Final = 64
 _LARGEST_BATCH: Final = 1_000
@@ -155,19 +158,20 @@ async def undo(
         for _ in range(_ROUNDS):
             # Each shard has a history of its own. A gap in any of them leaves everything as it is.
             searched: list[tuple[_Run, AuthorKeys]] = []
-            for shard in await backends_of(memory, named):
-                writes = await caught_up(shard, author, since_us, named)
-                found = await find_keys(shard, writes, named, report)
+            for shard, scope in await scopes_of(memory, named):
+                writes = await caught_up(shard, author, since_us, scope)
+                found = await find_keys(shard, writes, scope, report)
                 for name in found.cut:
                     on_cut(name)
                 writes = replace(writes, before=found.before)
-                searched.append((_Run(shard, session, writes, tenants, dry_run=dry_run), found))
+                run = _Run(shard, session, writes, scope, tenants, dry_run=dry_run)
+                searched.append((run, found))
             undone: list[Undone] = []
             for run, found in searched:
                 undone += await _undo_keys(run, found, report)
             undone = _with_earlier(undone, written)
             written = [] if dry_run else [one for one in undone if one.undone]
-            if not any([await run.is_outdated(named, began_us) for run, _ in searched]):
+            if not any([await run.is_outdated(began_us) for run, _ in searched]):
                 return [Undone(name, "", "", (), {CUT: (None,)}) for name in cut] + undone
         raise NotCaughtUp(
             "writes of the period keep arriving at this node",
@@ -197,10 +201,15 @@ async def _undo_keys(run: _Run, found: AuthorKeys, report: Progress) -> list[Und
     # What lies under one name belongs together: a file has a record, and a document. Names stay in
     # the order of writing, since the log has those together that were written together.
     by_name: dict[tuple[SpaceName, str], list[Key]] = {}
-    for key in found.keys:
-        by_name.setdefault(key[:2], []).append(key)
-    names = [sorted(some) for some in by_name.values()]
     undone: list[Undone] = []
+    no_groups = await run.no_groups_among(found)
+    for space, key, datatype in found.keys:
+        if space in no_groups:
+            left: dict[str, tuple[Any, ...]] = {_NO_GROUP_REASON: (None,)}
+            undone.append(Undone(space, DATATYPES_BY_CODE[datatype].name, key, (), left))
+        else:
+            by_name.setdefault((space, key), []).append((space, key, datatype))
+    names = [sorted(some) for some in by_name.values()]
     done, count = 0, _FIRST_BATCH
     while done < len(names) and not run.has_new_gap:
         began_s = asyncio.get_running_loop().time()
@@ -226,6 +235,7 @@ class _Run:
         memory: InternalBackend,
         session: UndoSession,
         writes: AuthorWrites,
+        scope: Scope,
         tenant_of: Callable[[SpaceName], SpaceName],
         *,
         dry_run: bool,
@@ -236,6 +246,7 @@ class _Run:
         """The undone facts that replace a deleted fact, which this run may yet restore."""
         self._memory = memory
         self._session = session
+        self._scope = scope
         self._tenant_of = tenant_of
         self._dry_run = dry_run
         self._policies: dict[SpaceName, Policy] = {}
@@ -265,9 +276,20 @@ class _Run:
                     return list(_outcomes(keys, plans, error.message))
         return list(_outcomes(keys, plans, "it is written all the time: undo it later"))
 
-    async def is_outdated(self, space: SpaceName | None, began_us: int) -> bool:
+    async def no_groups_among(self, found: AuthorKeys) -> set[SpaceName]:
+        """Return the spaces of some keys that have the name of a group, and may be none."""
+        below = {space for space, _, _ in found.keys if self._scope.is_below(space)}
+        with_facts = {space for space, _, datatype in found.keys if datatype == FACT}
+        return {
+            space
+            for space in sorted(below - {SYSTEM_SPACE})
+            if not await is_group(self._session.space(space).facts, had_facts=space in with_facts)
+        }
+
+    async def is_outdated(self, began_us: int) -> bool:
         """Return whether this run may have missed writes from before the call's time."""
-        return self.has_new_gap or await has_late_writes(self._memory, self.writes, space, began_us)
+        memory, scope = self._memory, self._scope
+        return self.has_new_gap or await has_late_writes(memory, self.writes, scope, began_us)
 
     async def _undo_singly(
         self, names: list[list[Key]], planned: list[list[UndoPlan]], committed: set[int]

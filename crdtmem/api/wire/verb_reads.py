@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.api.backend import Founding, InternalBackend, NodeTime, TaskReads
 from crdtmem.api.conflicts import open_conflicts
+from crdtmem.api.covered_spaces import with_held_groups
 from crdtmem.api.places import (
     AnyDatatype,
     AnySpace,
@@ -236,9 +237,15 @@ class VerbReads(InternalBackend):
         return (await self._items("keys", space, datatype, after, limit, prefix, reverse))[0]
 
     async def conflicts(
-        self, space: AnySpace | None = None, *, merged: bool = False
+        self, space: AnySpace | None = None, *, merged: bool = False, groups: bool = True
     ) -> list[Conflict]:
-        found, _ = await self._items("conflicts", space_name(space), None, None)
+        name = space_name(space)
+        spaces: Sequence[SpaceName | None] = [name]
+        if name is not None and groups:
+            spaces = await with_held_groups(self, name)
+        found: list[Conflict] = []
+        for one in spaces:
+            found += (await self._items("conflicts", one, None, None))[0]
         return Results(found if merged else list(open_conflicts(found)))
 
     async def usage(self, space: AnySpace) -> dict[str, int | None]:

@@ -538,8 +538,9 @@ _DECLARED: Final = (
     Verb("subscribe", Access.LISTING, Merge.FEED, _ALL,
          Arg("limit", _number("the limit of a feed", 1, 100_000)), Arg("after", CONTEXT),
          Arg("prolonged", FLAG, False), Arg("redacted", FLAG, False), Arg("map_version", NUMBER, 0),
-         lengths=(3, 4, 5, 6),
-         answer="events: parts of a feed; refused if the shard was split after that version",
+         Arg("groups", FLAG, False), lengths=(3, 4, 5, 6, 7),
+         answer="events: parts of a feed; refused if the shard was split after that version, or "
+         "if other shards have `groups` of the space",
          asked_by="changes"),
     Verb("export", Access.LISTING, Merge.EXPORT, _ALL, Arg("about", TEXT, ""),
          Arg("history", FLAG, False), Arg("words", NAMES, ()), lengths=(1, 3, 4),

@@ -4,19 +4,19 @@ A space lies on one shard. So a program that asks for it keeps each user's facts
 *groups*: ordinary spaces below the named one, which every version stores, places and splits as any
 other. A hash of the user's name chooses the group; no name of a space stands for one person.
 
-Stored data depends on both functions here, so neither may ever change.
+Stored data depends on ``group_labels`` and ``group_of``, so neither may ever change.
 """
 
 from __future__ import annotations
 
-from functools import cache
+from functools import cache, lru_cache
 from hashlib import blake2b
 from itertools import count
 from typing import Final
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.placement import SLOTS, slot_of
-from crdtmem.crdt.text.spelling import composed
+from crdtmem.crdt.text.spelling import composed, other_forms
 
 GROUPS: Final = 64
 
@@ -38,6 +38,13 @@ def group_labels() -> tuple[str, ...]:
 def groups_of(space: SpaceName) -> list[SpaceName]:
     """Return all groups of a spread space."""
     return [(*space, label) for label in group_labels()]
+
+
+@lru_cache(maxsize=256)
+def names_with_groups(space: SpaceName) -> frozenset[SpaceName]:
+    """Return the names of a space and of all its groups, in every Unicode form."""
+    forms = (space, *other_forms(space))
+    return frozenset([name for form in forms for name in (form, *groups_of(form))])
 
 
 def group_of(space: SpaceName, user: str | None) -> SpaceName:

@@ -194,7 +194,7 @@ def _report_problems(old: Mapping[str, str], new: Mapping[str, str], report: Rep
 async def _watched(root: Path, space: SpaceName, memory: Client) -> AsyncIterator[PendingChanges]:
     """Collect the changes of folder and space from now on. An error of either ends the block."""
     events = PendingChanges()
-    feed = await memory.changes(space)
+    feed = await memory.changes(space, groups=False)
     watchers = [_watch_folder(root, events), _watch_space(feed, events)]
     try:
         async with _ending_with(watchers):

@@ -964,13 +964,19 @@ class _MemoryVerbs:
         prolonged: bool,
         redacted: bool,
         map_version: int,
+        groups: bool,
     ) -> None:
         shard = self._memory.engine.replica.shard
         if space is None and shard is not None and 0 < map_version < shard.map.version:
             raise shard.outdated_map()
         opened_at = self._memory.engine.replica.context
         feed = await self._memory.changes(
-            space, after=after, limit_batches=limit, prolonged=prolonged, redacted=redacted
+            space,
+            after=after,
+            limit_batches=limit,
+            prolonged=prolonged,
+            redacted=redacted,
+            groups=groups,
         )
         try:
             await request.emit(SharedPart(feed.cursor, []))

@@ -15,13 +15,14 @@ from collections.abc import Sequence
 from typing import Any
 
 from crdtmem.api.backend import ChangeFeed, InternalBackend
+from crdtmem.api.covered_spaces import with_held_groups
 from crdtmem.api.facts.turn_step import Step, StepOutcome
 from crdtmem.api.listing import system_spaces
 from crdtmem.api.places import AnySpace, space_name
 from crdtmem.api.select import Item, Selected
 from crdtmem.api.wire.selections import encode_query
 from crdtmem.api.wire.steps import decode_outcome, encode_step, fits_request
-from crdtmem.api.wire.values import encode_context
+from crdtmem.api.wire.values import encode_conflict, encode_context
 from crdtmem.api.wire.verb_reads import VerbReads
 from crdtmem.api.wire.verbs import KEYS_PER_GET, VERBS
 from crdtmem.crdt.batch import SpaceName
@@ -30,9 +31,12 @@ from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.slices import sliced
+from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.version_vector import AnyContext
+from crdtmem.node.handlers.memory import conflict_position
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.replica.facts.index import HeldScope
+from crdtmem.replica.paging import PART_BYTES, weigh
 from crdtmem.replica.read_results import Conflict
 from crdtmem.replica.select.selection import Query
 from crdtmem.replica.subjects.mentions import Mention
@@ -137,10 +141,11 @@ class RequestBackend(VerbReads):
         limit_batches: int = 10_000,
         prolonged: bool = False,
         redacted: bool = False,
+        groups: bool = True,
     ) -> ChangeFeed:
         """Open a change feed; it ends with the request."""
         terms = {"limit_batches": limit_batches, "prolonged": prolonged, "redacted": redacted}
-        return await self._exchange.open_feed(space_name(space), after, **terms)
+        return await self._exchange.open_feed(space_name(space), after, groups=groups, **terms)
 
     async def spaces(self, *, system: bool = False) -> list[SpaceName]:
         """Return the sorted spaces that hold anything; with ``system`` also those of crdtmem."""
@@ -158,3 +163,29 @@ class RequestBackend(VerbReads):
     async def fact_scopes(self, space: SpaceName, most: int) -> list[HeldScope]:
         """Return the users, agents, sessions and runs that have facts; see ``FactIndex.scopes``."""
         return [HeldScope(*row) for row in await self._exchange.ask("fact_scopes", (space, most))]
+
+
+async def page_of_conflicts(
+    memory: VerbReads, space: SpaceName | None, after: Any, limit: int, *, groups: bool = True
+) -> tuple[list[Conflict], Any]:
+    """Return open conflicts of a space and its groups, or of all, and the next page's position.
+
+    The page ends at ``limit``, or once it has the size of a part.
+    """
+    if space is None or not groups:
+        return await memory._items("conflicts", space, after, limit)
+    begun = () if after is None else composed(conflict_position(after)[0])
+    found: list[Conflict] = []
+    size_bytes = 0
+    for name in [one for one in await with_held_groups(memory, space) if composed(one) >= begun]:
+        room = limit - len(found) if size_bytes < PART_BYTES else 0
+        position = after if composed(name) == begun else None
+        some, end = await memory._items("conflicts", name, position, room or 1)
+        if some and not room:
+            last = found[-1]
+            return found, (last.space, DATATYPES[last.datatype].code, last.key, last.field)
+        found += some
+        if end is not None:
+            return found, end
+        size_bytes += sum([weigh(encode_conflict(one)) for one in some])
+    return found, None

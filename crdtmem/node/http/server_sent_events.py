@@ -32,6 +32,7 @@ from typing import Any, Final
 from aiohttp import web
 from pydantic import Field
 
+from crdtmem.api.covered_spaces import covered_spaces
 from crdtmem.api.wire.verbs import VERBS
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.facts.user_spaces import main_space_of
@@ -81,6 +82,7 @@ class FeedQuery(QueryModel):
     redacted: bool = Field(
         False, description="Continue past an erasure, without the erased changes."
     )
+    groups: bool = Field(True, description="Also report the changes of a spread space's groups.")
 
 
 class MemberQuery(QueryModel):
@@ -153,7 +155,7 @@ async def _changes(exchange: HttpExchange) -> web.StreamResponse:
     token = exchange.request.headers.get("Last-Event-ID") or query.after
     after = None if token is None else await exchange.unfolded(token)
     space = None if query.space is None else space_of(query.space)
-    terms = query.prolonged, query.redacted, 0
+    terms = query.prolonged, query.redacted, 0, space is not None and query.groups
     body = VERBS["subscribe"].pack(space, query.limit_batches, after, *terms)
     events = EventWriter(exchange)
 
@@ -168,12 +170,13 @@ async def _changes(exchange: HttpExchange) -> web.StreamResponse:
         await events.send_encoded("changes", data, cursor)
 
     indexer = exchange.face.node.memory.recall_indexer
-    side_work = _send_vector_ready(indexer, space, events, exchange.grant)
+    followed = covered_spaces(space)[: None if query.groups else 1]
+    side_work = _send_vector_ready(indexer, followed, events, exchange.grant)
     return await stream_events(exchange, events, exchange.ask("subscribe", body, write), side_work)
 
 
 async def _send_vector_ready(
-    indexer: RecallIndexer, only: SpaceName | None, events: EventWriter, grant: Grant | None
+    indexer: RecallIndexer, only: Sequence[SpaceName], events: EventWriter, grant: Grant | None
 ) -> None:
     """Send ``vector-ready`` when an index has caught up; a slow reader gets only the latest."""
     # By main space: the space whose index has caught up last.
@@ -182,7 +185,7 @@ async def _send_vector_ready(
 
     async def note(space: SpaceName) -> None:
         main_space = main_space_of(space)
-        if only in (None, main_space) and may_see(grant, main_space):
+        if (not only or main_space in only) and may_see(grant, main_space):
             ready[main_space] = space
             news.set()
 

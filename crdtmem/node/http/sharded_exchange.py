@@ -17,6 +17,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final
 
 from crdtmem.api.backend import ChangeFeed, InternalBackend
+from crdtmem.api.covered_spaces import covered_spaces
 from crdtmem.api.shards.tenants import concerned_shards, concerning
 from crdtmem.api.wire.values import encode_context
 from crdtmem.api.wire.verbs import VERBS, Access, Merge, Routing
@@ -137,7 +138,7 @@ class ShardedExchange(HttpExchange):
         self, space: SpaceName | None, after: AnyContext | None, **terms: Any
     ) -> ChangeFeed:
         """Open a change feed at the shard of a space, or at all shards."""
-        if self._has(space):
+        if self._has(space) and not (terms.get("groups") and self._lacks_groups(space)):
             return await super().open_feed(space, after, **terms)
         with self._client(space) as client:
             return await client.changes(space, after=after, **terms)
@@ -148,6 +149,9 @@ class ShardedExchange(HttpExchange):
     def _has(self, space: SpaceName | None) -> bool:
         """Return whether this shard has a space, or for ``None`` all that the caller may see."""
         return self._has_all(()) if space is None else self._is_here(space)
+
+    def _lacks_groups(self, space: SpaceName | None) -> bool:
+        return not all(map(self._is_here, covered_spaces(space)))
 
     def _has_all(self, prefix: SpaceName) -> bool:
         """Return whether this shard has all spaces below a prefix that the caller needs."""
@@ -168,6 +172,8 @@ class ShardedExchange(HttpExchange):
         space = named_space(verb, body)
         if space == SYSTEM_SPACE and declared.access is Access.PLACE:
             return self._is_here(policy_space(body[2]) or SYSTEM_SPACE)
+        if verb == "subscribe" and declared.unpack(body)[-1] and self._lacks_groups(space):
+            return False
         if space is not None:
             is_merged = space in HIDDEN_SPACES and declared.own_spaces is not None
             return self._has_all(()) if is_merged else self._is_here(space)

@@ -145,7 +145,7 @@ class ForwardingClient(Client):
 
             return await self._shards.route(verb, values, answer)
         if verb == "subscribe":
-            return await self._follow(on_part, *values[:5])
+            return await self._follow(on_part, *values)
         if verb == "export":
             return await send_export(self, values, on_part)
         items, end = await self._shards.route(verb, values, lambda one: one.parts(verb, body))
@@ -153,9 +153,14 @@ class ForwardingClient(Client):
         return end
 
     async def _follow(self, on_part: OnPart, space: Any, limit: int, *terms: Any) -> None:
-        after, prolonged, redacted = terms
+        after, prolonged, redacted, _, groups = terms
         async with await self.changes(
-            space, after=after, limit_batches=limit, prolonged=prolonged, redacted=redacted
+            space,
+            after=after,
+            limit_batches=limit,
+            prolonged=prolonged,
+            redacted=redacted,
+            groups=groups,
         ) as feed:
             await on_part(SharedPart(feed.cursor, []))
             while True:

@@ -105,7 +105,7 @@ class KernelMemory:
         table = self.node.replica.state.find(space, datatype)
         return [] if table is None else sorted(key for key in table.slots if key > after)[:limit]
 
-    async def conflicts(self, space: SpaceName | None) -> list[Conflict]:
+    async def conflicts(self, space: SpaceName | None, *, groups: bool = True) -> list[Conflict]:
         return [Conflict(*row) for row in self.node.replica.conflicts(space, self.node.now_us)]
 
     async def spaces(self, *, system: bool = False) -> list[SpaceName]:

@@ -606,11 +606,13 @@ class HttpMemory(MemoryBase):
         return receipt
 
     async def conflicts(
-        self, space: SpaceName | None = None, *, merged: bool = False
+        self, space: SpaceName | None = None, *, merged: bool = False, groups: bool = True
     ) -> list[Conflict]:
         """Return the places that hold concurrent values now; HTTP lists no ``merged`` files."""
         query = {} if space is None else {"space": ",".join(quote(label) for label in space)}
-        rows = await self._pages("/v1/conflicts", "conflicts", 1, **query)
+        rows = await self._pages(
+            "/v1/conflicts", "conflicts", 1, groups=str(groups).lower(), **query
+        )
         return [Conflict(**{**row, "space": tuple(row["space"])}) for row in rows]
 
     async def find_facts(self, space: SpaceName, query: FactQuery) -> FactPage:
@@ -724,9 +726,10 @@ class HttpMemory(MemoryBase):
         after: Context | None = None,
         limit_batches: int = 10_000,
         redacted: bool = False,
+        groups: bool = True,
     ) -> HttpFeed:
         """Open a change feed; HTTP has none that goes on across an erasure (``redacted``)."""
-        query: dict[str, Any] = {"limit_batches": limit_batches}
+        query: dict[str, Any] = {"limit_batches": limit_batches, "groups": str(groups).lower()}
         if space is not None:
             query["space"] = ",".join(quote(label) for label in space)
         headers = {} if after is None else {"Last-Event-ID": str(after)}

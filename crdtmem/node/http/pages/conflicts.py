@@ -31,6 +31,7 @@ from crdtmem.crdt.facts.votes import vote_of_claim
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.version_vector import Observed
 from crdtmem.errors import InvalidValue
+from crdtmem.node.http.backend import page_of_conflicts
 from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.overtaken import (
     OVERTAKEN,
@@ -178,13 +179,13 @@ async def listed_conflicts(
     visit: Visit, space: SpaceName | None, after: Any, limit: int
 ) -> tuple[list[ListedConflict] | None, Any]:
     """Return a page of conflicts, and the position of the next page or ``None``."""
-    found, position = await visit.items("conflicts", space, after, limit)
+    found, position = await page_of_conflicts(visit.memory, space, after, limit)
     forks = set[tuple[str, str]]()
     listed = [await _with_sides(visit, one) for one in one_per_fork(found, forks)]
     for _ in range(_FURTHER_READS):
         if not (forks and position):
             break
-        found, end = await visit.items("conflicts", space, position, _PER_READ)
+        found, end = await page_of_conflicts(visit.memory, space, position, _PER_READ)
         for one in found:
             listed += [await _with_sides(visit, new) for new in one_per_fork([one], forks)]
             if len(listed) > limit:

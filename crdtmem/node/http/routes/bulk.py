@@ -11,12 +11,13 @@ from typing import Annotated, Any, Final, Literal
 from aiohttp import web
 from pydantic import Field, create_model
 
+from crdtmem.api.covered_spaces import covered_spaces
 from crdtmem.api.listing import keys_by_datatype, system_spaces
 from crdtmem.api.policies import find_policy, policy_write
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.api.wire.framing import ANSWER_BYTES, encode_body
 from crdtmem.api.wire.selections import encode_query
-from crdtmem.api.wire.values import encode_context
+from crdtmem.api.wire.values import encode_conflict, encode_context
 from crdtmem.api.wire.verbs import VERBS
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
@@ -31,7 +32,7 @@ from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, InvalidToken, LimitExceeded
 from crdtmem.node.handlers.handler_call import VerbCall
 from crdtmem.node.handlers.memory import conflict_position
-from crdtmem.node.http.backend import RequestBackend
+from crdtmem.node.http.backend import RequestBackend, page_of_conflicts
 from crdtmem.node.http.exchange import CONTEXT, HEADERS, HttpExchange
 from crdtmem.node.http.models.requests import STEPS, Body, Labels, QueryModel, Value
 from crdtmem.node.http.models.responses import (
@@ -106,6 +107,7 @@ class ConflictsQuery(SpaceQuery):
     limit: int = Field(
         _USUAL_CONFLICTS, ge=1, le=_MOST_CONFLICTS, description="The most conflicts to return."
     )
+    groups: bool = Field(True, description="Also list the conflicts of a spread space's groups.")
 
 
 class ContextQuery(QueryModel):
@@ -350,15 +352,17 @@ async def _list_conflicts(exchange: HttpExchange) -> web.StreamResponse:
             raise InvalidToken(
                 "the cursor belongs to another list", hint="pass it unchanged"
             ) from error
-    await _join(exchange, _space(page.space))
-    rows: list[dict[str, Any]] = []
-
-    async def take(part: list[Any]) -> None:
-        rows.extend(dict(zip(_CONFLICT_FIELDS, row, strict=True)) for row in part)
-
-    last = await exchange.ask("conflicts", (_space(page.space), after, page.limit), take)
+    space = _space(page.space)
+    exchange.require("conflicts", (space,))
+    covered = covered_spaces(space)[: None if page.groups else 1]
+    with concerning(covered):
+        await exchange.join_context()
+    found, last = await page_of_conflicts(
+        RequestBackend(exchange), space, after, page.limit, groups=page.groups
+    )
+    rows = [dict(zip(_CONFLICT_FIELDS, encode_conflict(one), strict=True)) for one in found]
     cursor = None if last is None else cursor_of(last)
-    context = await _context_of(exchange, _space(page.space))
+    context = await _context_of(exchange, *covered)
     return exchange.reply({"conflicts": rows, "cursor": cursor}, context=context)
 
 

@@ -8,6 +8,7 @@ from typing import Annotated, Any, Final
 from aiohttp import web
 from pydantic import Field
 
+from crdtmem.api.covered_spaces import covered_spaces, shards_of
 from crdtmem.api.moments import parse_moment
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.crdt.batch import SpaceName
@@ -39,7 +40,7 @@ class UndoWrites(Body):
         "2026-03-01T12:30, 16:20 or 2h (ago)."
     )
     space: Labels | None = Field(
-        None, description="Only in this space, not below it; by default in all of the API key."
+        None, description="Only in this space and its groups; by default in all of the API key."
     )
     limit: int = Field(
         1_000, ge=0, le=10_000, description="The most keys to list. All are undone in any case."
@@ -83,10 +84,11 @@ async def _undo(exchange: HttpExchange, *, dry_run: bool) -> web.StreamResponse:
     if not dry_run:
         # Else the undo would list the refusal of its author with each key.
         exchange.require("commit", (None, Transaction(author=exchange.write_options().author)))
-    with concerning([space] if space else ()):
+    with concerning(covered_spaces(space)):
         await exchange.join_context()
     backend, cut = SeveralCommits(exchange), list[SpaceName]()
-    with exchange.keeping_other_shards(space):
+    is_divided = space and len(shards_of(backend._placement, space)) > 1
+    with exchange.keeping_other_shards(None if is_divided else space):
         async with backend.session() as session:
             undone = await undo(
                 backend, session, author=body.author, since=since_us, space=space, dry_run=dry_run,
