@@ -6,7 +6,7 @@ conversation has to find it again: see ``_open_turn``.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextvars import ContextVar
 from functools import partial
 from typing import Any, Protocol
@@ -25,10 +25,12 @@ from crdtmem.agent.turn import Turn
 from crdtmem.agent.user_tools import FACT, NO_USER, UserTools
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
+from crdtmem.api.session import Session
 from crdtmem.common.html_tables import Results
 from crdtmem.errors import InvalidValue
 from crdtmem.learning.forgetting import forget
 from crdtmem.learning.remembering import remember
+from crdtmem.learning.twins import cut_answers, with_twins
 from crdtmem.synchronous.reach import sync_method
 
 _last_begun: ContextVar[tuple[object, OpenTurn | None]] = ContextVar(
@@ -237,15 +239,22 @@ class Conversation:
         """
         speaker = self._speaker
 
-        async def delete(facts: Facts) -> None:
-            fact = await facts.get(memory_id.strip())
-            if fact is not None and (await forget(facts, fact)).choices:
-                await facts.delete(fact.id)
+        async def delete(name: str, facts: Facts) -> Sequence[Fact]:
+            if (fact := await facts.get(name)) is None:
+                return []
+            if not (done := await forget(facts, fact)).choices:
+                return done.gone
+            await facts.delete(fact.id)
+            return [fact, *done.choices]
+
+        async def delete_everywhere(session: Session) -> None:
+            for place, name in await with_twins(speaker.all_facts(session), memory_id.strip()):
+                gone = await speaker.change_facts(session, partial(delete, name), place)
+                for other in [one for one in speaker.places if one != place]:
+                    await speaker.change_facts(session, partial(cut_answers, forgotten=gone), other)
 
         if speaker.user and isinstance(memory_id, str) and memory_id.strip():
-            await speaker.ask(
-                lambda session: speaker.change_facts(session, delete), None, Look.FRESH
-            )
+            await speaker.ask(delete_everywhere, None, Look.FRESH)
 
     def _in_team(self) -> TeamMember:
         return TeamMember(self._speaker, self._current().began)

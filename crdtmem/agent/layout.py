@@ -15,7 +15,7 @@ from crdtmem.api.facts.layout import (
     common_place,
     find_layout,
     is_divided,
-    place_of_user,
+    places_of_user,
     unless_away,
 )
 from crdtmem.api.facts.turn_step import Assumed
@@ -43,6 +43,8 @@ class Placed(NamedTuple):
     space: SpaceName
     learns: bool
     assumed: Assumed | None = None
+    other: SpaceName | None = None
+    """A second space with facts of the user, which gets no new ones."""
 
 
 class _Sign(NamedTuple):
@@ -61,7 +63,7 @@ class KnownLayout:
         self._looked_us: int | None = None
         self._signs: dict[SpaceName, _Sign] = {}
         # By a hash, so that no user's name stays here after an erasure.
-        self._in_group = SharedCache[int, bool](_USERS_KEPT)
+        self._places = SharedCache[int, list[SpaceName]](_USERS_KEPT)
 
     @property
     def spaces(self) -> list[SpaceName]:
@@ -74,16 +76,14 @@ class KnownLayout:
     def likely(self, user: str) -> Placed:
         """Return the place of a user as far as it is known, without a request."""
         usual = group_of(self._space, user) if self._spread else self._space
-        space = self._known_space(user) or usual
+        space, *others = self._known_spaces(user) or [usual]
         sign = self._signs.get(space)
-        return Placed(space, self._learns or (sign is not None and sign.has_learner))
+        return Placed(space, self._learns or (sign is not None and sign.has_learner), None, *others)
 
-    def _known_space(self, user: str) -> SpaceName | None:
+    def _known_spaces(self, user: str) -> list[SpaceName] | None:
         if space := common_place(self._space, user, self._layout, spread=self._spread):
-            return space
-        if (is_in_group := self._in_group.get(hash((user,)))) is None:
-            return None
-        return group_of(self._space, user) if is_in_group else self._space
+            return [space]
+        return self._places.get(hash((user,)))
 
     async def place(self, session: Session, user: str, look: Look) -> Placed:
         """Return the place of a user, with as few requests as ``look`` allows."""
@@ -97,24 +97,25 @@ class KnownLayout:
             return guessed._replace(assumed=Assumed(True, learner, is_guess=is_old))
         if is_old or (look is Look.FRESH and not layout.has_groups):
             await self.look(session)
-        if (space := self._known_space(user)) is None:
+        if (places := self._known_spaces(user)) is None:
             facts = session.space(self._space).facts
-            space = await place_of_user(facts, user, spread=self._spread, layout=self._layout)
-            self._in_group[hash((user,))] = space != self._space
+            places = await places_of_user(facts, user, spread=self._spread, layout=self._layout)
+            self._places[hash((user,))] = places
+        space, *others = places
         if self._learns:
-            return Placed(space, True)
+            return Placed(space, True, None, *others)
         sign = self._signs.get(space)
         is_doubted = sign is not None and look is Look.FRESH and not sign.has_learner
         if sign is None or is_doubted or not _is_recent(sign.at_us, now_us):
             sign = self._signs[space] = await self._sign(session, space)
         assumed = Assumed(False, sign.has_learner) if sign.is_own else None
-        return Placed(space, sign.has_learner, assumed)
+        return Placed(space, sign.has_learner, assumed, *others)
 
     async def look(self, session: Session) -> None:
         """Ask the space for its layout."""
         layout = await find_layout(session.space(self._space).facts, spread=self._spread)
-        if layout != self._layout or None in layout:
-            self._in_group = SharedCache[int, bool](_USERS_KEPT)
+        # Any user may have got facts in the other place since the last look.
+        self._places = SharedCache[int, list[SpaceName]](_USERS_KEPT)
         self._layout, self._looked_us = layout, session._backend.now_us()
 
     async def learns_in(self, session: Session, space: SpaceName) -> bool:

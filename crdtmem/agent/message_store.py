@@ -315,8 +315,15 @@ class MessageStore:
 
     async def withdraw(self, session: Session, ids: Iterable[str]) -> None:
         """Delete some messages of the user with their facts and answers."""
-        self._edits = await self.plan_withdrawal(session, ids)
+        speaker, named = self._speaker, [*ids]
+        self._edits = await self.plan_withdrawal(session, named)
         await self.finish_edits(session)
+        if (other := speaker.placed.other) is not None:
+            edits = Edits(speaker.own_facts(session, other), ())
+            await edits.rewind([Message(USER, "", name) for name in named])
+            await speaker.parts.author.write(
+                session, lambda by: edits.apply(speaker.own_facts(by, other))
+            )
 
     async def plan_withdrawal(self, session: Session, ids: Iterable[str]) -> Edits:
         """Return the plan of ``withdraw``."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -68,11 +68,14 @@ class ModelCalls:
         self._latest[agent] = _Call(memories, thinking)
         return memories
 
-    async def has_erased_fact(self, facts: Facts) -> bool:
+    async def has_erased_fact(self, places: Sequence[Facts]) -> bool:
         """Return whether a fact of the user's prompt has gone together with its history."""
         shown = [*self.prompt.facts, *self.prompt.quoted] if self.prompt else []
-        stored = await asyncio.gather(*[facts.get(one.id) for one in shown])
-        for fact, present in zip(shown, stored, strict=True):
-            if present is None and not await versions_of(facts, fact.id):
-                return True
-        return False
+        for facts in places:
+            stored = await asyncio.gather(*[facts.get(one.id) for one in shown])
+            shown = [
+                fact
+                for fact, present in zip(shown, stored, strict=True)
+                if present is None and not await versions_of(facts, fact.id)
+            ]
+        return bool(shown)

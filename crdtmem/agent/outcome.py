@@ -23,10 +23,11 @@ from crdtmem.api.facts.holds import hidden_by_holds
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
 from crdtmem.api.facts.rejections import Placed
 from crdtmem.api.session import Session
+from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.version_vector import Context
 from crdtmem.learning.dated_writes import unless_erased
 from crdtmem.learning.forget_requests import ForgetRequests
-from crdtmem.learning.holding import carry_out
+from crdtmem.learning.holding import carry_out, is_left_over
 
 
 class Outcome:
@@ -127,6 +128,18 @@ class Outcome:
             hidden = await hidden_by_holds(self._speaker.facts(session))
             still_due = [one for one in hidden if one.hold in due]
             await self._speaker.change_facts(session, lambda facts: carry_out(facts, still_due))
+
+    async def carry_out_left_in(self, session: Session, other: SpaceName) -> None:
+        """Delete what crashed turns have left on hold in the user's other place."""
+        facts = self._speaker.facts(session, other)
+        due = [
+            one
+            for one in await hidden_by_holds(facts)
+            if is_left_over(facts, one.hold) and not self._turns.unsettled.has(one.hold.turn)
+        ]
+        if due:
+            with self._speaker.parts.link.unless_read_only():
+                await self._speaker.change_facts(session, partial(carry_out, hidden=due), other)
 
     async def pause(self) -> None:
         """Confirm the tools' writes, and store the first context for another process."""

@@ -75,6 +75,11 @@ class Participant:
         return self.placed.space
 
     @property
+    def places(self) -> list[SpaceName]:
+        """The user's ``space``, and then any other that has facts of the user."""
+        return [self.space, *filter(None, [self.placed.other])]
+
+    @property
     def spaces(self) -> list[SpaceName]:
         """The spaces that a prompt reads."""
         team = self.parts.team
@@ -107,17 +112,27 @@ class Participant:
                 layout.forget()
                 look = Look.KEPT
 
-    def facts(self, session: Session) -> Facts:
-        """Return the user's facts, from all conversations."""
-        return session.space(self.space).facts.of(user=self.user, agent=self.scopes.get("agent"))
+    def facts(self, session: Session, place: SpaceName | None = None) -> Facts:
+        """Return the user's facts, from all conversations, in ``space`` or another place."""
+        facts = session.space(place or self.space).facts
+        return facts.of(user=self.user, agent=self.scopes.get("agent"))
 
-    def own_facts(self, session: Session) -> Facts:
+    def all_facts(self, session: Session) -> list[Facts]:
+        """Return the user's facts in each of ``places``."""
+        return [self.facts(session, place) for place in self.places]
+
+    def own_facts(self, session: Session, place: SpaceName | None = None) -> Facts:
         """Return the turns and facts of this conversation."""
-        return session.space(self.space).facts.of(**self.scopes)
+        return session.space(place or self.space).facts.of(**self.scopes)
 
-    async def change_facts[T](self, session: Session, change: Callable[[Facts], Awaitable[T]]) -> T:
+    async def change_facts[T](
+        self,
+        session: Session,
+        change: Callable[[Facts], Awaitable[T]],
+        place: SpaceName | None = None,
+    ) -> T:
         """Call a function with the user's facts, which it changes as this agent."""
-        return await self.author.write(session, lambda writer: change(self.facts(writer)))
+        return await self.author.write(session, lambda writer: change(self.facts(writer, place)))
 
     def fenced(self, session: Session, began: Context | None) -> Session:
         """Return a session whose writes fail if the user was erased after a turn ``began``."""

@@ -153,7 +153,9 @@ class Turn:
         speaker, calls = self._speaker, self._course.calls
         if (memories := calls.memories_of(speaker.agent)) is None or not self.user:
             return memories
-        is_erased = await speaker.ask(lambda one: calls.has_erased_fact(speaker.facts(one)), False)
+        is_erased = await speaker.ask(
+            lambda one: calls.has_erased_fact(speaker.all_facts(one)), False
+        )
         return None if is_erased else memories
 
     async def aaccept(self) -> None:

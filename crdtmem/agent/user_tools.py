@@ -19,6 +19,7 @@ from crdtmem.agent.memory_tools import (
     call_forget,
     call_remember,
     find,
+    marked_id,
     recall_answer,
 )
 from crdtmem.agent.message_store import MessageStore
@@ -26,9 +27,11 @@ from crdtmem.agent.open_turns import OpenTurn
 from crdtmem.agent.participant import Participant
 from crdtmem.agent.tool_writes import TentativeWrite, ToolWrites, uncancelled
 from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.both_places import holding, interleaved
 from crdtmem.api.facts.linked import held, telling
 from crdtmem.api.facts.messages import USER, Message
 from crdtmem.api.session import Session
+from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.facts.turns import SPEAKERS, USER_TURN
 from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.errors import ConditionFailed, InvalidValue, QuotaExceeded
@@ -39,6 +42,7 @@ from crdtmem.learning.holding import carry_out_turn, lift_holds, put_on_hold
 from crdtmem.learning.matters import Matter, without_request
 from crdtmem.learning.remembering import Heard
 from crdtmem.learning.tentative_facts import TentativeFact
+from crdtmem.learning.twins import cut_answers, with_twins
 
 FACT: Final = "fact"
 """The role with which ``store_filter`` gets the text of ``remember``."""
@@ -108,17 +112,20 @@ class UserTools:
         if self._writes is not None:
             speaker.parts.turns.unsettled.add(self._writes, TentativeWrite(*ends))
 
-    def _changing(self, change: Callable[[Facts], Awaitable[None]]) -> _Write:
-        return partial(self._speaker.change_facts, change=change)
+    def _changing(self, change: Callable[[Facts], Awaitable[None]], place: SpaceName) -> _Write:
+        return partial(self._speaker.change_facts, change=change, place=place)
 
     async def _remember(self, session: Session, text: str) -> str:
         speaker, made = self._speaker, list[TentativeFact]()
         tentative = None if self._writes is None else made
-        told = await self._heard(session)
+        told, place = await self._heard(session), speaker.space
+        if named := marked_id(text):
+            place = (await holding(speaker.all_facts(session), named))[0]._space
         try:
             return await speaker.change_facts(
                 self._fenced(session),
                 lambda facts: call_remember(facts, text, speaker.conversation, tentative, told),
+                place,
             )
         except ConditionFailed as error:
             if not is_refused_as_erased(error):
@@ -126,7 +133,9 @@ class UserTools:
             return "That was not stored: the user's data has been erased during this turn."
         finally:
             for fact in made:
-                self._at_end(self._changing(fact.confirm), self._changing(fact.take_back))
+                self._at_end(
+                    self._changing(fact.confirm, place), self._changing(fact.take_back, place)
+                )
 
     async def _heard(self, session: Session) -> Heard:
         """Return the turns of the user's message, if their ids are known yet."""
@@ -144,28 +153,39 @@ class UserTools:
     async def find(self, session: Session, question: str) -> list[Fact]:
         """Return the facts and turns that the tool ``recall`` lists, the best first."""
         asked = await self._speaker.as_searched(session, question)
-        facts, outdated = (
-            self._speaker.facts(session),
-            self._writes.outdated if self._writes else (),
+        places = self._speaker.all_facts(session) if asked else []
+        outdated = self._writes.outdated if self._writes else ()
+        return interleaved(
+            [await find(one, asked, self._options.rerank, outdated) for one in places]
         )
-        return await find(facts, asked, self._options.rerank, outdated) if asked else []
 
     async def _forget(self, session: Session, memory_id: str, request: str) -> str:
         speaker = self._speaker
         last = await ForgetRequests(session, speaker.space, speaker.scopes).last_question()
 
-        async def delete(facts: Facts, plan: Forgotten) -> Forgotten:
+        async def delete(is_twin: bool, facts: Facts, plan: Forgotten) -> Forgotten:
             if not plan.gone:
                 return plan if self._writes is not None else await carry_out(facts, plan)
-            matters, requests = self._note_matters(plan, last, request)
+            # The user's request goes with the named memory, and only once.
+            matters, requests = ([], []) if is_twin else self._note_matters(plan, last, request)
             # A node of the previous release would put a memory on hold into its prompts.
-            if self._writes is not None and await facts._backend._is_upgraded(speaker.space):
+            if self._writes is not None and await facts._backend._is_upgraded(facts._space):
                 with suppress(QuotaExceeded):  # A full space still lets its users delete.
                     return await self._hold(facts, plan, matters, requests, self._writes)
+            await self._cut_elsewhere(session, facts._space, plan)
             done = await carry_out(facts, plan)
             return done.with_gone(await self._delete_requests(session, plan, matters, requests))
 
-        return await speaker.change_facts(session, lambda own: call_forget(own, memory_id, delete))
+        answers: list[str] = []
+        for place, name in await with_twins(speaker.all_facts(session), memory_id):
+            forget = partial(call_forget, memory_id=name, delete=partial(delete, bool(answers)))
+            answers.append(await speaker.change_facts(session, forget, place))
+        return "\n".join(dict.fromkeys(answers))
+
+    async def _cut_elsewhere(self, session: Session, place: SpaceName, plan: Forgotten) -> None:
+        """Cut the answers in the user's other place that repeat the memories of a plan."""
+        for other in [one for one in self._speaker.places if one != place]:
+            await self._changing(partial(cut_answers, forgotten=plan.gone), other)(session)
 
     async def _hold(
         self,
@@ -176,21 +196,22 @@ class UserTools:
         writes: ToolWrites,
     ) -> Forgotten:
         """Hide the memories of a plan, and leave their deletion to the turn's end."""
-        speaker = self._speaker
+        speaker, place = self._speaker, facts._space
         name = writes.name = writes.name or f"{facts._backend.draw_number():016x}"
         # A request that says more stays until its rest is stored, which a crash would prevent.
         bare = [one for one in requests if not without_request(str(one), matters)]
-        hidden = plan.with_gone(await telling(facts, bare))
+        hidden = plan.with_gone(await telling(facts, bare) if place == speaker.space else [])
 
         async def confirm(session: Session) -> None:
             stored = await held(speaker.facts(session), [one.id for one in requests])
             await self._delete_requests(session, plan, matters, stored)
-            await speaker.change_facts(session, partial(carry_out_turn, turn=name))
+            await self._cut_elsewhere(session, place, plan)
+            await speaker.change_facts(session, partial(carry_out_turn, turn=name), place)
 
         try:
             await put_on_hold(facts, hidden, name)
         finally:
-            self._at_end(confirm, self._changing(partial(lift_holds, turn=name)))
+            self._at_end(confirm, self._changing(partial(lift_holds, turn=name), place))
         return hidden.with_gone(requests)
 
     def _note_matters(
@@ -220,6 +241,8 @@ class UserTools:
         self, session: Session, plan: Forgotten, matters: Sequence[Matter], asking: Sequence[Fact]
     ) -> list[Fact]:
         """Replace the stored requests to forget by their other clauses; return what has gone."""
+        if not matters:
+            return []
         speaker, fenced = self._speaker, self._fenced(session)
         for request in [one for one in asking if one.id != plan.named.id]:
             rest = Message(USER, without_request(str(request), matters), "", request.valid_at_us)

@@ -7,7 +7,7 @@ scope the node refuses to list facts, unless ``--everybody`` is given.
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, Final
 
 import click
@@ -132,18 +132,54 @@ def filter_of(text: str | None) -> dict[str, Any]:
 # ------------------------------------------------------------------ asking
 
 
+type _Moment = Callable[[Facts], Awaitable[dict[str, Context]]]
+"""Returns the argument ``as_of`` for a place, or no argument for a command about the present."""
+
+
+def newest_first(lists: Iterable[Sequence[Fact]]) -> list[Fact]:
+    """Return the facts of several places in the order of ``Facts.get_all``."""
+    from crdtmem.api.facts.reader import place_of
+
+    return sorted([fact for some in lists for fact in some], key=place_of, reverse=True)
+
+
 def ask_facts[T](
     space: str,
     given: dict[str, Any],
     work: Callable[..., Awaitable[T]],
     *,
     as_of: str | None = None,
+    merge: Callable[[list[T]], T] | None = None,
+    about: tuple[str | None, str | None] | None = None,
 ) -> T:
     """Return the result of ``work``, called with the facts of a space.
 
     ``given`` are the command's options, with the scopes and the node. If ``as_of`` is a moment,
     ``work`` gets its context as the argument ``as_of``.
+
+    A user of a spread space may have facts in two places. With the id or the key of a fact as
+    ``about``, only those count that have this fact. ``work`` is called with the first place, or
+    with each if ``merge`` combines its results.
     """
+
+    async def in_places(places: Sequence[Facts], moment: _Moment) -> T:
+        from crdtmem.api.facts.both_places import holding
+
+        places = places if about is None else await holding(places, *about)
+        results = [await work(one, **await moment(one)) for one in places[: None if merge else 1]]
+        return merge(results) if merge and len(results) > 1 else results[0]
+
+    return ask_places(space, given, in_places, as_of=as_of)
+
+
+def ask_places[T](
+    space: str,
+    given: dict[str, Any],
+    work: Callable[[Sequence[Facts], _Moment], Awaitable[T]],
+    *,
+    as_of: str | None = None,
+) -> T:
+    """Return the result of ``work``, called with the facts of each place that the user has."""
     named = {name: given.pop(name) for name in SCOPES if name in given}
     named = {name: scope for name, scope in named.items() if scope is not None}
     if (spread := given.pop("spread", False)) and "user" not in named:
@@ -153,18 +189,24 @@ def ask_facts[T](
     writer = {name: given.pop(name) for name in ("author", "trust", "durability") if name in given}
 
     async def open_and_work(client: Client) -> T:
-        from crdtmem.api.facts.layout import place_of_user
+        from crdtmem.api.facts.layout import places_of_user
 
         session = client.session(**writer, timeout_ms=given["timeout_ms"])
         to_read = not writer and as_of is None
         labels = parse_space(space)
+        spaces = [labels]
         if "user" in named:
-            labels = await place_of_user(session.space(labels).facts, named["user"], spread=spread)
-        if labels == parse_space(space):
+            spaces = await places_of_user(session.space(labels).facts, named["user"], spread=spread)
+        if spaces == [labels]:
             await find_space(client, space, to_read=to_read)
-        facts = session.space(labels).facts
-        past = {} if as_of is None else {"as_of": await find_moment(client, facts._space, as_of)}
-        return await work(facts.of(**named) if named else facts, **past)
+
+        async def moment(facts: Facts) -> dict[str, Context]:
+            return (
+                {} if as_of is None else {"as_of": await find_moment(client, facts._space, as_of)}
+            )
+
+        places = [session.space(one).facts for one in spaces]
+        return await work([one.of(**named) if named else one for one in places], moment)
 
     return ask(open_and_work, **given)
 
@@ -185,7 +227,7 @@ def list_facts(space: str, given: dict[str, Any], look: Callable[..., Awaitable[
                 break
         return gathered
 
-    show_facts(ask_facts(space, given, gather), limit, as_json=as_json)
+    show_facts(ask_facts(space, given, gather, merge=newest_first), limit, as_json=as_json)
 
 
 # ------------------------------------------------------------------ showing

@@ -35,6 +35,7 @@ from crdtmem.cli.fact_options import (
     filter_of,
     list_facts,
     list_options,
+    newest_first,
     past_option,
     scopes,
     show_facts,
@@ -319,7 +320,7 @@ def _get(
             raise missing(fact_id or key)
         return fact
 
-    fact = ask_facts(space, given, get, as_of=as_of)
+    fact = ask_facts(space, given, get, as_of=as_of, about=(fact_id, key))
     if as_json:
         print_json({**fact.as_value(), **moment_field()})
     else:
@@ -346,7 +347,12 @@ def _list_all(space: str, where: str | None, **given: Any) -> None:
 def _count(space: str, where: str | None, everybody: bool, as_json: bool, **given: Any) -> None:
     """Print the number of facts in SPACE. Name a scope, or give --everybody."""
     wanted = filter_of(where)
-    count = ask_facts(space, given, lambda facts: facts.count(where=wanted, everybody=everybody))
+    count: int = ask_facts(
+        space,
+        given,
+        lambda facts: facts.count(where=wanted, everybody=everybody),
+        merge=lambda counts: sum(counts),
+    )
     print_result({"count": count}, str(count), as_json=as_json)
 
 
@@ -416,7 +422,7 @@ def _update(
         named = said if said.get("instruction") is None else await _named_instruction(facts, said)
         return await facts.update(fact_id, expect=observed, **named)
 
-    _print_outcome(ask_facts(space, given, update), as_json=as_json)
+    _print_outcome(ask_facts(space, given, update, about=(fact_id, None)), as_json=as_json)
 
 
 @facts_command.command("delete")
@@ -449,7 +455,11 @@ def _delete(
     _require_one(fact_id, key)
     observed = None if expect is None else Observed.parse(expect)
     deleted = ask_facts(
-        space, given, lambda facts: facts.delete(fact_id, key=key, expect=observed, linked=linked)
+        space,
+        given,
+        lambda facts: facts.delete(fact_id, key=key, expect=observed, linked=linked),
+        about=(fact_id, key),
+        merge=lambda outcomes: outcomes[0],
     )
     _print_outcome(deleted, as_json=as_json)
 
@@ -484,7 +494,7 @@ def _delete_all(
                 return total
             click.echo(f"{total.deleted} deleted so far", err=True)
 
-    done = ask_facts(space, given, delete)
+    done = ask_facts(space, given, delete, merge=total_of)
     if as_json:
         print_json(done.as_value())
         return
@@ -538,7 +548,7 @@ def _resolve(
         named = await _named_instruction(facts, said)
         return await facts.resolve(fact_id, dot=claim, expect=seen, **named)
 
-    _print_outcome(ask_facts(space, given, resolve), as_json=as_json)
+    _print_outcome(ask_facts(space, given, resolve, about=(fact_id, None)), as_json=as_json)
 
 
 @facts_command.command("relate")
@@ -561,7 +571,9 @@ def _relate(
     crdtmem facts relate team/notes NEW replaces OLD --author ada
     crdtmem facts relate team/notes ONE compatible OTHER --trust 1
     """
-    done = ask_facts(space, given, lambda facts: facts.relate(fact_id, relation, other_id))
+    done = ask_facts(
+        space, given, lambda facts: facts.relate(fact_id, relation, other_id), about=(fact_id, None)
+    )
     _print_outcome(done, as_json=as_json)
 
 
@@ -585,7 +597,7 @@ def _history(
         page = await facts.history(fact_id, after=after, limit=limit)
         return page, await note_on_gaps(facts, page)
 
-    history, note = ask_facts(space, given, read)
+    history, note = ask_facts(space, given, read, about=(fact_id, None))
     if as_json:
         print_json(history.as_value())
     else:
@@ -631,7 +643,11 @@ def _as_of(
     async def read(facts: Facts, as_of: Context) -> tuple[list[Fact], Context]:
         return await facts.as_of(as_of, where=wanted, everybody=everybody), as_of
 
-    found, context = ask_facts(space, given, read, as_of=moment)
+    def merge(pasts: list[tuple[list[Fact], Context]]) -> tuple[list[Fact], Context]:
+        (first, at), (second, also_at) = pasts
+        return newest_first([first, second]), at.merge(also_at)
+
+    found, context = ask_facts(space, given, read, as_of=moment, merge=merge)
     show_facts(found, limit, as_json=as_json, as_of=context)
 
 

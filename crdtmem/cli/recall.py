@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 from typing import Any
 
 import click
@@ -19,6 +20,7 @@ from crdtmem.cli.base import ask, find_space, limit_option, node_options
 from crdtmem.cli.exit_codes import EXIT_FOUND, print_json
 from crdtmem.cli.fact_options import (
     ask_facts,
+    ask_places,
     authors_of,
     competing_authors,
     everybody_option,
@@ -134,7 +136,12 @@ def recall_command(
     async def recall(facts: Facts, as_of: Context | None = None) -> Recalled:
         return await facts.recall(question, as_of=as_of, **asked)
 
-    found = ask_facts(space, given, recall, as_of=as_of)
+    def merge(answers: list[Recalled]) -> Recalled:
+        from crdtmem.api.facts.spread import best_hits
+
+        return best_hits(answers, asked["count"])
+
+    found = ask_facts(space, given, recall, as_of=as_of, merge=merge)
     prompt = assembled(found, budget or sys.maxsize)
     if as_json:
         with_prompt = {"prompt": prompt.as_value()} if budget or explain else {}
@@ -185,10 +192,14 @@ def prompt_command(
     if given["user"] is None:
         raise click.UsageError("a prompt is made for one user: pass --user")
 
-    async def build(facts: Facts) -> Assembled:
-        return await facts._prompt(PromptRequest.of(messages, conversation, budget, rerank))
+    async def build(places: Sequence[Facts], _: object) -> Assembled:
+        from crdtmem.api.facts.both_places import prompt_of_places
 
-    prompt = ask_facts(space, given, build)
+        return await prompt_of_places(
+            places, PromptRequest.of(messages, conversation, budget, rerank)
+        )
+
+    prompt = ask_places(space, given, build)
     if as_json:
         print_json(prompt.as_value())
         return

@@ -15,9 +15,10 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
+from crdtmem.api.covered_spaces import possible_groups
 from crdtmem.api.facts import Assembled, Fact, Facts
 from crdtmem.api.facts.holds import about_to_go, hidden_by_holds
-from crdtmem.api.facts.layout import is_divided, possible_groups
+from crdtmem.api.facts.layout import is_divided
 from crdtmem.api.facts.turn_step import Assumed, PromptRequest, Statements, Step, StepOutcome
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import joined_at
@@ -132,12 +133,16 @@ async def _commit_and_prompt(
 async def prompt_unless_kept(facts: Facts, wanted: PromptRequest) -> Assembled | None:
     """Return a prompt from the facts of a whole space; ``None`` if the earlier one still holds."""
     facts = facts.of(**wanted.scopes)
-    if wanted.kept is not None:
-        held = await asyncio.gather(*map(facts.get, {name for name, _, _ in wanted.kept}))
-        going = await about_to_go(facts)
-        if wanted.kept <= statements_of(filter(None, map(going.as_left, filter(None, held)))):
-            return None
+    if wanted.kept is not None and not await lacking_in(facts, wanted.kept):
+        return None
     return await facts._prompt(wanted)
+
+
+async def lacking_in(facts: Facts, kept: Statements) -> Statements:
+    """Return those of some statements that the facts do not have, or are about to lose."""
+    held = await asyncio.gather(*map(facts.get, {name for name, _, _ in kept}))
+    going = await about_to_go(facts)
+    return kept - statements_of(filter(None, map(going.as_left, filter(None, held))))
 
 
 def statements_of(facts: Iterable[Fact]) -> Statements:

@@ -68,7 +68,9 @@ def test_stray_fact_in_the_other_place_hides_no_user(regions, is_more_in_group):
     stray.of(user="alice").add("I like tea.")
     for text in (BEES, "I like rain."):
         usual.of(user="alice").add(text)
-    assert BEES in agent(regions).of("alice").before("Any bees?").text
+    prompt = agent(regions).of("alice").before("Any bees or tea?").text
+    assert BEES in prompt
+    assert "I like tea." in prompt
 
 
 def test_user_in_the_common_table_and_an_own_one_is_read_exported_and_erased_whole():

@@ -2,9 +2,11 @@
 
 Nothing records that a space is spread but its groups, so every store, export and backup shows it.
 Invariant: a user who has facts stays where they are. A new user gets a group if the space is
-spread, or if the caller asks for that.
+spread, or if the caller asks for that. A user can still get facts in both places, for example on
+the two sides of a partition. Readers then ask both: see ``both_places``.
 
 Where a placement divides a space among shards, a user who has facts needs only their own shard.
+While the other shard is away, any facts that they also have there are not read.
 """
 
 from __future__ import annotations
@@ -12,19 +14,17 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Sequence
-from functools import lru_cache
 from typing import Final, NamedTuple
 
 from crdtmem.api.backend import InternalBackend
+from crdtmem.api.covered_spaces import possible_groups
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.facts import Facts
 from crdtmem.api.shards.tenants import placement_of, tenant_of
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.facts.user_groups import group_of, groups_of
-from crdtmem.crdt.space_names import space_text
+from crdtmem.crdt.facts.user_groups import group_of
 from crdtmem.errors import CrdtmemError, Forbidden
 
-_MOST_LABELS: Final = 8
 _SAMPLED_GROUPS: Final = 3
 _OTHER_SHARD_S: Final = 0.5
 
@@ -46,12 +46,6 @@ async def is_divided(backend: InternalBackend, space: SpaceName) -> bool:
     if backend._placement is None:
         await placement_of(backend, space)
     return tenant_of(backend, space) != tenant_of(backend, group_of(space, None))
-
-
-@lru_cache(maxsize=256)
-def possible_groups(space: SpaceName) -> tuple[SpaceName, ...]:
-    """Return the groups of a space; none if its name has no room for a further label."""
-    return tuple(groups_of(space)) if len(space) < _MOST_LABELS else ()
 
 
 async def unless_away[T](call: Awaitable[T]) -> T | None:
@@ -109,41 +103,47 @@ def common_place(
     return group_of(space, user) if is_all_spread else None
 
 
-async def place_of_user(
-    facts: Facts, user: str | None, *, spread: bool = False, layout: Layout | None = None
-) -> SpaceName:
-    """Return the space for a user's facts, or for those without a user.
+async def place_of_user(facts: Facts, user: str | None, *, spread: bool = False) -> SpaceName:
+    """Return the space for a user's new facts: see ``places_of_user``."""
+    return (await places_of_user(facts, user, spread=spread))[0]
 
-    ``facts`` are those of the named space. ``spread`` gives a new user a group in any case. A user
-    with facts in both places gets the group with ``spread`` or among shards, and else the place
-    with more of them.
+
+async def places_of_user(
+    facts: Facts, user: str | None, *, spread: bool = False, layout: Layout | None = None
+) -> list[SpaceName]:
+    """Return the spaces with a user's facts, or those without a user; new ones go to the first.
+
+    ``facts`` are those of the named space. ``spread`` gives a new user a group in any case. For a
+    user with facts in both places, the group is first with ``spread`` or among shards, and else the
+    place with more of them.
     """
     backend, space = facts._backend, facts._space
     if layout is not None and (place := common_place(space, user, layout, spread=spread)):
-        return place
+        return [place]
     group, is_apart = group_of(space, user), await is_divided(backend, space)
 
     def count(place: SpaceName) -> Awaitable[int]:
         return _count(facts._with(place, scopes={}), user)
 
-    if spread and await count(group):
-        return group
-    in_group = 0 if spread else None
-    if is_apart and not spread and (in_group := await unless_away(count(group))):
-        return group
+    in_group = None
+    if spread or is_apart:
+        in_group = await (count(group) if spread else unless_away(count(group)))
+    if in_group:
+        if layout is not None and layout.has_own is None:
+            return [group]  # The shard of the space has just failed to answer.
+        has_own = await (unless_away(count(space)) if is_apart else count(space))
+        return [group, space] if has_own else [group]
     layout = layout or await find_layout(facts, spread=spread)
     if place := common_place(space, user, layout, spread=spread):
-        return place
+        return [place]
     if spread and layout.has_own is None:
-        return group
+        return [group]
     in_own = await count(space)
     if in_group is None and not (is_apart and in_own):
         in_group = await count(group)
     if in_own and in_group:
-        _warn_of_both(space)
-    if in_own > (in_group or 0):
-        return space
-    return group if in_group or spread or layout.is_spread else space
+        return [space, group] if in_own > in_group else [group, space]
+    return [group if not in_own and (in_group or spread or layout.is_spread) else space]
 
 
 async def _count(facts: Facts, user: str | None) -> int:
@@ -153,12 +153,3 @@ async def _count(facts: Facts, user: str | None) -> int:
         return await facts.of(user=user).count()
     except Forbidden:
         return 0  # The API key covers only the other place.
-
-
-@lru_cache(maxsize=1_000)
-def _warn_of_both(space: SpaceName) -> None:
-    _log.warning(
-        "a user has facts both in %s and in a group below it, and only the place with more of them "
-        "is read: `crdtmem import --spread` copies an export of the space into the groups",
-        space_text(space),
-    )

@@ -157,7 +157,7 @@ class SpreadFacts:
 
         best: list[Recalled] = []
         async for answers in self._answers(where, hits_of):
-            best = [_best_hits([*best, *answers], count)]
+            best = [best_hits([*best, *answers], count)]
         return best[0]
 
     async def delete_all(
@@ -186,7 +186,7 @@ def _first_page(pages: list[Found], limit: int) -> Found:
     return Found(facts[:limit], place_of(facts[limit - 1]) if len(facts) > limit else end)
 
 
-def _best_hits(answers: list[Recalled], count: int) -> Recalled:
+def best_hits(answers: list[Recalled], count: int) -> Recalled:
     """Return the best hits of several answers. Those of one answer keep their order."""
     ranked: list[tuple[float, Recollection]] = []
     for answer in answers:

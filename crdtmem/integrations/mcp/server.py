@@ -34,12 +34,13 @@ from starlette.datastructures import Headers
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from crdtmem.api.facts.layout import place_of_user
+from crdtmem.api.facts.layout import places_of_user
 from crdtmem.api.lost_writes import goes_on
 from crdtmem.api.session import MemoryProtocol, Session
 from crdtmem.api.transfer.export import to_json
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.errors import CrdtmemError
+from crdtmem.integrations.mcp.both_places import run_in_places
 from crdtmem.integrations.mcp.graph import KnowledgeGraph
 from crdtmem.integrations.mcp.tasks import AgentTasks
 from crdtmem.integrations.mcp.team import ServedTeam
@@ -99,11 +100,11 @@ class ServedSpace:
     team: str = ""
     """The team whose findings the agent shares: see ``ServedTeam``."""
 
-    async def memories(self, session: Session) -> SpaceName:
-        """Return the space with the memories and events."""
+    async def memories(self, session: Session) -> list[SpaceName]:
+        """Return the spaces with the memories and events; new ones go to the first."""
         if (user := self.scopes.get("user")) is None:
-            return self.space
-        return await place_of_user(session.space(self.space).facts, user, spread=self.spread)
+            return [self.space]
+        return await places_of_user(session.space(self.space).facts, user, spread=self.spread)
 
 
 class MemoryServer:
@@ -199,18 +200,18 @@ class MemoryServer:
         memory, served = await self._opened(), self._served
         own = memory.options.author or served.author or _client_name(ctx)
         session = memory.session(author=own, about=served.scopes.get("user", ()))
-        place = await served.memories(session)
-        graph = KnowledgeGraph(
-            session, place, served.scopes, self._turns, everybody=served.everybody
-        )
         # Names of streams outlast an erasure, so a user has a pseudonym there.
         scopes = [_pseudonym(one) if name == "user" else one for name, one in served.scopes.items()]
-        stream = session.space(place).stream("/".join(["events", *scopes]))
         reach = "all" if served.everybody else served.tasks
         tasks = AgentTasks(memory, own, served.space, served.scopes.get("user"), reach)
-        return to_json(
-            await spec.run(ToolContext(memory, graph, graph.facts(), stream, tasks), given)
-        )
+        callers = []
+        for place in await served.memories(session):
+            graph = KnowledgeGraph(
+                session, place, served.scopes, self._turns, everybody=served.everybody
+            )
+            stream = session.space(place).stream("/".join(["events", *scopes]))
+            callers.append(ToolContext(memory, graph, graph.facts(), stream, tasks))
+        return to_json(await run_in_places(spec, callers, given))
 
     # ------------------------------------------------------------------ resources
 
@@ -265,7 +266,9 @@ class MemoryServer:
         while True:
             try:
                 memory = await self._opened()
-                feed = await memory.changes(await self._served.memories(memory.session()))
+                first, *others = await self._served.memories(memory.session())
+                space = self._served.space if others else first
+                feed = await memory.changes(space, groups=bool(others))
                 try:
                     begun.set()
                     if is_lost:

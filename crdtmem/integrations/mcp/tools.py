@@ -18,6 +18,7 @@ from typing import Any, Final, Literal
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from crdtmem.api.facts import Claim, Fact, Facts, Remembered
+from crdtmem.api.facts.both_places import prompt_of_places
 from crdtmem.api.facts.graph_keys import OBSERVATION
 from crdtmem.api.facts.hits import Recalled
 from crdtmem.api.facts.outdated_turns import changes_of, with_changes
@@ -401,14 +402,16 @@ async def _recall(caller: ToolContext, given: Any) -> Any:
     return {**_within_tokens(marked), **_degradation(found)}
 
 
-async def _prompt(caller: ToolContext, given: Any) -> Any:
+async def prompt_tool(caller: ToolContext, given: Any, *others: ToolContext) -> Any:
+    """Carry out the tool ``prompt``; ``others`` are the user's further places."""
     if "user" not in caller.facts.scopes:
         raise InvalidValue(
             "a prompt is made for one user, and this server has none",
             hint="use recall, or start the server with --user",
         )
-    made = await caller.facts._prompt(
-        PromptRequest.of(given.messages, given.conversation, given.budget_tokens)
+    made = await prompt_of_places(
+        [one.facts for one in (caller, *others)],
+        PromptRequest.of(given.messages, given.conversation, given.budget_tokens),
     )
     notes = {"standing_left_out": made.standing_left_out, "degraded": made.degraded}
     return {"text": made.text, **{name: note for name, note in notes.items() if note}}
@@ -596,7 +599,7 @@ TOOLS: Final[Mapping[str, ToolSpec]] = {
             "prompt",
             "Get one text with what you should know about the user for a conversation: the facts "
             "that always matter, and the memories that fit its last messages. Nothing is stored",
-            _Prompt, _prompt, reads=True,
+            _Prompt, prompt_tool, reads=True,
         ),
         ToolSpec(
             "relate",

@@ -25,7 +25,7 @@ from aiohttp import web
 
 from crdtmem.api.facts import Facts, Remembered, missing
 from crdtmem.api.facts.fact import Fact
-from crdtmem.api.facts.layout import find_layout, is_divided, place_of_user
+from crdtmem.api.facts.layout import find_layout, is_divided, places_of_user
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, dated, time_us
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.api.facts.spread import SpreadFacts
@@ -105,11 +105,11 @@ def _named_facts(exchange: HttpExchange) -> Facts:
     return facts_of(exchange.lasting(), space_in_host(exchange))
 
 
-async def _space_of_user(exchange: HttpExchange, user: str | None) -> SpaceName:
-    """Return the space for a user's memories, once it has joined ``X-Context``."""
-    space = await place_of_user(_named_facts(exchange), user, spread=_is_spread(exchange))
-    await _join_context(exchange, [space])
-    return space
+async def _spaces_of_user(exchange: HttpExchange, user: str | None) -> list[SpaceName]:
+    """Return the result of ``places_of_user``, once these spaces have joined ``X-Context``."""
+    spaces = await places_of_user(_named_facts(exchange), user, spread=_is_spread(exchange))
+    await _join_context(exchange, spaces)
+    return spaces
 
 
 def _shown_id(exchange: HttpExchange, space: SpaceName, identity: str) -> str:
@@ -145,12 +145,13 @@ async def _scoped_facts(
     """Return the facts of some scopes, which a spread space may have in several groups.
 
     The filter ``where`` may name users, and so limit the groups that have to join ``X-Context``.
-    Among shards, only one is asked for a user, unless the ``whole`` of the facts is needed.
+    Among shards, a user needs only those with their facts, unless the ``whole`` is needed.
     """
     facts = facts_of(exchange, space_in_host(exchange))
     facts = (facts.of(**scopes) if scopes else facts)._reaching(everybody=everybody)
     if "user" in scopes and not whole and await is_divided(facts._backend, facts._space):
-        return facts._with(await _space_of_user(exchange, scopes["user"]))
+        places = await _spaces_of_user(exchange, scopes["user"])
+        return facts._with(places[0]) if len(places) == 1 else SpreadFacts(facts)._with_own()
     layout = await find_layout(_named_facts(exchange), spread=_is_spread(exchange))
     if not _is_spread(exchange) and layout.is_spread is False:
         return facts
@@ -389,7 +390,7 @@ async def _add(exchange: HttpExchange) -> web.StreamResponse:
     if where:
         raise InvalidValue("a new memory has no filter", hint="name its user, agent, app or run")
     check_scopes(scopes)
-    space = await _space_of_user(exchange, scopes.get("user"))
+    space, *_ = await _spaces_of_user(exchange, scopes.get("user"))
     # A memory that is added again without a date no longer expires.
     metadata = {EXPIRATION: None, **body.metadata}
     if body.expiration_date is not None:

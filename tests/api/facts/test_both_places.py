@@ -1,0 +1,190 @@
+"""A user who has facts both in a spread space and in a group is read and forgotten in both."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+
+import pytest
+from mcp import Client
+
+from crdtmem import AgentMemory, Shared, attach, attach_sync
+from crdtmem.api.facts.tokens import about_tokens
+from crdtmem.crdt.facts.user_groups import group_of
+from crdtmem.integrations.mcp.server import MemoryServer, ServedSpace
+from crdtmem.testing import Regions
+from tests.integrations.mcp import serving as mcp
+from tests.support import inside
+from tests.support.owner import owner_session
+from tests.support.processes import crdtmem
+from tests.support.shard_fleet import fleet_of
+
+BEES, GOATS, RAIN = "I keep bees.", "I keep goats.", "I like rain."
+BOTH = "Bees or goats?"
+
+
+@pytest.fixture
+def regions():
+    with Regions("eu") as started:
+        yield started
+
+
+def places(memory, space="memories", user="alice"):
+    return [
+        one.of(user=user) for one in (memory.space(space).facts, memory.space(space).spread_facts)
+    ]
+
+
+def stored(regions):
+    return sorted(str(fact) for one in places(regions.sync("eu")) for fact in one.get_all())
+
+
+@pytest.mark.parametrize("spread", [False, True])
+def test_agents_read_what_both_sides_of_a_partition_have_stored(spread):
+    with Regions("eu", "us") as regions:
+        regions.cut("eu")
+        AgentMemory(regions.shared("eu")).of("alice").remember(BEES)
+        AgentMemory(regions.shared("us"), spread=True).of("alice").remember(GOATS)
+        regions.heal()
+        regions.converge()
+        alice = AgentMemory(regions.shared("eu"), spread=spread).of("alice")
+        assert {str(one) for one in alice.find(BOTH)} == {BEES, GOATS}
+        prompt = alice.before(BOTH).text
+        assert BEES in prompt
+        assert GOATS in prompt
+
+
+def test_running_agent_notices_a_second_place(regions):
+    own, grouped = places(regions.sync("eu"))
+    own.add(BEES)
+    places(regions.sync("eu"), user="bruno")[1].add(RAIN)
+    alice = AgentMemory(regions.shared("eu")).of("alice")
+    assert BEES in alice.before(BOTH).text
+    grouped.add(GOATS)
+    regions.advance(61_000)
+    assert GOATS in alice.before("And goats?").text
+
+
+def test_two_places_share_one_budget(regions):
+    for at, facts in enumerate(places(regions.sync("eu"))):
+        for number in range(40):
+            facts.add(f"My hive {at}-{number} has bees.")
+    memory = AgentMemory(regions.shared("eu"), budget_tokens=400)
+    prompt = memory.of("alice").before("Which hive has bees?").prompt
+    assert about_tokens(prompt.text) <= 400
+    assert "hive 0-" in prompt.text
+    assert "hive 1-" in prompt.text
+
+
+@pytest.mark.parametrize("named", [0, 1])
+@pytest.mark.parametrize("by_tool", [False, True])
+def test_forget_takes_a_sentence_from_both_places_and_nothing_else(regions, named, by_tool):
+    both = places(regions.sync("eu"))
+    ids = [facts.add(BEES, key=f"k{at}").id for at, facts in enumerate(both)]
+    both[0].add(GOATS)
+    both[1].add(RAIN)
+    alice = AgentMemory(regions.shared("eu")).of("alice")
+    if by_tool:
+        with alice.turn("Hello.") as turn:
+            assert turn.call_tool("forget", ids[named]) == "Forgotten."
+    else:
+        alice.forget(ids[named])
+    assert [one for one in stored(regions) if one != "Hello."] == [GOATS, RAIN]
+
+
+def test_rejected_turn_forgets_nothing_in_either_place(regions):
+    ids = [facts.add(BEES).id for facts in places(regions.sync("eu"))]
+    alice = AgentMemory(regions.shared("eu")).of("alice")
+    with alice.turn("Hello.") as turn:
+        turn.call_tool("forget", ids[0])
+        assert not alice.find("Bees?")
+        turn.reject()
+    assert [str(one) for one in alice.find("Bees?")] == [BEES, BEES]
+
+
+def test_forget_cuts_an_answer_in_the_other_place(regions):
+    own, grouped = places(regions.sync("eu"))
+    secret = own.add("The user keeps eleven beehives in Porto.").id
+    grouped.add(RAIN)
+    alice = AgentMemory(regions.shared("eu"), spread=True).of("alice", "may")
+    alice.before("How many beehives?")
+    alice.after("You keep eleven beehives in Porto. Have a fine day.")
+    alice.forget(secret)
+    assert "Have a fine day." in stored(regions)
+    assert "Porto" not in repr(stored(regions))
+
+
+@pytest.mark.slow
+def test_agent_and_mem0_read_places_on_two_shards():
+    def prompt(url, user):
+        with Shared(url) as shared, AgentMemory(shared, timeout_ms=60_000) as agent:
+            return agent.of(user).before(BOTH, store=False).text
+
+    async def scene():
+        async with fleet_of({"": [0], "memories": [0, 1]}, http__listen="127.0.0.1:0") as fleet:
+            owner = fleet.map.placement.owner
+            user = next(one for one in "abcdefgh" if owner(group_of(("memories",), one)) == 1)
+            for facts, text in zip(
+                places(await fleet.client(), user=user), (BEES, GOATS), strict=True
+            ):
+                await facts.add(text)
+            text = await asyncio.to_thread(prompt, fleet.url(0), user)
+            assert BEES in text
+            assert GOATS in text
+            async with owner_session(base_url=fleet.nodes[1, "eu"].readiness()["http"]) as http:
+                body = {"filters": {"user_id": user}}
+                listed = await (await http.post("/mem0/memories/v3/memories/", json=body)).json()
+            assert sorted(one["memory"] for one in listed["results"]) == [BEES, GOATS]
+
+    inside.run(scene)
+
+
+@pytest.mark.slow
+def test_commands_read_and_delete_in_both_places(tmp_path):
+    with attach_sync(store := f"sqlite:///{tmp_path}/app.db") as memory:
+
+        def run(*words):
+            return crdtmem(*words, "--user", "alice", "--node", store).stdout
+
+        own, grouped = places(memory, "app")
+        ids = [own.add(BEES).id, grouped.add(GOATS).id]
+        places(memory, "app", "bruno")[0].add(RAIN)
+        for command in (("facts", "list", "app"), ("recall", "app", BOTH), ("prompt", "app", BOTH)):
+            shown = run(*command)
+            assert BEES in shown
+            assert GOATS in shown
+        assert json.loads(run("facts", "get", "app", ids[0], "--json"))["text"] == BEES
+        assert run("facts", "delete-all", "app").strip() == "2"
+        assert memory.space("app").facts.count(everybody=True) == 1
+
+
+@pytest.mark.slow
+def test_mcp_reads_changes_and_forgets_in_both_places(tmp_path):
+    url = f"sqlite:///{tmp_path}/agents.db"
+
+    async def scene(client, own, grouped):
+        bees = (await own.add(BEES)).id
+        await grouped.add(GOATS)
+        recalled = await mcp.result_of(client, "recall", question=BOTH)
+        assert {one["text"] for one in recalled["memories"]} == {BEES, GOATS}
+        said = [{"role": "user", "content": BOTH}]
+        text = (await mcp.result_of(client, "prompt", messages=said))["text"]
+        assert BEES in text
+        assert GOATS in text
+        await mcp.result_of(client, "remember", text=RAIN, replaces=bees)
+        assert str(await own.get(bees)) == RAIN
+        await grouped.add(RAIN)
+        await mcp.result_of(client, "forget", id=bees)
+        assert [str(one) for facts in (own, grouped) for one in await facts.get_all()] == [GOATS]
+
+    async def body():
+        server = MemoryServer(
+            lambda: attach(url), ServedSpace(space=("app",), scopes={"user": "alice"})
+        )
+        try:
+            async with await attach(url) as memory, Client(server.sdk) as client:
+                await scene(client, *places(memory, "app"))
+        finally:
+            await server.close()
+
+    mcp.run(body)
