@@ -8,8 +8,8 @@ Some ways to free memory begin with a small addition. These draw on the node's `
 * *Requests* about tasks. The home's answer moves a request to the shelf, and a task that ends
   follows it. So an answer returns most of a request's bytes, and an ended task the rest.
 * *Records*: the cut of a stream, the position of a consumer, a policy, the mark of a deleted file,
-  the ending of a deleted fact's turn, and the guards that a removal leaves. Writes that free
-  memory return their bytes.
+  the ending of a deleted fact's turn, the traces of a deleted memory, and the guards that a removal
+  leaves. Writes that free memory return their bytes.
 
 Invariants: the state grows by no more than the reserve, the results that wait for the shelf, and a
 worker's name and an error in each task. Additions that free nothing themselves get only a part of
@@ -27,8 +27,9 @@ from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.batch import REMOVED, SpaceKey, SpaceName
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
-from crdtmem.crdt.datatypes.codes import FACT, REGISTER
+from crdtmem.crdt.datatypes.codes import FACT, REGISTER, SET
 from crdtmem.crdt.entries import as_siblings
+from crdtmem.crdt.facts.turns import is_trace_key
 from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.facts.verdicts import NO_CLAIM, other_of
 from crdtmem.crdt.file_keys import is_file_key
@@ -186,6 +187,8 @@ def _is_record(growth: Growth, removals: set[_Place]) -> bool:
         return False
     if (main_space_of(table.space), table.datatype, growth.key) in removals:
         return True
+    if table.datatype == SET:
+        return is_trace_key(growth.key)
     if type(value) is not dict:
         return False
     if table.datatype == FACT:

@@ -49,6 +49,7 @@ from crdtmem.replica.member_reading import fields_of_member, member_of
 from crdtmem.replica.prolongation_counts import ProlongationCounts
 from crdtmem.replica.read_results import Reading, SpaceReader, describe, live_in_slices
 from crdtmem.replica.subjects.index import SubjectIndex
+from crdtmem.replica.trace_counts import TraceCounts
 
 if TYPE_CHECKING:
     from crdtmem.replica.facts.teams import TeamRule, Teams
@@ -86,6 +87,7 @@ class ReadSide:
         self.names = HeldNames(self.state, self._policies, self.facts)
         self.spaces = SpaceOrder(self.state)
         self.prolongations = ProlongationCounts(self.state)
+        self.traces = TraceCounts(self.state)
         self.census = Census(self.state, self._policies, self.prolongations.of_space)
         self.subjects = SubjectIndex(self.state)
         self.views = TableViews(self.state)
@@ -520,6 +522,7 @@ class ReadSide:
         self.facts.forget()
         self.subjects.forget()
         self.prolongations.forget()
+        self.traces.forget()
         self.views.forget()
         self.key_orders.forget()
         self.log_orders.forget()

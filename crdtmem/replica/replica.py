@@ -77,7 +77,7 @@ from crdtmem.replica.staging.apply_operation import (
 )
 from crdtmem.replica.staging.erasures import Removals
 from crdtmem.replica.staging.put_group import PutGroup
-from crdtmem.replica.staging.quotas import begin_quota_check
+from crdtmem.replica.staging.quotas import Uncounted, begin_quota_check
 from crdtmem.replica.staging.single import only_put_of, put_slots, stage_single
 from crdtmem.replica.staging.stage import TransactionStage
 from crdtmem.replica.staging.user_facts import route_facts
@@ -602,15 +602,16 @@ class Replica(ReadSide):
             quotas = self._policies.quotas(
                 {main_space_of(step.space) for step in transaction.steps}
             )
+            uncounted = Uncounted(self.expiry.parked, self.prolongations, self.traces)
             stage.quota_check = begin_quota_check(
-                flight, stage, quotas, self.held_for_quota, self.expiry.parked, self.prolongations
+                flight, stage, quotas, self.held_for_quota, uncounted
             )
         return stage
 
     def held_for_quota(self, space: SpaceName) -> tuple[int, int]:
-        """Return ``held`` without prolongations, and expired entries that wait for a member."""
-        (keys, entries), parked = self.held(space), self.expiry.parked.held(space)
-        return keys - parked[0], entries - parked[1] - self.prolongations.of_space(space)
+        """Return ``held`` without all that is ``Uncounted``."""
+        uncounted = Uncounted(self.expiry.parked, self.prolongations, self.traces)
+        return uncounted.taken_from(self.held(space), space, self.policy(space))
 
     def _end_stage(
         self, flight: Flight, stage: TransactionStage, pending: Pending, results: list[Any]
@@ -800,6 +801,8 @@ class Replica(ReadSide):
                 self.expiry.parked.note(segment, self.state)
             if self.prolongations.spaces:
                 self.prolongations.note(segment)
+            if self.traces.spaces:
+                self.traces.note(segment)
             if segment.stamp.expires_at_us is not None:
                 self.state.expiring = True
                 self.state.prolonged |= PROLONGS in segment.stamp.metadata

@@ -12,6 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from crdtmem import Policy, connect
+from crdtmem.api.facts.markers import markers_of
 from crdtmem.cli import _root
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
 from crdtmem.crdt.shelved_entries import ShelvedEntry
@@ -254,6 +255,17 @@ def test_full_node_erases_a_person_and_deletes_the_facts_of_a_user(
         assert (await facts.delete(key="drink")).action == "delete"
         with pytest.raises(Overloaded):
             await facts.add("coffee")
+
+    play(tmp_path, scene)
+
+
+def test_full_node_deletes_a_short_turn_with_its_marker(tmp_path: Path) -> None:
+    async def scene(node: Node, client: Any) -> None:
+        facts = client.space("team").facts.of(user="ada", session="may")
+        turn = await facts.add("Hi.", source="turn:user")
+        fill(node)
+        await facts.delete(turn.id)
+        assert await markers_of(facts, turn.id)
 
     play(tmp_path, scene)
 

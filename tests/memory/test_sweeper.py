@@ -124,11 +124,11 @@ def test_turn_that_a_program_adds_again_after_its_deletion_stays(regions):
         facts(regions).delete(name)
 
 
-def test_full_space_deletes_without_a_marker(regions, agent, caplog):
+def test_full_space_deletes_with_a_marker(regions, agent):
     agent.of("alice", "may").store([PIN, NOTED])
     regions.sync("eu").space("memories").set_policy(Policy(quota_keys=1))
-    agent.of("alice").forget(next(facts(regions).every(where={"source": USER_TURN})).id)
-    assert (texts(regions), "leaves no marker" in caplog.text) == ([], True)
+    agent.of("alice").forget(name := next(facts(regions).every(where={"source": USER_TURN})).id)
+    assert (texts(regions), is_marked(regions, name)) == ([], True)
 
 
 @pytest.mark.slow

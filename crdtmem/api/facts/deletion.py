@@ -279,7 +279,7 @@ class Deleter:
         except (ConditionFailed, LimitExceeded, Overloaded) as error:
             if not (_may_be_for_traces(error) and any(one.traces for one in removals)):
                 raise
-            # A full space or node still lets its users delete.
+            # A full node still lets its users delete once its reserve is used up.
             committed = await self._commit([one.step for one in removals])
             _log.warning("a deletion leaves no marker, so only the history has it: %s", error)
             return committed

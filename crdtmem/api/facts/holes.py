@@ -15,7 +15,7 @@ from crdtmem.api.facts.long_messages import first_part_of
 from crdtmem.api.facts.notes import Notes
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.facts.replies import place_of
-from crdtmem.crdt.facts.turns import MESSAGE, SPEAKERS, USER_TURN
+from crdtmem.crdt.facts.turns import HOLES, MESSAGE, SPEAKERS, USER_TURN
 from crdtmem.replica.transaction import Operation
 
 _LEAST_MARKED_US: Final = 86_400_000_000
@@ -52,7 +52,7 @@ class Hole(NamedTuple):
 
 def holes_of(facts: FactsRead, scopes: Mapping[str, str]) -> Notes[Hole]:
     """Return the holes of a conversation."""
-    return Notes.of(facts, "holes", scopes, Hole)
+    return Notes.of(facts, HOLES, scopes, Hole)
 
 
 def leaving_holes(facts: FactsRead, going: Iterable[Fact]) -> list[Operation]:

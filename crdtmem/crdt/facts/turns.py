@@ -51,6 +51,13 @@ MARKER: Final = "gone "
 
 _MARKER_KEY: Final = re.compile(MARKER + "[a-z2-7]{26}")
 
+HOLES, WITHHELD_MESSAGES, REQUESTS, UNANSWERED = "holes", "withheld", "requests", "unanswered"
+"""The names of a conversation's notes on its deleted messages, and on its requests to forget."""
+
+_TRACE_KEY: Final = re.compile(
+    f"(?:{MARKER}|(?:{HOLES}|{WITHHELD_MESSAGES}|{REQUESTS}|{UNANSWERED}) )[a-z2-7]{{26}}"
+)
+
 CARRIED: Final = "_carried"
 """The metadata of a user's turn that was stored with a later message, with its place."""
 
@@ -95,6 +102,11 @@ MOST_LISTED: Final = 256
 def is_marker_key(key: str) -> bool:
     """Return whether the key of a set is that of a memory's markers, and not a program's own."""
     return key.startswith(MARKER) and _MARKER_KEY.fullmatch(key) is not None
+
+
+def is_trace_key(key: str) -> bool:
+    """Return whether the key of a set is that of notes which keep deleted memories out."""
+    return _TRACE_KEY.fullmatch(key) is not None
 
 
 def learned_key(turn_id: str, number: int) -> str:
