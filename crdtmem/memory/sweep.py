@@ -12,6 +12,7 @@ from typing import Final
 from crdtmem.api.facts.cuts import merged_cut, united
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.facts import Facts
+from crdtmem.api.facts.lasting_marks import due_endings
 from crdtmem.api.facts.linked import SPARED_REPLIES, WITHDRAWN, WITHHELD, highest_trust
 from crdtmem.api.facts.markers import marker_notes, markers_of
 from crdtmem.api.facts.orphans import deletions_of
@@ -79,6 +80,11 @@ class Sweep:
                 await deleter.purge([turn], None)
                 return True
         return False
+
+    async def mark(self) -> None:
+        """Let the turns that a fact outdates stay so after its expiry, and no others."""
+        for turn, step in await due_endings(self._facts, self._id):
+            await self._as(highest_trust(turn))._apply_all([step])
 
     async def lasting(self) -> list[int]:
         """Return the dots of the memory's markers that have no expiry yet."""

@@ -4,7 +4,8 @@ A verdict relates two facts, but the old card number also stands in the turn tha
 learned from, and in the assistant's reply. Such a turn is shown with a verdict ``replaced_by`` of
 the judge ``evidence``. That verdict is derived and never stored, so it ends with an undo or an
 erasure of the change. It hides nothing, since a turn may say more than the replaced fact. If the
-newer fact is gone, the turn stays outdated, and no fact holds in its place.
+newer fact is gone, the turn stays outdated, and no fact holds in its place. For the expiry of
+the changed fact itself, see ``lasting_marks``.
 
 A later answer names the memories that it repeats (``origins``), and is outdated with any of them.
 For an answer that names none, ``_is_echo`` guesses.
@@ -26,6 +27,7 @@ from crdtmem.crdt.facts.turns import (
     LEARNED,
     ORIGINS,
     SPEAKERS,
+    Repeated,
     digests_in,
     listed_in,
     repeated_in,
@@ -124,11 +126,33 @@ def _of_repeated(rulings: Rulings, key: str) -> tuple[Verdict, ...]:
         if origin.get("source") in SPEAKERS:
             changes = [one for one in changes_near([name], rulings) if one.turn_id == name]
             found += [one.verdict for one in changes if one.ended & _words_of(rulings, key)]
-        elif successors := _successors(rulings, name):
-            found += successors
-        elif repeated.text != text_digest(str(claim := Claim.of(origin))):
-            found.append(derived_verdict(name, claim))
+        else:
+            found += _changed_since(rulings, name, repeated)
     return tuple(found)
+
+
+def _changed_since(rulings: Rulings, key: str, repeated: Repeated) -> list[Verdict]:
+    """Return the verdicts for an answer that repeats a fact, if that has changed since."""
+    claim = Claim.of(rulings.fact(key) or {})
+    is_corrected = repeated.text != text_digest(str(claim))
+    return _successors(rulings, key) or ([derived_verdict(key, claim)] if is_corrected else [])
+
+
+def is_outdated_by(turn_id: str, key: str, rulings: Rulings) -> bool:
+    """Return whether the change of one fact gives a turn a verdict."""
+    turn, changes = rulings.fact(turn_id) or {}, _changes(rulings, key)
+    if any(one.turn_id == turn_id for one in changes):
+        return True
+    user = (rulings.fact(key) or {}).get("user")
+    if turn.get("source") != ASSISTANT_TURN or turn.get("user") != user:
+        return False
+    repeated, said = repeated_in(turn["metadata"]), _words_of(rulings, turn_id)
+    if key in repeated and _changed_since(rulings, key, repeated[key]):
+        return True
+    return any(
+        _is_echo(turn, said, one) or (one.turn_id in repeated and one.ended & said)
+        for one in changes
+    )
 
 
 @remembered

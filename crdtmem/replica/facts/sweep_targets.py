@@ -23,6 +23,7 @@ from crdtmem.crdt.facts.turns import (
     is_marker_key,
 )
 from crdtmem.crdt.facts.user_spaces import main_space_of
+from crdtmem.crdt.facts.verdicts import COMPATIBLE, other_of
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.table import State
 from crdtmem.replica.facts.users import Place, UserSpaces, keys_in
@@ -66,6 +67,38 @@ def targets_of(segment: Segment, state: State, users: UserSpaces, own: int) -> l
         find = users.finder_of_writes(segment.space)
         due += [one for one in origins if one and CLAIM not in (find(one) or ())]
     return [(space, one) for one in due]
+
+
+def changed_by(segment: Segment) -> set[str]:
+    """Return the facts of which a segment changes a verdict, or replaces or removes a claim."""
+    if segment.datatype != FACT or is_moved(segment.stamp.metadata):
+        return set()
+    keys = [segment.keys] * segment.count if type(segment.keys) is str else segment.keys
+    pairs, rewrites = zip(keys, segment.fields, strict=True), segment.superseded is not None
+    return {key for key, field in pairs if (rewrites if field == CLAIM else other_of(field))}
+
+
+def expiring_near(space: SpaceName, changed: set[str], users: UserSpaces) -> list[Target]:
+    """Return the facts with an expiry among some changed ones, and among those that these judge."""
+    find = users.finder_of_writes(space)
+    near = changed | {
+        other
+        for key in changed
+        for field, slot in (find(key) or {}).items()
+        if (other := other_of(field))
+        and any(one[1].get("relation") != COMPATIBLE for one in as_siblings(slot))
+    }
+    return [(main_space_of(space), o) for o in sorted(near) if _is_expiring_fact(find(o) or {})]
+
+
+def _is_expiring_fact(place: Place) -> bool:
+    """Return whether a claim has an expiry, is no turn, and may be told or repeated by one."""
+    return any(
+        stamp.expires_at_us is not None
+        and claim.get("source") not in SPEAKERS
+        and (user_of(claim) or EVIDENCE in stamp.metadata)
+        for _, claim, stamp in as_siblings(place.get(CLAIM))
+    )
 
 
 def marked(state: State) -> Iterator[list[Target]]:

@@ -1,0 +1,120 @@
+"""A turn stays outdated after the expiry of the fact that it told, or of that fact's successor."""
+
+from __future__ import annotations
+
+import pytest
+
+from crdtmem import Policy, SyncMemory
+from crdtmem.crdt.facts.turns import USER_TURN
+from crdtmem.testing import Regions
+from tests.support.talking import Talk, fact_text, talking
+
+pytestmark = pytest.mark.slow
+
+VISA, AMEX = fact_text("card", "Visa1234"), fact_text("card", "Amex")
+TOLD, REPLY, REPEATED = "My card is Visa1234.", "I have noted Visa1234.", "Your card is Visa1234."
+HOUR_MS = 3_600_000
+
+
+@pytest.fixture
+def talk():
+    with talking() as opened:
+        opened.say(TOLD, "april", REPLY)
+        opened.say("Which card do I have?", "may", REPEATED)
+        opened.say("Is my card safe?", "may", "The card is safe.")
+        yield opened
+
+
+def outdated(facts):
+    """Return the turns that recall shows as outdated."""
+    hits = [one.fact for one in facts.recall("card Visa1234", count=20)]
+    return {str(one) for one in hits if one.source and one.replaced_by}
+
+
+def expire(talk):
+    talk.regions.advance(HOUR_MS + 60_000)
+
+
+@pytest.mark.parametrize("expiring", [[VISA], [AMEX], [VISA, AMEX]], ids=["old", "new", "both"])
+def test_turns_stay_outdated_after_an_expiry(talk, expiring):
+    talk.say("Now my card is Amex.", "june")
+    for text in expiring:
+        talk.facts.update(talk.ids()[text], ttl_ms=HOUR_MS)
+    talk.regions.advance(1_000)
+    assert f"outdated; now: {AMEX}" in talk.prompt("Is my card Visa1234?")
+    assert outdated(talk.facts) == {TOLD, REPLY, REPEATED}
+    expire(talk)
+    assert talk.ids().keys().isdisjoint(expiring)
+    assert outdated(talk.facts) == {TOLD, REPLY, REPEATED}
+    lines = [one for one in talk.prompt("Is my card Visa1234?").splitlines() if TOLD in one]
+    assert ["outdated" in one for one in lines] == [True]
+
+
+@pytest.mark.parametrize("change", ["replaced", "corrected"])
+def test_turns_stay_outdated_if_their_fact_changes_after_it_got_its_expiry(talk, change):
+    talk.facts.update(name := talk.ids()[VISA], ttl_ms=HOUR_MS)
+    talk.regions.advance(1_000)
+    if change == "replaced":
+        talk.say("Now my card is Amex.", "june")
+    else:
+        talk.facts.update(name, text=AMEX)
+    expire(talk)
+    assert talk.facts.get(name) is None
+    assert outdated(talk.facts) == {TOLD, REPLY, REPEATED}
+
+
+def test_expiry_of_an_unchanged_fact_outdates_no_turn(talk):
+    talk.facts.update(talk.ids()[VISA], ttl_ms=HOUR_MS)
+    expire(talk)
+    assert not outdated(talk.facts)
+
+
+@pytest.mark.parametrize("way", ["verdict", "undo"])
+def test_turns_hold_after_the_expiry_of_a_fact_that_held_again(talk, way):
+    talk.facts.update(old := talk.ids()[VISA], ttl_ms=HOUR_MS)
+    wrong = talk.memory.session(author="bo").space("memories").facts.of(user="alice")
+    new = wrong.add(AMEX).id
+    wrong.relate(new, "replaces", old)
+    talk.regions.advance(1_000)
+    if way == "verdict":
+        talk.facts.relate(old, "compatible", new)
+    else:
+        talk.memory.undo(author="bo", since=1)
+    assert not outdated(talk.facts)
+    expire(talk)
+    assert not outdated(talk.facts)
+
+
+def test_turns_stay_outdated_in_a_full_space(talk):
+    talk.say("Now my card is Amex.", "june")
+    talk.memory.space("memories").set_policy(Policy(quota_entries=1, below=False))
+    talk.facts.update(talk.ids()[VISA], ttl_ms=HOUR_MS)
+    expire(talk)
+    assert outdated(talk.facts) == {TOLD, REPLY, REPEATED}
+
+
+def test_turn_stays_outdated_if_expiry_and_replacement_come_from_two_regions():
+    with Regions("eu", "us", model="hashed") as regions:
+        here, there = Talk(regions), regions.sync("us").space("memories").facts.of(user="alice")
+        with here.agent:
+            here.say(TOLD, "april")
+            regions.converge()
+            regions.cut("eu")
+            there.update(here.ids()[VISA], ttl_ms=HOUR_MS)
+            here.say("Now my card is Amex.", "june")
+            regions.heal()
+            expire(here)
+            assert VISA not in here.ids()
+            assert outdated(here.facts) == outdated(there) == {TOLD}
+            assert not there.conflicts()
+
+
+def test_memory_that_closes_at_once_keeps_the_mark(tmp_path):
+    with SyncMemory.open(url := f"sqlite:///{tmp_path}/m.db") as memory:
+        facts = memory.space("a").facts.of(user="ann")
+        turn = facts.add(TOLD, source=USER_TURN).id
+        old = facts.add(VISA, evidence=[f"fact:{turn}"], ttl_ms=HOUR_MS).id
+        facts.relate(facts.add(AMEX).id, "replaces", old)
+    with SyncMemory.open(url) as memory:
+        stored = memory.space("a").facts.of(user="ann").history(turn).versions
+        assert f"verdict:{old}" in [one.field for one in stored]
