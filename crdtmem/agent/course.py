@@ -47,7 +47,7 @@ class Course:
     rewound: Sequence[str] = ()
     """The ids of the user's earlier messages that go when this turn's messages are stored."""
     known_new: Sequence[Message] = ()
-    """The messages with ids that the first recall has found to replace nothing."""
+    """The messages that the first recall has found to replace and to repeat nothing."""
     left_over: Sequence[Hold] = ()
     """The holds of ended turns that the first recall has found, and this turn carries out."""
     began_us: int | None = None

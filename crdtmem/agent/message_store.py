@@ -33,6 +33,7 @@ from crdtmem.learning.holding import carrying
 from crdtmem.learning.message_steps import MessageSteps
 from crdtmem.learning.overlap import stored_in_transcript, stored_questions
 from crdtmem.learning.own_turns import FreeSlot
+from crdtmem.learning.request_notes import repeats_request
 from crdtmem.learning.turns import StoredTurn, parts_of, store_turns
 from crdtmem.replica.transaction import Operation
 
@@ -57,6 +58,9 @@ class MessageStore:
         self._carried: dict[Message, str] = {}
         self._retried: Message | None = None
         self._new: list[str] = []
+        self._ends_with_request = False
+        self.repeats_request = False
+        """Whether ``prepare`` has found a request to forget that an earlier turn has had."""
 
     def note_turn(self, turn: OpenTurn, said: Sequence[Message]) -> None:
         """Let the later calls of a turn know under which ids its messages are stored."""
@@ -81,6 +85,7 @@ class MessageStore:
         new = await speaker.as_stored([*(one.message for one in passed), *pending[-1:]])
         self._carried = {kept: one.spot for kept, one in zip(new, passed, strict=False)}
         unknown = [one for one in new if one not in course.known_new]
+        self.repeats_request = await repeats_request(speaker.own_facts(session), unknown)
         gone = [unknown[at] for at in await deleted_among(speaker.own_facts(session), unknown)]
         for message in gone:
             self._turns.note_deleted(self._scopes, mark_of([message]), True)
@@ -295,6 +300,8 @@ class MessageStore:
                 await speaker.ask(partial(store, index), None)
         if self._edits is not None and self._edits.outdated:
             await speaker.ask(self.finish_edits, None)
+        if self._ends_with_request:
+            await speaker.ask(lambda session: self.note_unanswered(session, turn), None)
         if any(one.role == ASSISTANT for one in said[own.start : own.stop]):
             self._turns.note_answer(number)
 
@@ -306,11 +313,27 @@ class MessageStore:
         asked = [said[at].text for at in own if said[at].role == USER] if matters else []
         if any(is_request(text, matters, has_begun_turn=True) for text in asked):
             self._turns.note_request(self._scopes, number)
-        return await self._speaker.parts.author.write(
+        kept = await self._speaker.parts.author.write(
             session,
             lambda writer: ForgetRequests(writer, self._speaker.space, self._scopes).screened(
                 said, matters, own, follows_request=asked_in == number and 0 in own
             ),
+        )
+        for at in [at for at, one in enumerate(said) if one.text.strip()][-1:]:
+            self._ends_with_request = said[at].role == USER and kept[at] != said[at]
+        return kept
+
+    async def note_unanswered(self, session: Session, turn: OpenTurn | None) -> None:
+        """Keep the next answer out, if ``without_requests`` has found a request without one."""
+        if not self._ends_with_request:
+            return
+        speaker, asked = self._speaker, self.origins.asked[-1:]
+        if turn is not None and self.repeats_request:
+            self._turns.note_forgetting(self._scopes, ())
+            self._turns.note_request(self._scopes, turn.number)
+        await speaker.parts.author.write(
+            speaker.in_turn(session, turn),
+            lambda by: ForgetRequests(by, speaker.space, self._scopes).note_unanswered(asked),
         )
 
     async def withdraw(self, session: Session, ids: Iterable[str]) -> None:

@@ -70,11 +70,13 @@ class Outcome:
                 spoken = spoken._replace(text="")
             said = [*await messages.prepare(session, course, course.pending, spoken), spoken]
             writer = speaker.in_turn(session, course.opened)
-            if turns.forgetting(speaker.scopes, number).matters:
+            matters, _, asked_in = turns.forgetting(speaker.scopes, number)
+            if matters or asked_in == number or messages.repeats_request:
                 said = await messages.without_requests(writer, said, number, range(len(said)))
             await self._note_origins(session, messages.origins, basis)
             await messages.store(writer, said, basis, mark)
             await messages.finish_edits(session)
+            await messages.note_unanswered(session, course.opened)
             if course.rewound:
                 await messages.withdraw(session, course.rewound)
             if course.opened:
@@ -100,13 +102,29 @@ class Outcome:
             await course.writes.try_to_end()
 
     async def _confirms_request_elsewhere(self, session: Session) -> bool:
-        """Return whether a resumed turn answers a request that another process has carried out."""
+        """Return whether a turn answers a request that another process has carried out."""
         course, speaker = self._course, self._speaker
+        if not course.said:
+            return await self._follows_request_elsewhere(session)
         question = question_of(course.said)
         if not (question and course.opened and course.opened.is_resumed) or course.pending:
             return False
         (stored,) = await speaker.as_stored([question])
         return await ForgetRequests(session, speaker.space, speaker.scopes).has(stored)
+
+    async def _follows_request_elsewhere(self, session: Session) -> bool:
+        """Do the same for an answer that comes alone. Without memories its turn is a guess."""
+        speaker, turn, turns = self._speaker, self._course.opened, self._turns
+        asked: Sequence[str] = ()
+        if turn is not None and self._course.memories:
+            latest, asked = turns.latest(speaker.scopes), turn.asked
+            if latest and (latest.number, latest.began) == (turn.number, turn.began):
+                return False
+        elif turn is not None and not turns.is_answered(turn.number):
+            if turns.forgetting(speaker.scopes, turn.number).matters:
+                return False  # This process knows the matter, and judges by that.
+        requests = ForgetRequests(session, speaker.space, speaker.scopes)
+        return await requests.awaits_answer(turn and turn.began, asked)
 
     async def _note_origins(
         self, session: Session, origins: AnswerOrigins, basis: Assembled | None

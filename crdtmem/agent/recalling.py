@@ -104,7 +104,7 @@ class Recall:
         if stores and len(new) > 1:
             await self._store(session, messages, asked)
             resent, stores = [], False
-        elif stores and course.may_be_retry and not new[0].id:
+        elif len(new) == 1 and not new[0].id:
             resent = [*new]
         if course.rewound and not course.memories:
             plan = await messages.plan_withdrawal(session, course.rewound)
@@ -151,8 +151,12 @@ class Recall:
         """Store the user's messages by further requests, with their edits."""
         new = await messages.prepare(session, self._course, asked)
         self._note_edits(messages)
-        await messages.store(self._speaker.in_turn(session, self._course.opened), new)
+        writer = self._speaker.in_turn(session, turn := self._course.opened)
+        if turn is not None and messages.repeats_request:
+            new = await messages.without_requests(writer, new, turn.number, range(len(new)))
+        await messages.store(writer, new)
         await messages.finish_edits(session)
+        await messages.note_unanswered(session, turn)
 
     def _note_edits(self, messages: MessageStore) -> None:
         if (edits := messages.edits) is not None:

@@ -6,6 +6,7 @@ stored state, even if its turn never ends. Only a rejection takes it back: see `
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -45,6 +46,8 @@ FACT: Final = "fact"
 
 NO_USER: Final = "this conversation has no user"
 
+_log = logging.getLogger("crdtmem.agent")
+
 _Tool = Callable[[Session, str], Awaitable[str]]
 _Write = Callable[[Session], Awaitable[None]]
 
@@ -63,6 +66,8 @@ class UserTools:
         self._options = speaker.parts.options
         self._turn = turn
         self._said = said
+        self._asked: list[str] = []
+        """The ids that the message of a turn which forgets may be stored under."""
         self._writes = writes if writes is not None and writes.state == "tentative" else None
 
     async def call(self, name: str, argument: object) -> str:
@@ -152,11 +157,14 @@ class UserTools:
 
     async def _forget(self, session: Session, memory_id: str, request: str) -> str:
         speaker = self._speaker
-        last = await ForgetRequests(session, speaker.space, speaker.scopes).last_question()
+        last = await ForgetRequests(session, speaker.space, speaker.scopes).last_questions(2)
 
         async def delete(facts: Facts, plan: Forgotten) -> Forgotten:
             if not plan.gone:
                 return plan if self._writes is not None else await carry_out(facts, plan)
+            self._asked = [*speaker.parts.turns.asked(speaker.scopes, self._turn)]
+            # A call that names no turn belongs to the last message, whoever has stored that.
+            self._asked += [] if self._said else [one.id for one in last[:1]]
             matters, requests = self._note_matters(plan, last, request)
             # A node of the previous release would put a memory on hold into its prompts.
             if self._writes is not None and await facts._backend._is_upgraded(speaker.space):
@@ -194,7 +202,7 @@ class UserTools:
         return hidden.with_gone(requests)
 
     def _note_matters(
-        self, plan: Forgotten, last: Fact | None, request: str
+        self, plan: Forgotten, last: Sequence[Fact], request: str
     ) -> tuple[list[Matter], list[Fact]]:
         """Note the matters of a plan; return them with the requests, such as the ``last``."""
         turn, turns, scopes = self._turn, self._speaker.parts.turns, self._speaker.scopes
@@ -207,9 +215,10 @@ class UserTools:
         turns.note_forgetting(scopes, matters)
         # The agent may have asked "Are you sure?" after the request, or another turn has begun.
         earlier = [one for one in plan.mentions if (one.source, one.scopes) == (USER_TURN, scopes)]
-        asking = {
+        asking = {o.id: o for o in last[1:] if is_request(str(o), matters, has_begun_turn=False)}
+        asking |= {
             one.id: one
-            for one in (*earlier, *filter(None, [last]))
+            for one in (*earlier, *last[:1])
             if is_request(str(one), matters, has_begun_turn=has_begun_turn(str(one)))
         }
         if asking:
@@ -223,7 +232,10 @@ class UserTools:
         speaker, fenced = self._speaker, self._fenced(session)
         for request in [one for one in asking if one.id != plan.named.id]:
             rest = Message(USER, without_request(str(request), matters), "", request.valid_at_us)
-            await MessageStore(speaker).store(fenced, [rest])
+            try:
+                await MessageStore(speaker).store(fenced, [rest])
+            except QuotaExceeded as error:  # A full space still lets its users delete.
+                _log.warning("the rest of a request to forget is not stored: %s", error)
         last = await speaker.as_stored([one for one in self._said if one.role == USER][-1:])
         unstored = [one for one in last if is_request(one.text, matters, has_begun_turn=True)]
         unstored = [one for one in unstored if one.text.strip() not in map(str, asking)]
@@ -232,6 +244,8 @@ class UserTools:
             requests = ForgetRequests(writer, speaker.space, speaker.scopes)
             for request in unstored:
                 await requests.note_unstored(request, matters)
-            return [gone for one in asking for gone in await requests.delete(one, matters)]
+            gone = [fact for one in asking for fact in await requests.delete(one, matters)]
+            await requests.note_unanswered(self._asked)
+            return gone
 
-        return await speaker.author.write(fenced, delete) if asking or unstored else []
+        return await speaker.author.write(fenced, delete)

@@ -10,11 +10,14 @@ marker, for a region that stores the transcript before that set has reached it.
 
 A request may still be unstored when its turn fails or pauses. Only that process knows the matter,
 so the set then has the request's digest with the positions of the words that may be stored.
+
+A request that is retried, and a confirmation that comes alone, are found by ``request_notes``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import logging
+from collections.abc import Container, Mapping, Sequence
 from difflib import SequenceMatcher
 from typing import Final
 
@@ -29,14 +32,17 @@ from crdtmem.api.facts.linked import (
 )
 from crdtmem.api.facts.markers import marking
 from crdtmem.api.facts.messages import USER, Message
+from crdtmem.api.facts.prompts.phrases import topic_words
+from crdtmem.api.facts.replies import place_of
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.fact import SCOPES
 from crdtmem.crdt.facts.fact_ids import fact_id
-from crdtmem.crdt.facts.turns import LEARNING, MESSAGE, USER_TURN, text_digest
+from crdtmem.crdt.facts.turns import LEARNING, MESSAGE, USER_TURN, WITHHELD_MESSAGES, text_digest
 from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.crdt.text.sentences import sentences_of
-from crdtmem.errors import ConditionFailed
+from crdtmem.crdt.version_vector import Context
+from crdtmem.errors import ConditionFailed, QuotaExceeded
 from crdtmem.learning.forgetting import delete_forgotten
 from crdtmem.learning.matters import (
     Matter,
@@ -46,11 +52,18 @@ from crdtmem.learning.matters import (
     is_about,
     without_request,
 )
+from crdtmem.learning.overlap import RETRY_US
+from crdtmem.learning.request_notes import Request, Unanswered, requests_of, unanswered_of
 from crdtmem.learning.turns import parts_of, turn_id
 from crdtmem.replica.transaction import Operation
 
 _UNSTORED: Final = ":"
 """Stands between the digest of an unstored request and the positions of its other words."""
+
+_UNANSWERED_US: Final = 86_400_000_000
+"""For so long another process may pass the confirmation alone."""
+
+_log = logging.getLogger("crdtmem.agent")
 
 
 def is_request(text: str, matters: Sequence[Matter], *, has_begun_turn: bool) -> bool:
@@ -78,13 +91,22 @@ def _is_fact_of_request(text: str, matters: Sequence[Matter]) -> bool:
     return is_wish or any(one.is_all_of(text) for one in matters)
 
 
-def _digest(text: str, mark: str) -> str:
+def _asks_plainly(text: str, matters: Sequence[Matter]) -> bool:
+    """Return whether a text is a request in any turn, so that no user would state it anew."""
+    return asks_to_forget(text) or (has_quoted_request(text, matters) and is_about(text, matters))
+
+
+def _digest(text: str, mark: str, matters: Sequence[Matter]) -> str:
     """Return the name of a withheld text. Unless it asks to forget, a user may state it anew."""
-    return text_digest(f"{'' if asks_to_forget(text) else mark} {text.strip()}")
+    return text_digest(f"{'' if _asks_plainly(text, matters) else mark} {text.strip()}")
 
 
-def _digest_of(message: Message) -> str:
-    return _digest(message.text, text_digest(message.id) if message.role == USER else "")
+def _digest_of(message: Message, matters: Sequence[Matter], noted: Container[str] = ()) -> str:
+    """Return the name of a message; that without its id, if another process has ``noted`` it."""
+    plain = _digest(message.text, "", ())
+    if plain in noted or message.role != USER:
+        return plain
+    return _digest(message.text, text_digest(message.id), matters)
 
 
 def _positions_of(rest: str, text: str) -> list[int]:
@@ -105,18 +127,22 @@ class ForgetRequests:
         self._facts = session.space(space).facts.of(**scopes)
         persons = dict.fromkeys([*session.options.about, scopes["user"]])
         beside = session.session(about=[*persons]).space(*space, LEARNING)
-        self._withheld = beside.set(f"withheld {fact_id(scopes)}")
+        self._withheld = beside.set(f"{WITHHELD_MESSAGES} {fact_id(scopes)}")
 
     async def last_question(self) -> Fact | None:
         """Return the user's newest stored turn."""
+        return next(iter(await self.last_questions(1)), None)
+
+    async def last_questions(self, count: int) -> Sequence[Fact]:
+        """Return the user's newest stored turns, the newest first."""
         absent = {name: None for name in SCOPES if name not in self._facts.scopes}
-        page = await self._facts.get_all(where={"source": USER_TURN, **absent}, limit=1)
-        return next(iter(page), None)
+        return (await self._facts.get_all(where={"source": USER_TURN, **absent}, limit=count)).facts
 
     async def delete(self, request: Fact, matters: Sequence[Matter]) -> list[Fact]:
         """Delete a stored request with its replies, and with its facts on the matters."""
         facts, text = self._facts, str(request)
-        await self._note([_digest(text, str(request.metadata.get(MESSAGE, text_digest(""))))])
+        mark = str(request.metadata.get(MESSAGE, text_digest("")))
+        await self._note([_digest(text, mark, matters)], self._noting(text, matters))
         # A learner may have read the request since it was listed.
         if (turn := await facts.get(request.id)) is None:
             return []
@@ -129,13 +155,39 @@ class ForgetRequests:
         rest = without_request(request.text, matters)
         positions = " ".join(map(str, _positions_of(rest, request.text)))
         # A marker would keep the rest out too.
-        markers = () if rest else self._marking(request)
-        await self._note([f"{_digest_of(request)}{_UNSTORED}{positions}"], markers)
+        notes = [*(() if rest else self._marking(request)), *self._noting(request.text, matters)]
+        await self._note([f"{_digest_of(request, matters)}{_UNSTORED}{positions}"], notes)
+
+    async def note_unanswered(self, asked: Sequence[str]) -> None:
+        """Let other processes recognise the answer of a turn, once its message is stored or gone.
+
+        ``asked`` has the ids that the message may be stored under.
+        """
+        note = Unanswered(await self._last_us(), " ".join(asked))
+        await self._note((), unanswered_of(self._facts).adding([note], _UNANSWERED_US))
+
+    async def awaits_answer(self, began: Context | None, asked: Sequence[str]) -> bool:
+        """Return whether an answer belongs to a turn that has forgotten something.
+
+        Its turn has begun at ``began`` or later. Without the ids of its ``asked`` messages, it
+        answers the user's last message.
+        """
+        notes, trust = unanswered_of(self._facts), self._facts._trust
+        for note in await notes.read():
+            dots = [dot for dot, _, stamp in await notes.entries(note) if stamp.trust >= trust]
+            if all(began is not None and began.vector.covers(dot) for dot in dots):
+                continue
+            if asked[-1] in note.asked.split() if asked else await self._last_us() <= note.last_us:
+                return True
+        return False
+
+    async def _last_us(self) -> int:
+        return 0 if (last := await self.last_question()) is None else place_of(last)[0]
 
     async def has(self, question: Message) -> bool:
         """Return whether any process has taken a user's message for a request to forget."""
         known, unstored = await self._noted()
-        if _digest_of(question) not in known | unstored.keys():
+        if _digest_of(question, (), noted := known | unstored.keys()) not in noted:
             return False
         # A request is not stored, so this is a later message with its text, such as "Yes".
         return str(await self.last_question()) != question.text.strip()
@@ -160,13 +212,14 @@ class ForgetRequests:
         ``follows_request`` says that this turn's request is known, and is not among them.
         """
         (known, unstored), new, kept = await self._noted(), list[str](), list[Message]()
-        markers: list[Operation] = []
+        markers, noted = list[Operation](), known | unstored.keys()
         for at, message in enumerate(said):
-            digest, text = _digest_of(message), message.text
+            digest, text = _digest_of(message, matters, noted), message.text
             if message.role == USER:
                 follows_request = digest in known
                 text = "" if follows_request else text
                 if is_request(text, matters, has_begun_turn=at in own):
+                    markers += self._noting(text, matters)
                     follows_request, text = True, without_request(text, matters)
                 elif text and digest in unstored:
                     follows_request, text = True, _words_at(unstored[digest], text)
@@ -183,6 +236,13 @@ class ForgetRequests:
         await self._note(new, markers)
         return kept
 
+    def _noting(self, request: str, matters: Sequence[Matter]) -> list[Operation]:
+        """Return the write by which a new turn knows a request. "Yes, do it" may mean anything."""
+        if not (is_about(request, matters) or topic_words(request, "forgets", "deletes")):
+            return []
+        lifetime_us = None if _asks_plainly(request, matters) else RETRY_US
+        return requests_of(self._facts).adding([Request.of(request)], lifetime_us)
+
     def _marking(self, request: Message) -> list[Operation]:
         facts, record = self._facts, {SPARED: [], SPARED_REPLIES: [], WITHHELD: True}
         ids = [turn_id(facts, key) for key, _ in parts_of(request, 0) if request.id]
@@ -198,3 +258,5 @@ class ForgetRequests:
         except ConditionFailed as error:
             if not is_refused_as_erased(error):
                 raise
+        except QuotaExceeded as error:  # The deletion of the request must succeed.
+            _log.warning("another process may store a request to forget again: %s", error)

@@ -24,7 +24,7 @@ from crdtmem.crdt.datatypes.fact import SCOPES
 from crdtmem.crdt.facts.turns import TURNS, USER_TURN, text_digest
 from crdtmem.learning.turns import parts_of
 
-_RETRY_US: Final = 600_000_000
+RETRY_US: Final = 600_000_000
 """A lone message that equals the last, unanswered turn is a retry for so long."""
 
 _MOST_WAITING: Final = 1_000
@@ -280,4 +280,4 @@ def _exchanges(lines: Iterable[_Line]) -> list[_Exchange]:
 
 
 def _is_recent(facts: Facts, at_us: int) -> bool:
-    return facts._backend.now_us() - at_us <= _RETRY_US
+    return facts._backend.now_us() - at_us <= RETRY_US

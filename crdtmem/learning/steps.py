@@ -28,6 +28,7 @@ from crdtmem.learning.deleted_messages import deleted_among
 from crdtmem.learning.edits import replaces_turns
 from crdtmem.learning.overlap import stored_questions
 from crdtmem.learning.presence import has_learner
+from crdtmem.learning.request_notes import repeats_request
 from crdtmem.learning.turns import was_stored
 from crdtmem.replica.transaction import Committed, Transaction
 
@@ -105,6 +106,8 @@ async def _is_new(facts: Facts, step: Step) -> bool:
         if await was_stored(facts, key):
             return False
     if await stored_questions(facts, step.resent) or await deleted_among(facts, step.resent):
+        return False
+    if await repeats_request(facts, step.resent):
         return False
     return not await replaces_turns(facts, [one for one in step.resent if one.id])
 

@@ -86,7 +86,7 @@ class Step(NamedTuple):
     resent: Sequence[Message] = ()
     """Messages of the user that must have neither an answer nor another text.
 
-    One without an id must not be the conversation's last turn.
+    One without an id must not be the conversation's last turn. None may repeat a request to forget.
     """
     absent: Sequence[str] = ()
     """The keys of turns that must not be stored."""

@@ -1,0 +1,53 @@
+"""Defines the notes by which any process recognises the later calls of a request to forget.
+
+Only the process that has run the tool ``forget`` knows the matter. Another one may get the request
+again, or the model's confirmation alone. The notes lie beside the facts, so a node reads them
+within a step, and they hold no word of the matter.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from crdtmem.api.facts import Facts
+from crdtmem.api.facts.messages import USER, Message
+from crdtmem.api.facts.notes import Notes
+from crdtmem.crdt.facts.turns import REQUESTS, UNANSWERED, text_digest
+
+
+class Request(NamedTuple):
+    """A message that has asked to forget something, and that says what."""
+
+    digest: str = ""
+
+    @classmethod
+    def of(cls, text: str) -> Request:
+        """Return the note for a text, whichever id its message has."""
+        return cls(text_digest(f" {text.strip()}"))
+
+
+class Unanswered(NamedTuple):
+    """A turn that has forgotten something, and whose answer may follow from another process."""
+
+    last_us: int = 0
+    """The time of the user's newest stored turn then. A later one begins another turn."""
+    asked: str = ""
+    """The ids that the turn's own message may be stored under, with spaces between them."""
+
+
+def requests_of(facts: Facts) -> Notes[Request]:
+    """Return the requests to forget of a conversation."""
+    return Notes.of(facts, REQUESTS, facts.scopes, Request)
+
+
+def unanswered_of(facts: Facts) -> Notes[Unanswered]:
+    """Return the recent turns of a conversation that have forgotten something."""
+    return Notes.of(facts, UNANSWERED, facts.scopes, Unanswered)
+
+
+async def repeats_request(facts: Facts, said: Sequence[Message]) -> bool:
+    """Return whether any of some messages is a conversation's earlier request to forget."""
+    asked = [one.text for one in said if one.role == USER and one.text.strip()]
+    known = await requests_of(facts).read() if asked else ()
+    return bool(known) and any(Request.of(text) in known for text in asked)
