@@ -42,7 +42,7 @@ from crdtmem.crdt.facts.turns import LEARNING, MESSAGE, USER_TURN, WITHHELD_MESS
 from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.crdt.text.sentences import sentences_of
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import ConditionFailed, QuotaExceeded
+from crdtmem.errors import ConditionFailed, Overloaded, QuotaExceeded
 from crdtmem.learning.forgetting import delete_forgotten
 from crdtmem.learning.matters import (
     Matter,
@@ -258,5 +258,8 @@ class ForgetRequests:
         except ConditionFailed as error:
             if not is_refused_as_erased(error):
                 raise
-        except QuotaExceeded as error:  # The deletion of the request must succeed.
+        except (QuotaExceeded, Overloaded) as error:
+            if isinstance(error, Overloaded) and "is_full" not in error.details:
+                raise
+            # The deletion of the request must succeed.
             _log.warning("another process may store a request to forget again: %s", error)

@@ -80,7 +80,7 @@ def test_confirmation_stays_out_at_a_process_with_an_earlier_turn(talk, other, i
     memories = chat.before("Hello.")
     (chat if is_answered else talk.chat()).after("Hi.", memories)
     forget(talk.chat(), talk.ids()[MARCO], ASKED)
-    chat.after(CONFIRMED)
+    chat.after("Marco is off my books.")  # No sentence that a cut would take.
     assert left(talk) == {"Hello.", "Hi."}
 
 

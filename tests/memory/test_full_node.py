@@ -11,12 +11,13 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from crdtmem import Policy, connect
+from crdtmem import AgentMemory, Policy, connect
 from crdtmem.api.facts.markers import markers_of
 from crdtmem.cli import _root
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
 from crdtmem.crdt.shelved_entries import ShelvedEntry
 from crdtmem.errors import ConditionFailed, Overloaded
+from crdtmem.learning.request_notes import requests_of
 from crdtmem.node.kafka.wire.codes import Code
 from crdtmem.node.node import Node
 from crdtmem.replica.tasks import new_request
@@ -33,7 +34,7 @@ BIG = "x" * 10_000
 _SMALL_RESERVE = 64 * 1024
 
 
-def play(folder: Path, scene: Callable[[Node, Any], Awaitable[None]]) -> None:
+def play(folder: Path, scene: Callable[[Node, Any], Awaitable[None]], model: str = "") -> None:
     """Play a scene with a node, and a client of it that does not retry."""
 
     async def with_client(served: serving.Served) -> None:
@@ -41,7 +42,7 @@ def play(folder: Path, scene: Callable[[Node, Any], Awaitable[None]]) -> None:
         async with await connect(url, retry=False, timeout_ms=int(PATIENCE_S * 1_000)) as client:
             await scene(served.node, client)
 
-    serving.run(folder, with_client, recall__model="")
+    serving.run(folder, with_client, recall__model=model)
 
 
 async def stock(space: Any) -> None:
@@ -259,15 +260,19 @@ def test_full_node_erases_a_person_and_deletes_the_facts_of_a_user(
     play(tmp_path, scene)
 
 
-def test_full_node_deletes_a_short_turn_with_its_marker(tmp_path: Path) -> None:
+def test_full_node_keeps_the_notes_of_a_forget(tmp_path: Path) -> None:
     async def scene(node: Node, client: Any) -> None:
-        facts = client.space("team").facts.of(user="ada", session="may")
-        turn = await facts.add("Hi.", source="turn:user")
-        fill(node)
-        await facts.delete(turn.id)
-        assert await markers_of(facts, turn.id)
+        facts = client.space("memories").facts.of(user="ada")
+        fact = await facts.add("Ada lives in Oslo.")
+        async with AgentMemory(client) as agent:
+            await (chat := agent.of("ada", "may")).abefore("Forget Oslo.")
+            fill(node)
+            assert (await chat.acall_tool("forget", fact.id)).startswith("Forgotten.")
+        assert not await facts.count()
+        assert await markers_of(facts, fact.id)
+        assert await requests_of(facts.of(session="may")).read()
 
-    play(tmp_path, scene)
+    play(tmp_path, scene, "hashed")
 
 
 def test_full_node_lets_workers_change_tasks(tmp_path: Path) -> None:
