@@ -28,7 +28,7 @@ def _sentences() -> list[str]:
 
 def _questions(sentences: list[str]) -> dict[int, str]:
     chance, asked = Random(1), {}
-    for at in chance.sample(range(len(sentences)), 400):
+    for at in range(len(sentences)):
         words = dict.fromkeys(re.findall(r"[a-z]{3,}", sentences[at].lower()))
         own = [word for word in words if word not in STOP_WORDS]
         other = re.findall(r"[a-z]{4,}", sentences[max(at - 1, 0)].lower()) or ["x"]
