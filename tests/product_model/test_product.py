@@ -202,6 +202,13 @@ def test_kafka_group_passes_a_cut_and_skips_nothing_through_an_erasure() -> None
 
 
 @pytest.mark.slow
+def test_agent_of_a_user_in_a_group_claims_tasks_of_the_served_space() -> None:
+    names = ["spread_users", "claim_as_agent_of_a_user"]
+    # The rule may delete its fact again, and then the user has no group.
+    play(Record([Socket]), names * 2, labels=SHOP, key=None, user="kezia", turns=Counter())
+
+
+@pytest.mark.slow
 def test_worker_of_a_group_handles_what_is_left_through_an_erasure() -> None:
     names = ["run_group_worker", "publish", "erase", "run_group_worker", "cut_stream"]
     play(Record([Socket, Synchronous]), names, labels=SHOP, key=None)

@@ -41,7 +41,9 @@ class Mcp(Door):
         if parts.by.get("trust"):
             raise NotOffered
         scopes = parts.scopes or ({"user": parts.by["about"]} if parts.by.get("about") else {})
-        self.require_named_space(parts.space, scopes.get("user"))
+        if not parts.name.startswith("tasks."):
+            # Tasks stay in the served space, also if the user's memories are in a group.
+            self.require_named_space(parts.space, scopes.get("user"))
         # Like a program without a scope, such a server reaches all users' memories and tasks.
         served = ServedSpace(
             space=parts.space,
