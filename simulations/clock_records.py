@@ -5,7 +5,7 @@ Checkers compare these records with true time: see ``checkers.beliefs``. Nodes c
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from crdtmem.testing.world.devices import Clock
@@ -80,6 +80,8 @@ class Contact:
     peer: str
     since_us: int
     until_us: int
+    # By direction, the error that the peer's belief could have at ``since_us``, once computed.
+    told_us: dict[int, float] = field(default_factory=dict)
 
 
 class Contacts:

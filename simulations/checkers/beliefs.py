@@ -7,6 +7,9 @@ that it hears. Its belief may be wrong only as far as one of these has misled it
 - Its own clock drifted, or moved in steps of at most ``SMALL_STEP_US``.
 - Its clock has shown the error for a day without a witness, or at the first start, or at any start
   of the only node.
+- It has restarted, and one of the first peers that it heard had an excuse for that error. No
+  monotonic clock spans a downtime, so it takes a peer's belief, but none from over ``OUTVOTED_US``
+  before a time that it has believed itself.
 
 Such an excuse ends once the node has heard a majority agree on a better time for ``_SURE_US``. So
 a jump of a minority's clocks excuses nothing, not even in a partition.
@@ -21,6 +24,7 @@ from itertools import pairwise
 from math import inf
 from typing import Final
 
+from simulations.clock_records import Contact
 from simulations.node import Machine
 from simulations.world import SECOND, World
 
@@ -67,13 +71,43 @@ class Belief:
         """Return the greatest error that the node's belief may have at a time."""
         if not has_wrong_clocks(self._world):
             return 0
+        return self._learned_us(at_us) + self._crept_us(at_us - _MEMORY_US, at_us) + _MEASURING_US
+
+    def _learned_us(self, at_us: int) -> float:
+        """Return the error that clocks and peers may have taught the node by a time."""
         error_us: float = 0
+        teachers = self._first_contacts(at_us)
         for since_us, until_us in pairwise(self._moments(at_us)):
             misleading_us, correcting_us = self._medians(since_us, until_us)
+            for contact in teachers.get(since_us, ()):
+                error_us = max(error_us, self._told_us(contact, error_us))
             error_us += self._crept_us(since_us, until_us)
             error_us = max(error_us, misleading_us, self._unwitnessed_us(since_us, until_us))
             error_us = min(error_us, correcting_us)
-        return error_us + self._crept_us(at_us - _MEMORY_US, at_us) + _MEASURING_US
+        return error_us
+
+    def _first_contacts(self, at_us: int) -> dict[int, list[Contact]]:
+        """Return, by their beginnings, the contacts after a restart until one has answered."""
+        contacts = self._machine.contacts
+        found: dict[int, list[Contact]] = {}
+        for start_us, end_us in pairwise([*contacts.starts_us[1:], at_us]):
+            answered_us = min(end_us, at_us)
+            for one in contacts.all:
+                if start_us <= one.since_us < answered_us:
+                    found.setdefault(one.since_us, []).append(one)
+                    if one.until_us >= one.since_us + _SURE_US:
+                        answered_us = min(answered_us, one.since_us + _SURE_US)
+        return found
+
+    def _told_us(self, contact: Contact, error_us: float) -> float:
+        """Return the error that a restarted node may take from a peer; ``error_us`` is its own."""
+        direction = self._direction
+        if direction not in contact.told_us:
+            peer = Belief(self._world, self._world.machine(contact.peer), direction)
+            contact.told_us[direction] = peer._learned_us(contact.since_us)
+        lived_us = contact.since_us - self._machine.contacts.starts_us[0]
+        most_us = inf if direction == AHEAD else error_us + lived_us + OUTVOTED_US
+        return min(contact.told_us[direction], most_us)
 
     def excused_in_date_us(self, since_us: int, until_us: int) -> float:
         """Return the greatest error of the date of a write that was staged within a period."""

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from crdtmem.replica.clocks import Clocks
 from simulations.checkers.beliefs import AHEAD, BEHIND, Belief
+from simulations.random_plans import draw_plan
+from simulations.runner import run
 from simulations.world import SECOND, World
 from tests.simulations.ground import world_of
 
@@ -93,3 +96,55 @@ def test_date_follows_a_wrong_clock_only_for_minutes_or_without_a_majority(world
     assert excused_in_date_s(world) == 301
     cut_off(world)
     assert excused_in_date_s(world) == HOUR_S
+
+
+def _restart_beside_one_peer(world: World, step_s: int, *, restarts: bool = True) -> None:
+    """Let ``m0``, with a clock that is far ahead, meet only ``m1``, whose clock has stepped."""
+    m0 = world.machines["m0"]
+    world.machines["m2"].stop()
+    world.network.cut(["m0"], ["m1"])
+    world.run(45)
+    jump(world, HOUR_S, "m0")
+    jump(world, step_s, "m1")
+    world.run(1)
+    if restarts:
+        m0.stop()
+        m0.start()
+    world.network.heal(["m0"], ["m1"])
+    world.run(20)
+
+
+@pytest.mark.parametrize(
+    ("step_s", "restarts", "excuse_s"), [(-8, True, 8), (-8, False, 0), (-60, True, 0)]
+)
+def test_only_a_restarted_node_inherits_the_excuse_of_its_peer(
+    world: World, step_s: int, restarts: bool, excuse_s: int
+) -> None:
+    _restart_beside_one_peer(world, step_s, restarts=restarts)
+    assert excused_s(world, BEHIND) == excuse_s
+
+
+def test_restarted_node_dates_by_the_belief_of_its_only_peer(world: World) -> None:
+    _restart_beside_one_peer(world, -8)
+    m0 = world.machines["m0"]
+    assert round((m0.clock.error_us + m0.engine.clocks.correction_us) / SECOND) == -8
+    assert excused_in_date_s(world) == 9
+
+
+def test_random_world_with_three_wrong_clocks_passes() -> None:
+    outcome = run(draw_plan(9593))
+    assert outcome.passed, outcome.message
+
+
+def test_node_that_takes_an_earlier_time_than_its_peer_has_told_is_found(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    adopt = Clocks.adopt
+
+    def adopt_earlier(clocks: Clocks, told_us: int, now_us: int) -> None:
+        adopt(clocks, told_us and told_us - 5 * SECOND, now_us)
+
+    monkeypatch.setattr(Clocks, "adopt", adopt_earlier)
+    outcome = run(draw_plan(9593))
+    assert outcome.checker == "expiry"
+    assert "behind true time" in outcome.message
