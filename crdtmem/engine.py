@@ -142,6 +142,7 @@ class Engine:
         self.sync.is_excluded = self.node.excluded
         self.lost_events = LostEvents(self.epoch)
         self.sync.catch_ups.other_members = lambda: self.epoch.members - {identity.replica}
+        self.sync.state_source.lost = lambda: self.membership.lost
         self.membership.is_covered = lambda: self.sync.state_source.holds_all
         self.membership.is_connected = lambda replica: replica in self.sync.by_replica
         self.membership.without_internal_replies = self._consume_internal_replies
@@ -941,12 +942,12 @@ class Engine:
         installation = replica.installations[0]
         if replica.flight is not None:
             return []
-        is_correction = installation.kind is Kind.CORRECTION
-        forked = (
-            0 if is_correction else self.membership.suspected_fork_in(installation.header.vector)
-        )
-        if not forked and evictions.may_join(installation.header.vector):
-            evictions.note_cuts(installation.header.cuts)
+        header, is_correction = installation.header, installation.kind is Kind.CORRECTION
+        forked = replica.starts.fork_in(header, replica.tips)
+        if not (forked or is_correction):
+            forked = self.membership.suspected_fork_in(header.vector)
+        if not forked and evictions.may_join(header.vector):
+            evictions.note_cuts(header.cuts)
             return []
         replica.installations.popleft()
         peer = self.sync.inbound.source
@@ -957,9 +958,24 @@ class Engine:
             message = "a snapshot reaches beyond the cut of an eviction under way; not taken yet"
             return [Alarm("snapshot refused", message, {})]
         details = {"replica": forked, "peer": peer}
-        message = f"a snapshot goes on with another history of {forked:016x} than is held here"
-        lost = self.fork_lost(forked, peer) if self.yields_to(peer, True) else []
-        return [Alarm("snapshot refused", message, details), *lost]
+        message = f"a snapshot has another history of {forked:016x} than is held here"
+        settled = self._settle_fork(forked, peer, header.vector[forked], now_us)
+        return [Alarm("snapshot refused", message, details), *settled]
+
+    def _settle_fork(self, forked: int, peer: int, last: int, now_us: int) -> list[Effect]:
+        """Settle a fork that a peer's snapshot has shown, by the rules of the handshake.
+
+        The peer's history of ``forked`` ends at ``last``. A peer that holds less of a third replica
+        finds the fork when it fetches the rest, so its connection stays open.
+        """
+        if forked == self.replica_id:
+            return self.identity_questioned(peer, last, "another history of our id")
+        held = self.state.vector[forked]
+        if self.yields_to(peer, held < last):
+            return self.fork_lost(forked, peer)
+        if held == last or (held > last and forked == peer):
+            return self.sync.part_over_fork(peer, forked, now_us)
+        return []
 
     def rederive(self, request: Any) -> list[Effect]:
         """Request that the state is rebuilt from the store and compared."""
@@ -982,6 +998,7 @@ class Engine:
             fenced=dict(replica.inbox.fenced),
             operations=replica.operations.listed(),
             extra={"epoch": self.epoch.to_value(), LATEST_ORDER: replica.latest_order},
+            starts=dict(replica.starts.by_replica),
         )
         if self.epoch.is_upgraded:
             self._add_counts(header)
@@ -1019,6 +1036,7 @@ class Engine:
         replica = self.replica
         replica.state.vector = header.vector.copy()
         replica.tips = dict(header.tips)
+        replica.starts.join(header)
         replica.clock.recover(*header.clock)
         replica.latest_order = header.latest_order
         self.membership.evictions.note_cuts(header.cuts)

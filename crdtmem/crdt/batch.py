@@ -7,7 +7,7 @@ store that reuses dots.
 Deltas with the same space, datatype and metadata form a *segment*, stored column by column. The
 position implies the dot. A superseded dot of the writer is a distance, usually one byte; a dot of
 another replica refers to a table of replica ids. Dependencies list only changes since the
-previous batch.
+previous batch. In the first batch of a run they begin with ``0, 0``: see ``replica.starts``.
 
 Layout (MessagePack; the exact specification is in ``docs/formats/deltas.md``)::
 
@@ -68,6 +68,7 @@ REGION_BYTES: Final = 64
 """The longest name of a region, in bytes of UTF-8."""
 
 _HEADER_LENGTH: Final = 12
+_START_MARK: Final = (0, 0)
 _STR_ONLY: Final = frozenset({str})
 _INT_ONLY: Final = frozenset({int})
 _TIME_LIMIT_US: Final = 1 << 63
@@ -152,6 +153,7 @@ class BatchHeader:
     previous_hash: bytes
     region: str
     dependencies: dict[int, int]
+    is_start: bool = False
 
     @property
     def last(self) -> int:
@@ -245,6 +247,8 @@ def encode_batch(
         replica << SEQUENCE_BITS | sequence
         for replica, sequence in sorted(header.dependencies.items())
     )
+    if header.is_start:
+        dependencies = [*_START_MARK, *dependencies]
     head = pack(
         (
             BATCH_VERSION,
@@ -322,9 +326,11 @@ def _decode(
     if foreign:
         _check(all(type(other) is int and other > 0 for other in foreign), "the replica table")
         _check(len(set(replicas)) == len(replicas), "the replica table")
+    if is_start := dependencies != () and dependencies[:2] == _START_MARK:
+        dependencies = dependencies[2:]
     required = VersionVector() if dependencies == () else _dependencies(dependencies, replicas)
     names = _space_names(spaces)
-    header = BatchHeader(replica, first, count, previous, region, required)
+    header = BatchHeader(replica, first, count, previous, region, required, is_start)
     transactions: list[tuple[int, int, Metadata, int]] = []
     segments: list[Segment] = []
     start = dot = replica << SEQUENCE_BITS | first

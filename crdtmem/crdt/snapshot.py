@@ -55,6 +55,9 @@ CHUNK_BYTES: Final = 1 << 20
 LATEST_ORDER: Final = "latest order"
 """The name of the highest order among a header's extra values."""
 
+START_HASH_BYTES: Final = 8
+
+_STARTS: Final = "starts"
 _STR_ONLY: Final = frozenset({str})
 _TEXTS: Final = frozenset({str, bytes})
 _SMALL: Final = frozenset({int, float, bool, type(None)})
@@ -67,6 +70,8 @@ _stamp_of: Final = itemgetter(2)
 _origin_of: Final = attrgetter("replica", "region", "author", "trust")
 
 SlotName = tuple[str, "Field | None"]
+Start = tuple[int, bytes]
+"""The first sequence of a run's first batch, and the beginning of its hash."""
 ListedOperation = tuple[bytes, int, int] | tuple[bytes, int, int, bytes]
 """An operation's id, first dot and number of deltas, and its mark if any: see ``id_records``."""
 
@@ -130,7 +135,8 @@ class SnapshotHeader:
     ``acknowledged`` the durable vectors of members; ``cuts`` the last valid sequence of evicted
     replicas; ``fenced`` the replicas with a fork, with the reason; ``operations`` recent operation
     ids with the first dot and the number of deltas; ``digest`` the digest of live dots, where the
-    content is exact at ``vector``; ``extra`` plain values of other services, by name.
+    content is exact at ``vector``; ``extra`` plain values of other services, by name;
+    ``starts`` the latest starts of each replica, oldest first (see ``replica.starts``).
     """
 
     vector: VersionVector
@@ -142,6 +148,7 @@ class SnapshotHeader:
     operations: Iterable[ListedOperation] = field(default_factory=list)
     digest: tuple[int, int] | None = None
     extra: dict[str, Any] = field(default_factory=dict)
+    starts: dict[int, tuple[Start, ...]] = field(default_factory=dict)
 
     @property
     def latest_order(self) -> int:
@@ -165,7 +172,8 @@ def encode_header(header: SnapshotHeader) -> bytes:
         sorted(header.fenced.items()),
     )
     rows = EncodedOperations.of(header.operations).rows
-    after = header.digest, {name: header.extra[name] for name in sorted(header.extra)}
+    extra = header.extra | ({_STARTS: sorted(header.starts.items())} if header.starts else {})
+    after = header.digest, {name: extra[name] for name in sorted(extra)}
     # A join of all rows at once would take 80 bytes for each of them.
     operations = [array_header(len(rows)), *map(b"".join, sliced(rows))]
     parts = array_header(_HEADER_LENGTH), *map(pack, before), *operations, *map(pack, after)
@@ -198,6 +206,7 @@ def _header(body: Any) -> SnapshotHeader:
         check(checked_number(sequence) > 0 and checked_number(count) >= 0, "an operation id")
     check(all(type(reason) is str for _, reason in fenced), "a fence")
     check(type(extra) is dict and set(map(type, extra)) <= _STR_ONLY, "the extra values")
+    starts = _starts(extra.pop(_STARTS, ()), covered)
     if digest is not None:
         first, second = digest
         digest = (checked_number(first), checked_number(second))
@@ -212,7 +221,20 @@ def _header(body: Any) -> SnapshotHeader:
         [_listed(row) for row in operations if row[3]],
         digest,
         extra,
+        starts,
     )
+
+
+def _starts(rows: Any, covered: VersionVector) -> dict[int, tuple[Start, ...]]:
+    found: dict[int, tuple[Start, ...]] = {}
+    for replica, starts in rows:
+        before, last = 0, covered.get(checked_number(replica), 0)
+        for first, hashed in starts:
+            check(before < checked_number(first) <= last, "a start")
+            check(type(hashed) is bytes and len(hashed) == START_HASH_BYTES, "a start")
+            before = first
+        found[replica] = tuple(starts)
+    return found
 
 
 # ------------------------------------------------------------------ writing chunks

@@ -149,8 +149,8 @@ def contents_of(batch: Batch, hashes: array[int]) -> BatchContents:
 
 
 def _dependencies(others: Sequence[int], flat: Sequence[int]) -> dict[int, int]:
-    """Return the dependencies of a batch from their encoded form."""
-    return {others[flat[at] - 1]: flat[at + 1] for at in range(0, len(flat), 2)}
+    """Return the dependencies of a batch from their encoded form; index 0 marks a start."""
+    return {others[flat[at] - 1]: flat[at + 1] for at in range(0, len(flat), 2) if flat[at]}
 
 
 def read_dependencies(data: bytes) -> dict[int, int]:

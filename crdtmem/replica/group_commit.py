@@ -183,7 +183,7 @@ class LocalBatch:
             and self.size + size_bytes <= limits.batch_bytes
         )
 
-    def close(self, previous_hash: bytes, dependencies: dict[int, int]) -> Batch:
+    def close(self, previous_hash: bytes, dependencies: dict[int, int], *, is_start: bool) -> Batch:
         """Return the finished batch."""
         header = BatchHeader(
             self.replica,
@@ -192,6 +192,7 @@ class LocalBatch:
             previous_hash,
             self.region,
             dependencies,
+            is_start,
         )
         bases = (self.order_base, self.physical_base)
         data = encode_batch(header, self.table, self.spaces, bases, self.bodies)

@@ -81,6 +81,7 @@ from crdtmem.replica.staging.quotas import begin_quota_check
 from crdtmem.replica.staging.single import only_put_of, put_slots, stage_single
 from crdtmem.replica.staging.stage import TransactionStage
 from crdtmem.replica.staging.user_facts import route_facts
+from crdtmem.replica.starts import Starts
 from crdtmem.replica.subjects.derived_writes import check_sources, has_sources
 from crdtmem.replica.subjects.erased import ErasedSubjects
 from crdtmem.replica.subjects.stale_writes import check_context, detach_context
@@ -134,6 +135,7 @@ class Replica(ReadSide):
         self.clock = HybridClock()
         self.clocks = Clocks(identity.region)
         self.tips: dict[int, Tip] = {}
+        self.starts = Starts()
         self.inbox = Inbox(
             early_batches=limits.early_batches_per_peer, early_bytes=limits.early_bytes
         )
@@ -491,7 +493,13 @@ class Replica(ReadSide):
         if batch.next == batch.first:
             return
         replica = self.identity.replica
-        closed = batch.close(tips.get(replica, NO_TIP)[1], self.dependencies.take(flight.vector))
+        tip = tips.get(replica, NO_TIP)
+        is_start = (
+            not self.starts.has_own
+            and self._policies.is_upgraded
+            and tip == self.tips.get(replica, NO_TIP)
+        )
+        closed = batch.close(tip[1], self.dependencies.take(flight.vector), is_start=is_start)
         flight.vector[replica] = last = batch.next - 1
         tips[replica] = (last, closed.hash)
         flight.batches.append(closed)
@@ -739,6 +747,7 @@ class Replica(ReadSide):
     def note_installed(self, installation: Installation) -> None:
         """Update the clock, caches and indexes after an installation was published."""
         self.clock.receive(installation.header.clock[0])
+        self.starts.join(installation.header)
         self.dependencies.forget()
         self.state.expiring |= installation.state.expiring
         self.state.prolonged |= installation.state.prolonged
@@ -770,6 +779,9 @@ class Replica(ReadSide):
         own = batch.header.replica == self.identity.replica
         # Orders rise from one transaction of a batch to the next.
         self.latest_order = max(self.latest_order, batch.transactions[-1][0])
+        if batch.header.is_start:
+            self.starts.note(batch)
+            self.starts.has_own |= own and not recovering
         if own:
             self.remover.is_watching = self.remover.has_others
         tables, grow = self.state.tables, self.state.packing.grow

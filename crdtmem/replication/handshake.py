@@ -12,6 +12,9 @@ replica id, and quarantines what only it holds.
 A newcomer takes batches and snapshots from one member only, until it has joined its admission and
 a member is known to hold all that it holds. Else it could begin beyond the cut of an evicted
 replica. This is the state transfer of virtual synchrony (Birman and Joseph).
+
+For some seconds it passes over a peer with a history that its store has given up. That neighbour
+may always answer first, and the newcomer would fetch the history and give it up again without end.
 """
 
 from __future__ import annotations
@@ -25,6 +28,9 @@ from crdtmem.replica.effects import Alarm, Effect
 from crdtmem.replication.messages import Evicted, Hello
 from crdtmem.replication.session import PROTOCOL_VERSIONS, PeerSession, SyncHost
 
+_PASSED_OVER_US: Final = 4_000_000
+"""How long a newcomer waits for a better peer than one with a history that it has given up."""
+
 
 class StateSource:
     """Chooses the one session from which a newcomer takes state; a member takes from all."""
@@ -35,6 +41,8 @@ class StateSource:
         self._awaited = awaited
         self._session: PeerSession | None = None
         self._avoided: PeerSession | None = None
+        self.lost: Callable[[], Mapping[int, tuple[int, bytes]]] = dict
+        """Set by the engine: returns the tips of the histories that this store has given up."""
 
     def accepts_from(self, session: PeerSession) -> bool:
         """Return whether batches and snapshots of this session may be taken now."""
@@ -42,10 +50,19 @@ class StateSource:
             return True
         held = self._session
         is_free = (held is None or held.closed) and self._awaited() in (0, session.replica)
-        if is_free and session is not self._avoided and session.vector.get(session.replica, 0):
+        if is_free and not self._passes_over(session) and session.vector.get(session.replica, 0):
             # The peer has written under its id, so it is a member.
             self._session, self._avoided = session, None
         return session is self._session
+
+    def _passes_over(self, session: PeerSession) -> bool:
+        """Return whether a peer's state was just rejected, or has a history that was given up."""
+        if session is self._avoided:
+            return True
+        hello = session.hello
+        if hello is None or session.received_us >= session.connected_us + _PASSED_OVER_US:
+            return False
+        return any(hello.hashes.get(one) == tip[1] for one, tip in self.lost().items())
 
     def change_peer(self) -> None:
         """Change to another peer, if there is one, after this peer's state was rejected."""

@@ -106,6 +106,9 @@ class BatchReceiver:
             self.forked = _forked_peer(replica, header.first)
         elif verdict is OfferResult.FENCED and effects and replica != self.host.replica_id:
             effects += self._refuse_fork(session, replica)
+        elif verdict is OfferResult.FENCED and effects:
+            # The peer got another history of our id after its greeting. The next one shows that.
+            self.forked = histories_differ(replica)
         if verdict in (OfferResult.ACCEPTED, OfferResult.DUPLICATE):
             session.failures = 0
         if is_covered and verdict is OfferResult.ACCEPTED:

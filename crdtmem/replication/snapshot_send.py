@@ -26,6 +26,7 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
 
 from crdtmem.crdt.batch import Batch
+from crdtmem.crdt.codec import pack
 from crdtmem.crdt.differences import encode_beyond
 from crdtmem.crdt.snapshot import EncodedOperations, encode_chunks, encode_header
 from crdtmem.crdt.table import State
@@ -361,6 +362,7 @@ class SnapshotSender:
                 header = self._host.snapshot_header()
                 # The header is one frame, of which an eighth is left to its other parts.
                 room_bytes = self._host.limits.frame_bytes * 7 // 8
+                room_bytes = max(0, room_bytes - len(pack([*header.starts.items()])))
                 operations = EncodedOperations.of(header.operations).newest(room_bytes)
                 exact = replace(header, digest=self._host.state.digest(), operations=operations)
                 if rows := rows_in(header):

@@ -561,6 +561,11 @@ class Sync:
             effects += self._close(session, error, now_us)
         return effects
 
+    def part_over_fork(self, peer: int, replica: int, now_us: int) -> list[Effect]:
+        """Close the connection to a peer with another history; the next handshake settles that."""
+        session = self.by_replica.get(peer)
+        return [] if session is None else self._close(session, histories_differ(replica), now_us)
+
     def log_read(
         self, request: Any, result: Sequence[StoredBatch] | CrdtmemError, now_us: int
     ) -> list[Effect]:

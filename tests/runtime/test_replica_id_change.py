@@ -24,6 +24,7 @@ from crdtmem.runtime.rescue_writes import sort_out
 from crdtmem.store import MemoryDisk, MemoryStore, Store, open_memory_store
 from simulations.faults import clean_links
 from simulations.node import Machine
+from simulations.operators import cut_log
 from simulations.world import World
 from tests.simulations.ground import add_copy, admitted, held, put_and_wait, world_of
 from tests.support.waiting import eventually
@@ -363,12 +364,88 @@ def test_node_that_fenced_an_id_follows_longer_history(alone: bool) -> None:
     assert m1.up
 
 
+# --------------------------------------------------------------------- forks in snapshots
+
+
+def _cut_and_restart(world: World, *names: str) -> None:
+    """Leave only snapshots to the peers of some machines, which recover from a checkpoint."""
+    machines = [world.machines[name] for name in names]
+    for _ in range(2):
+        for machine in machines:
+            cut_log(machine)
+        world.run(0.5)
+    for machine in machines:
+        machine.stop()
+        machine.start()
+
+
+@pytest.mark.parametrize("cut", [["m2"], ["m1"], ["m1", "m2"]])
+@pytest.mark.parametrize("stopped", [["m0", "copy"], ["m0"], ["copy"], []])
+@pytest.mark.parametrize("writes_of_original", [0, 9])
+def test_fork_loses_no_write_if_histories_meet_in_a_snapshot(
+    cut: list[str], stopped: list[str], writes_of_original: int
+) -> None:
+    world, former = _forked(writes_of_copy=3, machines=3)
+    m1, m2 = world.machines["m1"], world.machines["m2"]
+    for number in range(writes_of_original):
+        put_and_wait(world.machines["m0"], [("original", number)])
+    world.run(3)
+    for machine in (m1, m2):
+        put_and_wait(machine, [(machine.name, 1)])
+    for name in stopped:
+        world.machines[name].stop()
+    _cut_and_restart(world, *cut)
+    _cut_and_restart(world, *[name for name in ("m0", "copy") if name not in stopped])
+    clean_links(world)
+
+    def agreed() -> bool:
+        running = [world.machines[name] for name in world.machines if name not in stopped]
+        if not all(one.up and one.replica.writable for one in running):
+            return False
+        return all(one.replica.tips == m1.replica.tips for one in running)
+
+    world.run_until(agreed, "one history", within_s=120)
+    world.run(10)
+    assert len({machine.engine.state.digest() for machine in world.up()}) == 1
+    assert not world.alarms["repaired"]
+    for key in ("shared", "original", "copy 0", "copy 1", "copy 2", "m1", "m2"):
+        assert _is_kept(world, former, key), key
+
+
+def test_snapshot_is_joined_after_restarts_without_a_fork() -> None:
+    world = world_of(3)
+    m0, m1, m2 = world.machines.values()
+    for number in range(3):
+        m2.stop()
+        for _ in range(2):
+            _cut_and_restart(world, "m0")
+            put_and_wait(m0, [("key", number)])
+        world.run(3)
+        _cut_and_restart(world, "m0", "m1")
+        m2.start()
+        world.run_until(lambda: admitted(world) and world.converged(), "convergence", within_s=60)
+    assert any(not record.replica for record in m2.device.disk.records), "no snapshot"
+    known = m0.replica.starts.by_replica
+    assert len(known[m0.engine.replica_id]) >= 6
+    m2.stop()
+    m2.device.disk.checkpoints.clear()
+    m2.start()
+    assert m1.replica.starts.by_replica == m2.replica.starts.by_replica == known
+    assert not world.alarms["snapshot refused"]
+    assert not world.alarms["new identity"]
+
+
 # --------------------------------------------------------------------- histories given up before
 
 
 def _with_two_histories() -> tuple[World, int]:
-    """Return a world where m1 holds one history of m0's first id, and m2 a longer one."""
+    """Return a world where m1 holds one history of m0's first id, and m2 a longer one.
+
+    They know no starts of that id, like nodes of a cluster that is not upgraded.
+    """
     world, former = _forked(writes_of_copy=3, machines=3)
+    for name in ("m1", "m2"):
+        del world.machines[name].replica.starts.by_replica[former]
     for name in ("m0", "copy"):
         world.machines[name].stop()
     return world, former
@@ -435,6 +512,28 @@ def test_abandoned_histories_are_remembered_after_id_change() -> None:
     m1.stop()
     m1.start()
     assert m1.engine.membership.lost[former] == held
+
+
+@pytest.mark.parametrize("hears_winner", [True, False])
+def test_abandoned_history_is_fetched_again_only_if_no_other_peer_answers(
+    hears_winner: bool,
+) -> None:
+    world, former = _forked(writes_of_copy=1)
+    winner, loser, neighbour = (world.machines[name] for name in ("m1", "m2", "m3"))
+    for name in ("m0", "copy"):
+        world.machines[name].stop()
+    loser.executor.attempt(lambda: loser.engine.fork_lost(former, winner.engine.replica_id))
+    world.run_until(
+        lambda: loser.up and loser.engine.membership.lost and loser.engine.sync.by_replica,
+        "greeting under a new id",
+        within_s=30,
+    )
+    world.run(1)
+    assert former not in loser.replica.tips
+    if hears_winner:
+        world.network.heal(["m1"], ["m2"])
+    wanted = (winner if hears_winner else neighbour).replica.tips[former]
+    world.run_until(lambda: loser.replica.tips.get(former) == wanted, "history", within_s=30)
 
 
 def test_abandoned_histories_are_bounded() -> None:

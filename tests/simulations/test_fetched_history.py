@@ -527,14 +527,7 @@ def test_history_is_fetched_no_faster_than_its_rate(tiny_pages):
     assert scene.world.elapsed_s - began_s >= 0.8 * size / 1_500
 
 
-HIDES_A_FORK = pytest.mark.xfail(
-    strict=True, reason="a snapshot joins a clone's longer history: see docs/guarantees.md"
-)
-
-
-@pytest.mark.parametrize(
-    "seed", [pytest.param(seed, marks=[HIDES_A_FORK] * (seed == 12)) for seed in range(1, 31)]
-)
+@pytest.mark.parametrize("seed", range(1, 31))
 def test_hostile_world_with_a_retention_of_seconds(seed, monkeypatch):
     """Compaction and fetching meet every fault, under the checkers of a random world."""
     begin = HistoryCuts.__init__
