@@ -125,29 +125,30 @@ class Oracle(Checker):
         if state.digest() == model.lanes or lacks_lost_entry(self.history, machine):
             return
         held = {entry[0] for _, _, _, entry in state.entries()}
-        twins = self._spared_twins(machine, held - model.live)
+        twins = _spared_twins(self.history, machine, held - model.live)
         if not twins or held - twins != model.live:
             raise self.fail(_difference(held - twins, model, state.vector), machine)
 
-    def _spared_twins(self, machine: Machine, surplus: set[int]) -> set[int]:
-        """Return those of some dots whose supersession is meant for their id's other history.
 
-        Two histories of a cloned id use one dot at two keys. A removal at one key leaves the other.
-        """
-        state, history = machine.engine.state, self.history
-        twins = {
-            (entry[0], table.space, table.datatype, key, field)
-            for table, key, field, entry in state.entries()
-            if entry[0] in surplus and entry[0] >> SEQUENCE_BITS in history.forked
-        }
-        written, superseded = set[tuple[Any, ...]](), set[tuple[Any, ...]]()
-        for batch in history.between({}, state.vector, machine.replica.tips) if twins else ():
-            for segment in batch.segments:
-                for dot, key, field, _, gone in segment.deltas():
-                    place = segment.space, segment.datatype, key, field
-                    written.add((dot, *place))
-                    superseded.update([(one, *place) for one in gone])
-        return {dot for dot, *_ in (twins & written) - superseded}
+def _spared_twins(history: History, machine: Machine, surplus: set[int]) -> set[int]:
+    """Return those of some dots whose supersession is meant for their id's other history.
+
+    Two histories of a cloned id use one dot at two keys. A removal at one key leaves the other.
+    """
+    state = machine.engine.state
+    twins = {
+        (entry[0], table.space, table.datatype, key, field)
+        for table, key, field, entry in state.entries()
+        if entry[0] in surplus and entry[0] >> SEQUENCE_BITS in history.forked
+    }
+    written, superseded = set[tuple[Any, ...]](), set[tuple[Any, ...]]()
+    for batch in history.between({}, state.vector, machine.replica.tips) if twins else ():
+        for segment in batch.segments:
+            for dot, key, field, _, gone in segment.deltas():
+                place = segment.space, segment.datatype, key, field
+                written.add((dot, *place))
+                superseded.update([(one, *place) for one in gone])
+    return {dot for dot, *_ in (twins & written) - superseded}
 
 
 def _difference(held: set[int], model: Model, vector: VersionVector) -> str:
@@ -497,8 +498,9 @@ class Resurrection(Checker):
     def _check_state(self, machine: Machine) -> None:
         superseded_dots = self._superseded[machine.name]
         for table, key, _, entry in machine.engine.state.entries():
-            if entry[0] in superseded_dots:
-                message = f"{unpack_dot(entry[0])} at {table.space} {key!r} has come back"
+            dot = entry[0]
+            if dot in superseded_dots and not _spared_twins(self.history, machine, {dot}):
+                message = f"{unpack_dot(dot)} at {table.space} {key!r} has come back"
                 raise self.fail(message, machine)
 
 
