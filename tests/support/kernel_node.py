@@ -236,6 +236,7 @@ def snapshot_of(replica: Replica) -> Installation:
     header = SnapshotHeader(
         vector=state.vector.copy(),
         tips=dict(replica.tips),
+        starts=dict(replica.starts.by_replica),
         clock=(replica.clock.order, replica.clock.physical_us),
         extra={LATEST_ORDER: replica.latest_order},
     )

@@ -183,6 +183,7 @@ class Node:
         header = SnapshotHeader(
             vector=sender.vector.copy(),
             tips=dict(replica.tips),
+            starts=dict(replica.starts.by_replica),
             clock=(replica.clock.order, replica.clock.physical_us),
             operations=replica.operations.listed(),
             extra={COUNTS: sender.retries.records()},
