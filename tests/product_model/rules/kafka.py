@@ -82,11 +82,11 @@ def commit_offsets(step: Step) -> None:
     held, group = step.model.streams[step.labels], step.one_of(*GROUPS)
     for key in (*RUNS, RUNS[0]):
         note(step, key)
-    most, door = step.one_of(1, 1, 1_000), _door(step)
+    most, door = step.one_of(1, 1, 1_000), _tool(step, _door(step))
     taken = {at: one[:most] for at, one in _fetch_unread(step, step.labels, group).items() if one}
     offsets = {index: records[-1][0] + 1 for index, records in taken.items()}
     step.product.trace.append(f"  Kafka at {door.region}: commit {offsets} for {group}")
-    _tool(step, door).commit(topic_of(step.labels, STREAM), group, offsets)
+    door.commit(topic_of(step.labels, STREAM), group, offsets)
     step.cluster.settle()
     ahead = held.ahead.setdefault(group, set())
     ahead.update(door.dot(index, one[0]) for index, records in taken.items() for one in records)

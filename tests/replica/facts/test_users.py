@@ -166,7 +166,7 @@ def test_quota_usage_and_status_are_those_of_one_table(quota: str) -> None:
         status = await memory_status(memory)
         assert list(status["digests"]) == ["crdtmem", "split", "whole"]
         assert (list(status["quotas"]), status["spaces"]) == (["split", "whole"], 3)
-        assert status["keys"] - status["system_keys"] == 8
+        assert status["keys"] - status["system_keys"] == 8 + 4  # Each deletion has left a marker.
         for lane in (slice(16), slice(16, None)):
             total = sum(int(digest[lane], 16) for digest in status["digests"].values())
             assert total % 2**64 == int(status["digest"][lane], 16)
