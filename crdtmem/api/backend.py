@@ -495,6 +495,10 @@ class InternalBackend(Backend, Protocol):
         """The shard of each tenant; ``None`` without shards."""
         return None
 
+    async def _one_shard(self) -> Mapping[str, Any]:
+        """Return the ``one_shard_fields`` of a store that is open without a node; else nothing."""
+        return {}
+
     async def _shard_clients(self, space: SpaceName | None) -> Sequence[InternalBackend]:
         """Return the backend of a space's shard, or of all shards: see ``api.shards.tenants``."""
         return [self]

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
+from crdtmem.api.shards.one_store import refuse_in_one_shard
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.facts.user_groups import group_labels, groups_of
@@ -36,8 +37,28 @@ def covered_spaces(space: SpaceName | None) -> tuple[SpaceName, ...]:
     return (space, *possible_groups(space)) if space else ()
 
 
+async def require_whole(backend: InternalBackend, space: SpaceName | None, what: str) -> None:
+    """Refuse a call about a space and its groups, or all spaces, in a store that lacks a part.
+
+    Raises ``ConditionFailed``, or ``WrongShard`` for the space of another shard.
+    """
+    if not (fields := await backend._one_shard()):
+        return
+    if space is not None:
+        try:
+            # Only the store knows the placement, and its feeds check that.
+            await (await backend.changes(space)).close()
+            return
+        except InvalidValue as error:
+            if not error.details.get(IS_DIVIDED):
+                raise
+        what = f"{what} {space_text(space)!r:.100}, whose users may lie on several shards"
+    refuse_in_one_shard(what, fields, or_else="name a space that only this shard has")
+
+
 async def with_held_groups(backend: InternalBackend, space: SpaceName) -> list[SpaceName]:
     """Return a space and those of its groups that hold anything, on any shard, in order."""
+    await require_whole(backend, space, "to cover")
     groups = possible_groups(space)
     with concerning(groups):
         return [space, *sorted(await backend._held_spaces(groups) if groups else ())]

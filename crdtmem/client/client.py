@@ -14,13 +14,14 @@ only from the event loop that connected it.
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any
 
 from crdtmem.api.backend import ChangeFeed
 from crdtmem.api.opening import Opening
 from crdtmem.api.places import AnySpace, key_texts, space_name
+from crdtmem.api.shards.one_store import ONLY_SHARD, OTHER_SHARDS
 from crdtmem.api.wire.verbs import MOST_NAMES
 from crdtmem.client.address import check_key, parse_addresses
 from crdtmem.client.cluster_client import ClusterClient, ShardClient
@@ -212,6 +213,12 @@ class Client(ClusterClient):
     def _placement(self) -> Placement | None:
         known = None if self._routed is None else self._routed.map
         return None if known is None else known.placement
+
+    async def _one_shard(self) -> Mapping[str, Any]:
+        if self.nodes.shard is None and self.nodes.current is None:
+            await self._held_spaces(())  # Only the greeting of a connection tells.
+        greeting = {} if self.nodes.current is None else self.nodes.current.greeting
+        return {one: greeting[one] for one in (ONLY_SHARD, OTHER_SHARDS) if one in greeting}
 
     async def _shard_clients(self, space: SpaceName | None) -> Sequence[ClusterClient]:
         if self.nodes.shard is None:

@@ -390,6 +390,9 @@ class Memory(MemoryBase):
         shard = self.engine.replica.shard
         return None if shard is None else shard.map.placement
 
+    async def _one_shard(self) -> Mapping[str, Any]:
+        return one_shard_fields(lone_shard(self.engine))
+
     def _shard_changed(self, former: Shard | None) -> None:
         shard = self.engine.replica.shard
         if shard is not None and former is not None and former.map.placement != shard.map.placement:
@@ -814,8 +817,8 @@ class Memory(MemoryBase):
         self.runtime.check_alive()
         spaces: Sequence[SpaceName | None] = [space]
         if space is not None and groups:
-            require_one_shard(self._placement, space)
             spaces = await with_held_groups(self, space)
+            require_one_shard(self._placement, space)
         found: list[Conflict] = []
         for name in map(self.local_reads.stored_name, spaces):
             replica = self.engine.replica

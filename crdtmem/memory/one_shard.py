@@ -2,7 +2,8 @@
 
 Only a program that has opened such a store is refused: a node's callers reach the other shards.
 Writes are refused where they are staged: see ``replica.shard``. Calls that name no space, such as
-a backup or an export of everything, concern the store itself, and stay possible.
+a backup or an export of everything, concern the store itself, and stay possible. An undo does not:
+see ``covered_spaces.require_whole``.
 """
 
 from __future__ import annotations

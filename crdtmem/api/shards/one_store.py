@@ -41,7 +41,12 @@ def require_all_shards(what: str, shard: Shard | None, *, or_else: str = "") -> 
 
     ``or_else`` is a way out that needs no node.
     """
-    if note := one_shard_note("this store", one_shard_fields(shard)):
+    refuse_in_one_shard(what, one_shard_fields(shard), or_else=or_else)
+
+
+def refuse_in_one_shard(what: str, fields: Mapping[str, Any], *, or_else: str = "") -> None:
+    """Do as ``require_all_shards``, given the ``one_shard_fields`` of a store."""
+    if note := one_shard_note("this store", fields):
         hint = "connect to a running node of any shard, which reaches the others"
         raise ConditionFailed(
             f"{note}, so it refuses {what}", hint=f"{hint}; or {or_else}" if or_else else hint

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from crdtmem.api.backend import InternalBackend
-from crdtmem.api.covered_spaces import shards_of
+from crdtmem.api.covered_spaces import require_whole, shards_of
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.shards.tenants import backend_of, backends_of, placement_of
 from crdtmem.crdt.batch import SpaceName
@@ -42,11 +42,13 @@ async def scopes_of(
 ) -> list[tuple[InternalBackend, Scope]]:
     """Return the backend of each shard that an undo needs, with its scope."""
     if space is None:
+        await require_whole(memory, None, "an undo in all spaces")
         return [(shard, Scope()) for shard in await backends_of(memory, None)]
     if is_team_space(space):
         return [
             (await backend_of(memory, space), Scope(space, space, frozenset([composed(space)])))
         ]
+    await require_whole(memory, space, "an undo in")
     while True:
         placement = await placement_of(memory, space)
         parts = [*shards_of(placement, composed(space)).values()]

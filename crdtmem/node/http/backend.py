@@ -11,7 +11,7 @@ Invariants: a commit under the options of the request gets its ``Idempotency-Key
 from __future__ import annotations
 
 import secrets
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from crdtmem.api.backend import ChangeFeed, InternalBackend
@@ -70,6 +70,9 @@ class RequestBackend(VerbReads):
     @property
     def _placement(self) -> Placement | None:
         return self._memory._placement
+
+    async def _one_shard(self) -> Mapping[str, Any]:
+        return await self._memory._one_shard()
 
     async def _shard_clients(self, space: SpaceName | None) -> Sequence[InternalBackend]:
         exchange = self._exchange

@@ -292,3 +292,34 @@ def test_only_shard_is_the_whole_memory() -> None:
             assert faults_of(await memory.receipt(identity)) == []
 
     run(play)
+
+
+@pytest.mark.parametrize("opening", [Memory.open, attach])
+def test_store_of_one_shard_undoes_and_lists_conflicts_only_of_its_own_spaces(opening: Any) -> None:
+    async def play() -> None:
+        async with fleet_of({"": [0], "app": [0, 1]}) as fleet:
+            owner, writer = fleet.map.placement.owner, (await fleet.client()).session(author="ada")
+            users = {owner(group_of(("app",), f"user{at}")): f"user{at}" for at in range(20)}
+            for user in users.values():
+                await writer.space("app").spread_facts.of(user=user).add("No nuts.")
+            await writer.space("crm").put("k", 1)
+            await fleet.stop(0)
+            store = fleet.folder / "eu-0" / "store.db"
+            async with opening(store) as memory:
+                with pytest.raises(ConditionFailed, match=r"only shard 0.*several shards"):
+                    await memory.conflicts("app")
+                for space in "app", None:
+                    with pytest.raises(ConditionFailed, match=r"only shard 0.*an undo") as refused:
+                        await memory.undo(author="ada", since=1, space=space)
+                    assert "running node" in refused.value.hint
+                    assert "name a space" in refused.value.hint
+                assert await memory.space("app").spread_facts.of(user=users[0]).count() == 1
+                assert await memory.conflicts("crm") == []
+                undone = await memory.undo(author="ada", since=1, space="crm")
+                assert [one.key for one in undone] == ["k"]
+                assert await memory.space("crm").get("k") is None
+            undo = "undo", "--author", "ada", "--since", "1h"
+            for words in undo, (*undo, "--space", "app"), ("conflicts", "app"):
+                assert "running node" in await _command(store, *words, code=4)
+
+    run(play)
