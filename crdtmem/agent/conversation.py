@@ -30,7 +30,7 @@ from crdtmem.common.html_tables import Results
 from crdtmem.errors import InvalidValue
 from crdtmem.learning.forgetting import forget
 from crdtmem.learning.remembering import remember
-from crdtmem.learning.twins import cut_answers, with_twins
+from crdtmem.learning.twins import cut_answers, stating, with_twins
 from crdtmem.synchronous.reach import sync_method
 
 _last_begun: ContextVar[tuple[object, OpenTurn | None]] = ContextVar(
@@ -230,7 +230,13 @@ class Conversation:
         if text and not kept:
             return
         write = partial(remember, text=kept, kind=kind, conversation=speaker.conversation)
-        await speaker.ask(lambda session: speaker.change_facts(session, write), "", Look.FRESH)
+
+        async def store(session: Session) -> None:
+            places = speaker.all_facts(session)
+            for facts in places[:1] if kind is None else await stating(places, kept):
+                await speaker.change_facts(session, write, facts._space)
+
+        await speaker.ask(store, None, Look.FRESH)
 
     async def aforget(self, memory_id: str) -> None:
         """Delete a memory of the user as the tool ``forget`` does, if there is one with this id.

@@ -80,6 +80,15 @@ class KnownLayout:
         sign = self._signs.get(space)
         return Placed(space, self._learns or (sign is not None and sign.has_learner), None, *others)
 
+    def former(self, user: str, place: SpaceName, *, is_thorough: bool) -> SpaceName | None:
+        """Return the other space that may have had facts of a user, if the layout is mixed.
+
+        ``is_thorough`` also considers a spread space that has lost the last of its own facts.
+        """
+        if place == self._space:
+            return group_of(place, user) if self._layout.has_groups else None
+        return self._space if is_thorough or self._layout.has_own else None
+
     def _known_spaces(self, user: str) -> list[SpaceName] | None:
         if space := common_place(self._space, user, self._layout, spread=self._spread):
             return [space]

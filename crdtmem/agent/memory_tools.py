@@ -100,10 +100,14 @@ def user_tool_specs() -> dict[str, ToolSpec]:
     return {name: ToolSpec(about, parameters_of(name)) for name, (_, about) in TOOLS.items()}
 
 
+def marked_text(argument: str) -> str:
+    """Return the sentence or id that an argument of ``remember`` marks; empty if it has none."""
+    return argument[mark.end() :].strip() if (mark := _MARK.match(argument)) else ""
+
+
 def marked_id(argument: str) -> str:
     """Return the id of the memory that an argument of ``remember`` marks; empty if it has none."""
-    text = argument[mark.end() :].strip() if (mark := _MARK.match(argument)) else ""
-    return text if _ID.fullmatch(text) else ""
+    return text if _ID.fullmatch(text := marked_text(argument)) else ""
 
 
 async def call_remember(

@@ -19,6 +19,8 @@ from crdtmem.agent.course import Course
 from crdtmem.agent.layout import Look
 from crdtmem.agent.open_turns import OpenTurn, Stored, mark_of
 from crdtmem.agent.participant import Participant
+from crdtmem.api.facts import Facts
+from crdtmem.api.facts.layout import unless_away
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
 from crdtmem.api.facts.turn_step import Step
 from crdtmem.api.session import Session
@@ -31,6 +33,7 @@ from crdtmem.learning.edits import Edits, identified, is_held, may_return, was_b
 from crdtmem.learning.forget_requests import ForgetRequests, is_request
 from crdtmem.learning.holding import carrying
 from crdtmem.learning.message_steps import MessageSteps
+from crdtmem.learning.other_place import deleted_in, has_holes, left_to
 from crdtmem.learning.overlap import stored_in_transcript, stored_questions
 from crdtmem.learning.own_turns import FreeSlot
 from crdtmem.learning.request_notes import repeats_request
@@ -76,6 +79,20 @@ class MessageStore:
             context = await session._backend.joined()
         return self._turns.begin(self._scopes, said, context)
 
+    async def _other_place(self, session: Session, *, is_thorough: bool = False) -> Facts | None:
+        """Return the conversation in the user's other place, also if only its holes are left."""
+        speaker = self._speaker
+        if speaker.placed.other is not None:
+            return speaker.own_facts(session, speaker.placed.other)
+        former = speaker.parts.layout.former(speaker.user, speaker.space, is_thorough=is_thorough)
+        facts = None if former is None else speaker.own_facts(session, former)
+        return facts if facts is not None and await unless_away(has_holes(facts)) else None
+
+    async def deleted_elsewhere(self, session: Session, said: Sequence[Message]) -> list[Message]:
+        """Return those of some messages that were deleted in the user's other place."""
+        other = await self._other_place(session) if any(one.id for one in said) else None
+        return [] if other is None else [said[at] for at in await deleted_in(other, said)]
+
     async def prepare(
         self, session: Session, course: Course, pending: Sequence[Message], *answer: Message
     ) -> list[Message]:
@@ -87,6 +104,7 @@ class MessageStore:
         unknown = [one for one in new if one not in course.known_new]
         self.repeats_request = await repeats_request(speaker.own_facts(session), unknown)
         gone = [unknown[at] for at in await deleted_among(speaker.own_facts(session), unknown)]
+        gone += await self.deleted_elsewhere(session, unknown)
         for message in gone:
             self._turns.note_deleted(self._scopes, mark_of([message]), True)
         new = [one for one in new if one not in gone]
@@ -266,10 +284,16 @@ class MessageStore:
             rejected, suspects = await blocked.in_transcript(session)
             kept = _without(said, rejected)
             kept = await self.without_requests(writer, kept, number, running)
-            if identified(rest := _without(kept, await deleted_among(facts, kept))):
+            gone = await deleted_among(facts, kept)
+            if (other := await self._other_place(session, is_thorough=True)) is not None:
+                gone |= await deleted_in(other, kept)
+            if identified(rest := _without(kept, gone)):
                 self._edits = Edits(facts, rest)
                 await self._edits.compare_transcript()
-            return _without(rest, await stored_in_transcript(facts, kept, suspects))
+            old = gone | await stored_in_transcript(facts, kept, suspects)
+            return _without(
+                rest, old if other is None else await left_to(other, kept, suspects, old)
+            )
 
         async def store(index: int, session: Session) -> None:
             nonlocal turn, is_begun

@@ -103,10 +103,12 @@ class Recall:
         resent = [one for one in new if one.id in ids]
         # A step knows neither the context of the team's shard nor that of an enclosing turn.
         is_apart = speaker.parts.team or enclosing_turn()[1] is not None
-        if course.opened is None and (is_apart or (stores and len(new) > 1)):
+        is_slow = (stores and len(new) > 1) or bool(await messages.deleted_elsewhere(session, new))
+        if course.opened is None and (is_apart or is_slow):
             course.opened = await messages.begin_turn(session, self._said)
-        if stores and len(new) > 1:
-            await self._store(session, messages, asked)
+        if is_slow:
+            if stores:
+                await self._store(session, messages, asked)
             resent, stores = [], False
         elif len(new) == 1 and not new[0].id:
             resent = [*new]

@@ -21,6 +21,7 @@ from crdtmem.agent.memory_tools import (
     call_remember,
     find,
     marked_id,
+    marked_text,
     recall_answer,
 )
 from crdtmem.agent.message_store import MessageStore
@@ -43,7 +44,7 @@ from crdtmem.learning.holding import carry_out_turn, lift_holds, put_on_hold
 from crdtmem.learning.matters import Matter, without_request
 from crdtmem.learning.remembering import Heard
 from crdtmem.learning.tentative_facts import TentativeFact
-from crdtmem.learning.twins import cut_answers, with_twins
+from crdtmem.learning.twins import cut_answers, stating, with_twins
 
 FACT: Final = "fact"
 """The role with which ``store_filter`` gets the text of ``remember``."""
@@ -121,11 +122,18 @@ class UserTools:
         return partial(self._speaker.change_facts, change=change, place=place)
 
     async def _remember(self, session: Session, text: str) -> str:
+        """Store a sentence in the first place, or mark a fact in each place that has it."""
+        places, told = self._speaker.all_facts(session), await self._heard(session)
+        if named := marked_id(text):
+            marked = await holding(places, named)
+        else:
+            marked = await stating(places, marked_text(text))
+        answers = [await self._remember_in(session, one._space, text, told) for one in marked]
+        return "\n".join(dict.fromkeys(answers))
+
+    async def _remember_in(self, session: Session, place: SpaceName, text: str, told: Heard) -> str:
         speaker, made = self._speaker, list[TentativeFact]()
         tentative = None if self._writes is None else made
-        told, place = await self._heard(session), speaker.space
-        if named := marked_id(text):
-            place = (await holding(speaker.all_facts(session), named))[0]._space
         try:
             return await speaker.change_facts(
                 self._fenced(session),

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import click
 
-from crdtmem.api.facts import Fact, Facts, Found
+from crdtmem.api.facts import Fact, Facts, Found, Remembered
 from crdtmem.api.facts.fact import began_us, until
 from crdtmem.api.transfer.export import value_of_json
 from crdtmem.cli.base import ask, find_space, limit_option, node_options
@@ -24,7 +24,7 @@ from crdtmem.client.client import Client
 from crdtmem.crdt.datatypes.fact import SCOPES
 from crdtmem.crdt.space_names import parse_space
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import InvalidValue
+from crdtmem.errors import ConditionFailed, InvalidValue, UnknownName
 from crdtmem.replica.facts.index import FOUND_AT_MOST
 from crdtmem.replica.facts.views import Position
 
@@ -170,6 +170,44 @@ def ask_facts[T](
         return merge(results) if merge and len(results) > 1 else results[0]
 
     return ask_places(space, given, in_places, as_of=as_of)
+
+
+type _Change = Callable[[Facts], Awaitable[Remembered]]
+
+
+def change_fact(
+    space: str,
+    given: dict[str, Any],
+    about: tuple[str | None, str | None],
+    change: _Change,
+    follow: Callable[[Facts, Facts], Awaitable[Remembered]] | None = None,
+) -> Remembered:
+    """Change the fact with an id or key in each place that has it, and return the first outcome.
+
+    A change that names claims fits only one place. Then ``follow`` is called with each other place,
+    and with the one that has accepted the change.
+    """
+
+    async def in_places(places: Sequence[Facts], _: _Moment) -> Remembered:
+        from crdtmem.api.facts.both_places import holding
+
+        places = await holding(places, *about)
+        if follow is None:
+            outcomes = [await change(one) for one in places]
+            return next((one for one in outcomes if one.action != "noop"), outcomes[0])
+        refusals = []
+        for changed in places:
+            try:
+                done = await change(changed)
+            except (ConditionFailed, UnknownName) as error:
+                refusals.append(error)
+                continue
+            for other in [one for one in places if one is not changed]:
+                await follow(other, changed)
+            return done
+        raise refusals[0]
+
+    return ask_places(space, given, in_places)
 
 
 def ask_places[T](

@@ -6,7 +6,7 @@ Every command passes its options to ``space.facts`` at the node, which has all t
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from typing import Any, Final
 
@@ -31,6 +31,8 @@ from crdtmem.cli.durations import ttl_options
 from crdtmem.cli.exit_codes import json_text, print_json, print_result
 from crdtmem.cli.fact_options import (
     ask_facts,
+    ask_places,
+    change_fact,
     everybody_option,
     filter_of,
     list_facts,
@@ -294,7 +296,14 @@ def _add(
             return await facts.set(*stated, **named)
         return await facts.add(key=key, nearest=nearest, **named)
 
-    _print_outcome(ask_facts(space, given, add), as_json=as_json)
+    async def add_in(places: Sequence[Facts], _: object) -> Remembered:
+        done = await add(places[0])
+        for other in places[1:] if only or key is not None else ():
+            if await other.get(done.id) is not None:
+                await add(other)
+        return done
+
+    _print_outcome(ask_places(space, given, add_in), as_json=as_json)
 
 
 @facts_command.command("get")
@@ -418,11 +427,12 @@ def _update(
     said: dict[str, Any] = {**taken, **_take_claim(given)}
     observed = None if expect is None else Observed.parse(expect)
 
-    async def update(facts: Facts) -> Remembered:
+    async def update(facts: Facts, seen: Observed | None = observed) -> Remembered:
         named = said if said.get("instruction") is None else await _named_instruction(facts, said)
-        return await facts.update(fact_id, expect=observed, **named)
+        return await facts.update(fact_id, expect=seen, **named)
 
-    _print_outcome(ask_facts(space, given, update, about=(fact_id, None)), as_json=as_json)
+    follow = None if observed is None else lambda facts, _: update(facts, None)
+    _print_outcome(change_fact(space, given, (fact_id, None), update, follow), as_json=as_json)
 
 
 @facts_command.command("delete")
@@ -454,14 +464,12 @@ def _delete(
     """
     _require_one(fact_id, key)
     observed = None if expect is None else Observed.parse(expect)
-    deleted = ask_facts(
-        space,
-        given,
-        lambda facts: facts.delete(fact_id, key=key, expect=observed, linked=linked),
-        about=(fact_id, key),
-        merge=lambda outcomes: outcomes[0],
-    )
-    _print_outcome(deleted, as_json=as_json)
+
+    async def delete(facts: Facts, seen: Observed | None = observed) -> Remembered:
+        return await facts.delete(fact_id, key=key, expect=seen, linked=linked)
+
+    follow = None if observed is None else lambda facts, _: delete(facts, None)
+    _print_outcome(change_fact(space, given, (fact_id, key), delete, follow), as_json=as_json)
 
 
 @facts_command.command("delete-all")
@@ -548,7 +556,15 @@ def _resolve(
         named = await _named_instruction(facts, said)
         return await facts.resolve(fact_id, dot=claim, expect=seen, **named)
 
-    _print_outcome(ask_facts(space, given, resolve, about=(fact_id, None)), as_json=as_json)
+    async def adopt(facts: Facts, resolved: Facts) -> Remembered:
+        if claim is None:
+            return await facts.resolve(fact_id, **await _named_instruction(facts, said))
+        kept = await resolved._require(fact_id)
+        stated = {name: getattr(kept, name) for name in ("text", "subject", "predicate", "object")}
+        return await facts.resolve(fact_id, **{k: v for k, v in stated.items() if v is not None})
+
+    follow = None if claim is None and seen is None else adopt
+    _print_outcome(change_fact(space, given, (fact_id, None), resolve, follow), as_json=as_json)
 
 
 @facts_command.command("relate")
@@ -571,10 +587,14 @@ def _relate(
     crdtmem facts relate team/notes NEW replaces OLD --author ada
     crdtmem facts relate team/notes ONE compatible OTHER --trust 1
     """
-    done = ask_facts(
-        space, given, lambda facts: facts.relate(fact_id, relation, other_id), about=(fact_id, None)
-    )
-    _print_outcome(done, as_json=as_json)
+
+    async def relate(places: Sequence[Facts], _: object) -> list[Remembered]:
+        from crdtmem.api.facts.both_places import holding_both
+
+        holders = await holding_both(places, fact_id, other_id)
+        return [await one.relate(fact_id, relation, other_id) for one in holders]
+
+    _print_outcome(ask_places(space, given, relate)[0], as_json=as_json)
 
 
 # ------------------------------------------------------------------ the past

@@ -1,4 +1,4 @@
-"""Lets a wish to forget reach both places of a user: see ``api.facts.both_places``."""
+"""Lets a wish to forget, or a mark, reach both places of a user: see ``api.facts.both_places``."""
 
 from __future__ import annotations
 
@@ -22,6 +22,13 @@ async def with_twins(places: Sequence[Facts], memory_id: str) -> list[tuple[Spac
         if fact is not None and fact.source not in SPEAKERS:
             found += [(other._space, one.id) for one in await with_text(other, str(fact))]
     return found
+
+
+async def stating(places: Sequence[Facts], text: str) -> Sequence[Facts]:
+    """Return those of a user's places that have a sentence; the first place if none has it."""
+    if len(places) == 1:
+        return places
+    return [one for one in places if await with_text(one, text)] or places[:1]
 
 
 async def cut_answers(facts: Facts, forgotten: Sequence[Fact]) -> None:

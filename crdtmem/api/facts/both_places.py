@@ -30,6 +30,11 @@ async def holding(
     return [one for one in places if await one.get(fact_id, key=key) is not None] or places[:1]
 
 
+async def holding_both(places: Sequence[Facts], one_id: str, other_id: str) -> Sequence[Facts]:
+    """Return those of a user's places that can store a verdict on two facts: see ``holding``."""
+    return await holding(await holding(places, one_id), other_id)
+
+
 async def second_prompt(facts: Facts, wanted: PromptRequest) -> Assembled:
     """Return the prompt of a user's second place, which gets at most half of the budget."""
     half = wanted.budget_tokens // 2

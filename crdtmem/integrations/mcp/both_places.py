@@ -5,14 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from crdtmem.api.facts.both_places import holding, interleaved
+from crdtmem.api.facts import Facts
+from crdtmem.api.facts.both_places import holding, holding_both, interleaved
 from crdtmem.errors import UnknownName
 from crdtmem.integrations.mcp.tools import ToolContext, ToolSpec, prompt_tool
 from crdtmem.learning.twins import cut_answers, with_twins
 
 
 async def run_in_places(spec: ToolSpec, callers: Sequence[ToolContext], given: Any) -> Any:
-    """Return a tool's result. Reads and deletions reach each place, other writes only one."""
+    """Return a tool's result. A new memory goes to one place, all else to each that it concerns."""
     first, *others = callers
     if not others or "task" in spec.name.split("_"):
         return await spec.run(first, given)
@@ -20,9 +21,9 @@ async def run_in_places(spec: ToolSpec, callers: Sequence[ToolContext], given: A
         return await prompt_tool(first, given, *others)
     if spec.name == "forget":
         return await _forget(spec, callers, given)
-    if named := getattr(given, "replaces", None):
-        holder = (await holding([one.facts for one in callers], named))[0]
-        return await spec.run(next(one for one in callers if one.facts is holder), given)
+    if holders := await _changed_places(spec, [one.facts for one in callers], given):
+        outcomes = [await spec.run(one, given) for one in callers if one.facts in holders]
+        return next((one for one in outcomes if one["action"] != "noop"), outcomes[0])
     results, unknown = [], []
     for caller in callers:
         try:
@@ -34,6 +35,13 @@ async def run_in_places(spec: ToolSpec, callers: Sequence[ToolContext], given: A
     if not results:
         raise unknown[0]
     return _merged(spec, results, given)
+
+
+async def _changed_places(spec: ToolSpec, places: Sequence[Facts], given: Any) -> Sequence[Facts]:
+    """Return the places with the memories that a tool changes by id; none for other tools."""
+    if spec.name == "relate":
+        return await holding_both(places, given.id, given.other)
+    return await holding(places, named) if (named := getattr(given, "replaces", None)) else ()
 
 
 async def _forget(spec: ToolSpec, callers: Sequence[ToolContext], given: Any) -> Any:

@@ -10,6 +10,7 @@ from mcp import Client
 
 from crdtmem import AgentMemory, Shared, attach, attach_sync
 from crdtmem.api.facts.tokens import about_tokens
+from crdtmem.crdt.entries import dot_text
 from crdtmem.crdt.facts.user_groups import group_of
 from crdtmem.integrations.mcp.server import MemoryServer, ServedSpace
 from crdtmem.testing import Regions
@@ -184,6 +185,146 @@ def test_mcp_reads_changes_and_forgets_in_both_places(tmp_path):
         try:
             async with await attach(url) as memory, Client(server.sdk) as client:
                 await scene(client, *places(memory, "app"))
+        finally:
+            await server.close()
+
+    mcp.run(body)
+
+
+def message(role, text, name=None):
+    return {"role": role, "content": text, **({"id": name} if name else {})}
+
+
+def history(*, with_ids=True):
+    asked = [(BEES, "Sweet."), (GOATS, "Loud."), (RAIN, "Wet.")]
+    return [
+        one
+        for at, (question, answer) in enumerate(asked)
+        for one in (message("user", question, with_ids and f"m{at}"), message("assistant", answer))
+    ]
+
+
+def talk_in_both_places(regions, said):
+    """Store the first exchange in the space and the second in the group; return the latter chat."""
+    regions.cut("eu")
+    for at, region in (0, "eu"), (2, "us"):
+        chat = AgentMemory(regions.shared(region), spread=bool(at)).of("alice", "may")
+        chat.after(said[at + 1]["content"], chat.before([said[at]]))
+    regions.heal()
+    regions.converge()
+    regions.advance(61_000)
+    return chat
+
+
+@pytest.mark.parametrize("with_ids", [False, True])
+def test_transcript_stores_only_what_neither_place_has(with_ids):
+    with Regions("eu", "us") as regions:
+        talk_in_both_places(regions, said := history(with_ids=with_ids)).store(said)
+        regions.converge()
+        assert stored(regions) == sorted(one["content"] for one in said)
+
+
+@pytest.mark.parametrize("later_ms", [0, 61_000, 90 * 86_400_000])
+@pytest.mark.parametrize("with_ids", [False, True])
+def test_transcript_leaves_out_a_message_forgotten_in_the_other_place(with_ids, later_ms):
+    with Regions("eu", "us") as regions:
+        chat = talk_in_both_places(regions, said := history(with_ids=with_ids))
+        chat.forget(next(one.id for one in chat.find(BEES) if str(one) == BEES))
+        regions.advance(later_ms)
+        chat.store(said)
+        regions.converge()
+        assert stored(regions) == [GOATS, RAIN, "Loud.", "Wet."]
+
+
+@pytest.mark.parametrize("later_ms", [0, 61_000])
+@pytest.mark.parametrize("by_turn", [False, True])
+def test_turn_leaves_out_a_message_forgotten_in_the_other_place(by_turn, later_ms):
+    with Regions("eu", "us") as regions:
+        chat = talk_in_both_places(regions, said := history())
+        places(regions.sync("us"), user="bruno")[0].add(RAIN)
+        chat.forget(next(one.id for one in chat.find(BEES) if str(one) == BEES))
+        regions.advance(later_ms)
+        for question, answer in (said[0], "Sweet again."), (said[4], "Wet."):
+            if by_turn:
+                with chat.turn([question]) as turn:
+                    turn.finish(answer)
+            else:
+                chat.after(answer, chat.before([question]))
+        regions.converge()
+        assert stored(regions) == [GOATS, RAIN, "Loud.", "Wet."]
+
+
+@pytest.mark.parametrize("way", ["method", "tool by id", "tool by text"])
+def test_mark_changes_in_both_places(regions, way):
+    both = places(regions.sync("eu"))
+    (bees,) = {facts.add(BEES).id for facts in both}
+    both[1].add(RAIN)
+    alice = AgentMemory(regions.shared("eu")).of("alice")
+    if way == "method":
+        alice.remember(BEES, kind="always")
+    else:
+        with alice.turn("Hello.") as turn:
+            answer = turn.call_tool("remember", f"[always] {bees if way == 'tool by id' else BEES}")
+            assert answer == f"Remembered as {bees}."
+    assert [facts.get(bees).kind for facts in both] == ["always", "always"]
+    alice.remember(BEES, kind="")
+    assert not any(facts.get(bees).kind for facts in both)
+    assert [one for one in stored(regions) if one != "Hello."] == [BEES, BEES, RAIN]
+
+
+@pytest.mark.slow
+def test_commands_change_a_fact_in_both_places(tmp_path):
+    with attach_sync(store := f"sqlite:///{tmp_path}/app.db") as memory:
+
+        def run(command, *words):
+            return crdtmem("facts", command, "app", *words, "--user", "alice", "--node", store)
+
+        def texts():
+            return [str(facts.get(pet)) for facts in both]
+
+        def token():
+            return json.loads(run("get", pet, "--json").stdout)["observed"]
+
+        both = places(memory, "app")
+        (pet,) = {facts.add(BEES, key="pet").id for facts in both}
+        (rain,) = {facts.add(RAIN).id for facts in both}
+        for words in (
+            ("update", pet, "--text", "Cats."),
+            ("add", "--key", "pet", "Dogs."),
+            ("resolve", pet, "--text", "Hens."),
+        ):
+            run(*words)
+            assert texts() == [words[-1]] * 2
+        run("update", pet, "--text", GOATS, "--expect", token())
+        assert texts() == [GOATS] * 2
+        both[1].update(pet, text=BEES)
+        (dot,) = both[1].get(pet).observed.dots
+        run("resolve", pet, "--claim", dot_text(dot))
+        assert texts() == [BEES] * 2
+        run("relate", pet, "replaces", rain)
+        assert all(pet in facts.get(rain).replaced_by for facts in both)
+        run("delete", pet, "--expect", token())
+        assert [facts.get(pet) for facts in both] == [None, None]
+
+
+@pytest.mark.slow
+def test_mcp_corrects_and_relates_in_both_places(tmp_path):
+    url = f"sqlite:///{tmp_path}/agents.db"
+
+    async def body():
+        server = MemoryServer(
+            lambda: attach(url), ServedSpace(space=("app",), scopes={"user": "alice"})
+        )
+        try:
+            async with await attach(url) as memory, Client(server.sdk) as client:
+                both = places(memory, "app")
+                (pet,) = {(await facts.add(BEES)).id for facts in both}
+                (rain,) = {(await facts.add(RAIN)).id for facts in both}
+                await mcp.result_of(client, "remember", text=GOATS, replaces=pet)
+                await mcp.result_of(client, "relate", id=pet, relation="replaces", other=rain)
+                for facts in both:
+                    assert str(await facts.get(pet)) == GOATS
+                    assert pet in (await facts.get(rain)).replaced_by
         finally:
             await server.close()
 
