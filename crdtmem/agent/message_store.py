@@ -17,6 +17,7 @@ from crdtmem.agent.answer_origins import AnswerOrigins, turns_of_parts
 from crdtmem.agent.blocked_messages import BlockedMessages
 from crdtmem.agent.course import Course
 from crdtmem.agent.layout import Look
+from crdtmem.agent.lone_answers import follow_later_turn
 from crdtmem.agent.open_turns import OpenTurn, Stored, mark_of
 from crdtmem.agent.participant import Participant
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
@@ -262,6 +263,9 @@ class MessageStore:
         is_begun = turn is not None
 
         async def prepare(session: Session) -> list[Message]:
+            nonlocal running
+            if await follow_later_turn(speaker, session, turn, said[running.start : running.stop]):
+                running = range(0)
             writer, facts = speaker.in_turn(session, turn), speaker.own_facts(session)
             rejected, suspects = await blocked.in_transcript(session)
             kept = _without(said, rejected)
@@ -309,7 +313,7 @@ class MessageStore:
         self, session: Session, said: Sequence[Message], number: int, own: range
     ) -> list[Message]:
         """Return messages without requests to forget; ``own`` are those of the turn ``number``."""
-        matters, _, asked_in = self._turns.forgetting(self._scopes, number)
+        matters, _, asked_in, _ = self._turns.forgetting(self._scopes, number)
         asked = [said[at].text for at in own if said[at].role == USER] if matters else []
         if any(is_request(text, matters, has_begun_turn=True) for text in asked):
             self._turns.note_request(self._scopes, number)
@@ -329,7 +333,7 @@ class MessageStore:
             return
         speaker, asked = self._speaker, self.origins.asked[-1:]
         if turn is not None and self.repeats_request:
-            self._turns.note_forgetting(self._scopes, ())
+            self._turns.note_forgetting(self._scopes, (), session._backend.now_us())
             self._turns.note_request(self._scopes, turn.number)
         await speaker.parts.author.write(
             speaker.in_turn(session, turn),

@@ -60,7 +60,8 @@ class OpenTurn(NamedTuple):
     def span_in(self, said: Sequence[Message]) -> range:
         """Return the indexes of this turn's message and answers, up to the user's next message."""
         asked = [at for at, one in enumerate(said) if one.role == USER]
-        own = max([at for at in asked if self.is_begun_by(said[at].text)], default=-1)
+        alike = [at for at in asked if self.is_begun_by(said[at].text)]
+        own = max([at for at in alike if mark_of([said[at]]) == self.mark] or alike, default=-1)
         return range(max(own, 0), next((at for at in asked if at > own), len(said)))
 
 
@@ -72,6 +73,8 @@ class Forgetting(NamedTuple):
     """The turns with lower numbers had begun by then."""
     asked_in: int | None = None
     """The number of the turn whose message is known to be the request."""
+    at_us: int = 0
+    """The time of the last ``forget``, or of its retry."""
 
 
 class Stored(NamedTuple):
@@ -107,7 +110,7 @@ class OpenTurns:
         turn = OpenTurn(at, question, next(self._numbers), mark_of(asked), (), is_resumed)
         if is_resumed and (earlier := self.forgetting(scopes)).matters:
             # A tool of the turn has run here.
-            self.note_forgetting(scopes, ())
+            self.note_forgetting(scopes, (), earlier.at_us)
             if earlier.asked_in is not None:
                 self.note_request(scopes, turn.number)
         self._by_question[_digest((scopes, asked[-1:]))] = turn
@@ -190,11 +193,13 @@ class OpenTurns:
         """Return whether a turn has its answer."""
         return number in self._answered
 
-    def note_forgetting(self, scopes: Mapping[str, str], matters: Sequence[Matter]) -> None:
+    def note_forgetting(
+        self, scopes: Mapping[str, str], matters: Sequence[Matter], at_us: int
+    ) -> None:
         """Add matters to those that a conversation's running turns have forgotten."""
         earlier = self.forgetting(scopes)
         matters = (*earlier.matters, *matters)[-_MOST_MATTERS:]
-        noted = Forgetting(matters, next(self._numbers), earlier.asked_in)
+        noted = Forgetting(matters, next(self._numbers), earlier.asked_in, at_us)
         self._forgetting[_digest(scopes)] = noted
 
     def note_request(self, scopes: Mapping[str, str], number: int) -> None:

@@ -13,6 +13,7 @@ from functools import partial
 from crdtmem.agent.answer_origins import AnswerOrigins, turns_of
 from crdtmem.agent.blocked_messages import BlockedMessages
 from crdtmem.agent.course import Course
+from crdtmem.agent.lone_answers import follow_later_turn
 from crdtmem.agent.message_lists import unanswered
 from crdtmem.agent.message_store import MessageStore
 from crdtmem.agent.participant import Participant
@@ -57,9 +58,16 @@ class Outcome:
         blocked, is_first = BlockedMessages(speaker, course.said), not course.has_stored
         is_judged = is_first and course.is_users and speaker.user and unanswered(course.said)
         changed = blocked.changed_by_guards(course.pending) if is_judged else []
+        is_later = False
 
         async def write(session: Session) -> None:
-            messages = MessageStore(speaker, turns.asked(speaker.scopes, course.opened))
+            nonlocal is_later
+            is_lone = not (course.said or course.memories)
+            is_later = is_lone and await follow_later_turn(
+                speaker, session, course.opened, [answer]
+            )
+            asked = () if is_later else turns.asked(speaker.scopes, course.opened)
+            messages = MessageStore(speaker, asked)
             if course.opened is None and course.said:
                 course.opened = await messages.begin_turn(session, course.said)
             number, mark = (course.opened.number, course.opened.mark) if course.opened else (-1, "")
@@ -67,20 +75,20 @@ class Outcome:
                 turns.note_wording(speaker.scopes, course.pending[-1], course.opened)
             await self.carry_out_left_over(session)
             (spoken,) = await speaker.as_stored([answer])
-            if spoken.text and await self._confirms_request_elsewhere(session):
+            if spoken.text and await self._confirms_request_elsewhere(session, is_later):
                 spoken = spoken._replace(text="")
             said = [*await messages.prepare(session, course, course.pending, spoken), spoken]
             writer = speaker.in_turn(session, course.opened)
-            matters, _, asked_in = turns.forgetting(speaker.scopes, number)
-            if matters or asked_in == number or messages.repeats_request:
+            matters, _, asked_in, _ = turns.forgetting(speaker.scopes, number)
+            if not is_later and (matters or asked_in == number or messages.repeats_request):
                 said = await messages.without_requests(writer, said, number, range(len(said)))
             await self._note_origins(session, messages.origins, basis)
-            await messages.store(writer, said, basis, mark)
+            await messages.store(writer, said, basis, "" if is_later else mark)
             await messages.finish_edits(session)
             await messages.note_unanswered(session, course.opened)
             if course.rewound:
                 await messages.withdraw(session, course.rewound)
-            if course.opened:
+            if course.opened and not is_later:
                 messages.note_turn(course.opened, () if answer.text else course.said)
 
         with speaker.parts.link.unless_read_only():
@@ -93,7 +101,7 @@ class Outcome:
                 except asyncio.CancelledError:
                     course.doubt_pending()
                     raise
-        if course.opened and answer.text.strip():
+        if course.opened and answer.text.strip() and not is_later:
             turns.note_answer(course.opened.number)
         course.rewound = course.in_doubt = ()
         course.pending, course.writes.outdated, course.has_stored = [], (), True
@@ -102,18 +110,18 @@ class Outcome:
             self._note_blocked(changed)
             await course.writes.try_to_end()
 
-    async def _confirms_request_elsewhere(self, session: Session) -> bool:
+    async def _confirms_request_elsewhere(self, session: Session, is_later: bool) -> bool:
         """Return whether a turn answers a request that another process has carried out."""
         course, speaker = self._course, self._speaker
         if not course.said:
-            return await self._follows_request_elsewhere(session)
+            return await self._follows_request_elsewhere(session, is_later)
         question = question_of(course.said)
         if not (question and course.opened and course.opened.is_resumed) or course.pending:
             return False
         (stored,) = await speaker.as_stored([question])
         return await ForgetRequests(session, speaker.space, speaker.scopes).has(stored)
 
-    async def _follows_request_elsewhere(self, session: Session) -> bool:
+    async def _follows_request_elsewhere(self, session: Session, is_later: bool) -> bool:
         """Do the same for an answer that comes alone. Without memories its turn is a guess."""
         speaker, turn, turns = self._speaker, self._course.opened, self._turns
         asked: Sequence[str] = ()
@@ -121,7 +129,7 @@ class Outcome:
             latest, asked = turns.latest(speaker.scopes), turn.asked
             if latest and (latest.number, latest.began) == (turn.number, turn.began):
                 return False
-        elif turn is not None and not turns.is_answered(turn.number):
+        elif turn is not None and not (is_later or turns.is_answered(turn.number)):
             if turns.forgetting(speaker.scopes, turn.number).matters:
                 return False  # This process knows the matter, and judges by that.
         requests = ForgetRequests(session, speaker.space, speaker.scopes)

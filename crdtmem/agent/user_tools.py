@@ -175,7 +175,8 @@ class UserTools:
             # A call that names no turn belongs to the last message, whoever has stored that.
             self._asked += [] if self._said else [one.id for one in last[:1]]
             # The user's request goes with the named memory, and only once.
-            matters, requests = ([], []) if is_twin else self._note_matters(plan, last, request)
+            noting = partial(self._note_matters, plan, last, request, session._backend.now_us())
+            matters, requests = ([], []) if is_twin else noting()
             # A node of the previous release would put a memory on hold into its prompts.
             if self._writes is not None and await facts._backend._is_upgraded(facts._space):
                 with suppress(QuotaExceeded):  # A full space still lets its users delete.
@@ -223,7 +224,7 @@ class UserTools:
         return hidden.with_gone(requests)
 
     def _note_matters(
-        self, plan: Forgotten, last: Sequence[Fact], request: str
+        self, plan: Forgotten, last: Sequence[Fact], request: str, now_us: int
     ) -> tuple[list[Matter], list[Fact]]:
         """Note the matters of a plan; return them with the requests, such as the ``last``."""
         turn, turns, scopes = self._turn, self._speaker.parts.turns, self._speaker.scopes
@@ -233,7 +234,7 @@ class UserTools:
         def has_begun_turn(text: str) -> bool:
             return bool(turn and turn.is_begun_by(text) and not turns.is_answered(turn.number))
 
-        turns.note_forgetting(scopes, matters)
+        turns.note_forgetting(scopes, matters, now_us)
         # The agent may have asked "Are you sure?" after the request, or another turn has begun.
         earlier = [one for one in plan.mentions if (one.source, one.scopes) == (USER_TURN, scopes)]
         asking = {o.id: o for o in last[1:] if is_request(str(o), matters, has_begun_turn=False)}

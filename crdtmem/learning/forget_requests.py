@@ -53,14 +53,22 @@ from crdtmem.learning.matters import (
     without_request,
 )
 from crdtmem.learning.overlap import RETRY_US
-from crdtmem.learning.request_notes import Request, Unanswered, requests_of, unanswered_of
+from crdtmem.learning.request_notes import (
+    Request,
+    Unanswered,
+    request_digest,
+    requests_of,
+    unanswered_of,
+)
 from crdtmem.learning.turns import parts_of, turn_id
 from crdtmem.replica.transaction import Operation
 
 _UNSTORED: Final = ":"
 """Stands between the digest of an unstored request and the positions of its other words."""
 
-_UNANSWERED_US: Final = 86_400_000_000
+_NO_ID: Final = text_digest("")
+
+UNANSWERED_US: Final = 86_400_000_000
 """For so long another process may pass the confirmation alone."""
 
 _log = logging.getLogger("crdtmem.agent")
@@ -92,20 +100,23 @@ def _is_fact_of_request(text: str, matters: Sequence[Matter]) -> bool:
 
 
 def _asks_plainly(text: str, matters: Sequence[Matter]) -> bool:
-    """Return whether a text is a request in any turn, so that no user would state it anew."""
-    return asks_to_forget(text) or (has_quoted_request(text, matters) and is_about(text, matters))
+    """Return whether a text asks to forget a matter by name, so that it has no other meaning."""
+    return is_about(text, matters) and (asks_to_forget(text) or has_quoted_request(text, matters))
 
 
 def _digest(text: str, mark: str, matters: Sequence[Matter]) -> str:
-    """Return the name of a withheld text. Unless it asks to forget, a user may state it anew."""
-    return text_digest(f"{'' if _asks_plainly(text, matters) else mark} {text.strip()}")
+    """Return the name of a withheld text. Unless it asks plainly, a user may send it anew."""
+    return request_digest(text, "" if _asks_plainly(text, matters) else mark)
 
 
 def _digest_of(message: Message, matters: Sequence[Matter], noted: Container[str] = ()) -> str:
     """Return the name of a message; that without its id, if another process has ``noted`` it."""
-    plain = _digest(message.text, "", ())
+    plain = request_digest(message.text)
     if plain in noted or message.role != USER:
         return plain
+    # A program may give its messages their ids only in the transcript.
+    if (unnamed := request_digest(message.text, _NO_ID)) in noted and asks_to_forget(message.text):
+        return unnamed
     return _digest(message.text, text_digest(message.id), matters)
 
 
@@ -141,8 +152,8 @@ class ForgetRequests:
     async def delete(self, request: Fact, matters: Sequence[Matter]) -> list[Fact]:
         """Delete a stored request with its replies, and with its facts on the matters."""
         facts, text = self._facts, str(request)
-        mark = str(request.metadata.get(MESSAGE, text_digest("")))
-        await self._note([_digest(text, mark, matters)], self._noting(text, matters))
+        mark = str(request.metadata.get(MESSAGE, _NO_ID))
+        await self._note([_digest(text, mark, matters)], self._noting(text, mark, matters))
         # A learner may have read the request since it was listed.
         if (turn := await facts.get(request.id)) is None:
             return []
@@ -155,7 +166,8 @@ class ForgetRequests:
         rest = without_request(request.text, matters)
         positions = " ".join(map(str, _positions_of(rest, request.text)))
         # A marker would keep the rest out too.
-        notes = [*(() if rest else self._marking(request)), *self._noting(request.text, matters)]
+        notes = [] if rest else self._marking(request)
+        notes += self._noting(request.text, text_digest(request.id), matters)
         await self._note([f"{_digest_of(request, matters)}{_UNSTORED}{positions}"], notes)
 
     async def note_unanswered(self, asked: Sequence[str]) -> None:
@@ -164,7 +176,7 @@ class ForgetRequests:
         ``asked`` has the ids that the message may be stored under.
         """
         note = Unanswered(await self._last_us(), " ".join(asked))
-        await self._note((), unanswered_of(self._facts).adding([note], _UNANSWERED_US))
+        await self._note((), unanswered_of(self._facts).adding([note], UNANSWERED_US))
 
     async def awaits_answer(self, began: Context | None, asked: Sequence[str]) -> bool:
         """Return whether an answer belongs to a turn that has forgotten something.
@@ -172,14 +184,23 @@ class ForgetRequests:
         Its turn has begun at ``began`` or later. Without the ids of its ``asked`` messages, it
         answers the user's last message.
         """
-        notes, trust = unanswered_of(self._facts), self._facts._trust
-        for note in await notes.read():
-            dots = [dot for dot, _, stamp in await notes.entries(note) if stamp.trust >= trust]
-            if all(began is not None and began.vector.covers(dot) for dot in dots):
-                continue
+        for note in await self._unanswered_since(began):
             if asked[-1] in note.asked.split() if asked else await self._last_us() <= note.last_us:
                 return True
         return False
+
+    async def has_later_question(self, began: Context | None) -> bool:
+        """Return whether a user's message follows all turns that have forgotten since ``began``."""
+        notes = await self._unanswered_since(began)
+        return bool(notes) and await self._last_us() > max(one.last_us for one in notes)
+
+    async def _unanswered_since(self, began: Context | None) -> list[Unanswered]:
+        notes, trust, found = unanswered_of(self._facts), self._facts._trust, list[Unanswered]()
+        for note in await notes.read():
+            dots = [dot for dot, _, stamp in await notes.entries(note) if stamp.trust >= trust]
+            if not all(began is not None and began.vector.covers(dot) for dot in dots):
+                found.append(note)
+        return found
 
     async def _last_us(self) -> int:
         return 0 if (last := await self.last_question()) is None else place_of(last)[0]
@@ -213,19 +234,24 @@ class ForgetRequests:
         """
         (known, unstored), new, kept = await self._noted(), list[str](), list[Message]()
         markers, noted = list[Operation](), known | unstored.keys()
+        retried = await self._retried(said, noted)
         for at, message in enumerate(said):
             digest, text = _digest_of(message, matters, noted), message.text
+            if at in retried:
+                new.append(digest)
+                digest = retried[at]
             if message.role == USER:
                 follows_request = digest in known
                 text = "" if follows_request else text
                 if is_request(text, matters, has_begun_turn=at in own):
-                    markers += self._noting(text, matters)
+                    markers += self._noting(text, text_digest(message.id), matters)
                     follows_request, text = True, without_request(text, matters)
                 elif text and digest in unstored:
                     follows_request, text = True, _words_at(unstored[digest], text)
                 if follows_request and digest not in known:
                     new.append(digest)
-                    markers += self._marking(message)
+                    # A retry is a guess, and a marker would delete a stored message.
+                    markers += [] if at in retried else self._marking(message)
             elif follows_request or digest in known:
                 text = ""
             elif at in own and is_about(text, matters):
@@ -236,12 +262,25 @@ class ForgetRequests:
         await self._note(new, markers)
         return kept
 
-    def _noting(self, request: str, matters: Sequence[Matter]) -> list[Operation]:
+    async def _retried(self, said: Sequence[Message], noted: set[str]) -> dict[int, str]:
+        """Return the user's last index with the digest of a recent request under another id."""
+        for at in [at for at, one in enumerate(said) if one.role == USER and noted][-1:]:
+            if _digest_of(said[at], (), noted) not in noted:
+                plain = request_digest(said[at].text)
+                for note in await requests_of(self._facts).read():
+                    if note.digest == plain and note.original in noted:
+                        return {at: note.original}
+        return {}
+
+    def _noting(self, request: str, mark: str, matters: Sequence[Matter]) -> list[Operation]:
         """Return the write by which a new turn knows a request. "Yes, do it" may mean anything."""
         if not (is_about(request, matters) or topic_words(request, "forgets", "deletes")):
             return []
-        lifetime_us = None if _asks_plainly(request, matters) else RETRY_US
-        return requests_of(self._facts).adding([Request.of(request)], lifetime_us)
+        notes, plain = requests_of(self._facts), request_digest(request)
+        if (digest := _digest(request, mark, matters)) == plain:
+            return notes.adding([Request(plain)])
+        lasting = notes.adding([] if mark == _NO_ID else [Request(digest)])
+        return [*lasting, *notes.adding([Request(plain, digest)], RETRY_US)]
 
     def _marking(self, request: Message) -> list[Operation]:
         facts, record = self._facts, {SPARED: [], SPARED_REPLIES: [], WITHHELD: True}

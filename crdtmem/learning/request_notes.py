@@ -20,11 +20,14 @@ class Request(NamedTuple):
     """A message that has asked to forget something, and that says what."""
 
     digest: str = ""
+    """The ``request_digest`` of the messages that repeat it."""
+    original: str = ""
+    """The digest under which the request is withheld, if that is another."""
 
-    @classmethod
-    def of(cls, text: str) -> Request:
-        """Return the note for a text, whichever id its message has."""
-        return cls(text_digest(f" {text.strip()}"))
+
+def request_digest(text: str, mark: str = "") -> str:
+    """Return the name of a text under the digest of one id. Without a ``mark`` any id matches."""
+    return text_digest(f"{mark} {text.strip()}")
 
 
 class Unanswered(NamedTuple):
@@ -48,6 +51,10 @@ def unanswered_of(facts: Facts) -> Notes[Unanswered]:
 
 async def repeats_request(facts: Facts, said: Sequence[Message]) -> bool:
     """Return whether any of some messages is a conversation's earlier request to forget."""
-    asked = [one.text for one in said if one.role == USER and one.text.strip()]
-    known = await requests_of(facts).read() if asked else ()
-    return bool(known) and any(Request.of(text) in known for text in asked)
+    asked = [one for one in said if one.role == USER and one.text.strip()]
+    known = {one.digest for one in await requests_of(facts).read()} if asked else ()
+    return bool(known) and any(
+        request_digest(one.text, mark) in known
+        for one in asked
+        for mark in ("", text_digest(one.id))
+    )

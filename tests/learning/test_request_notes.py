@@ -8,10 +8,11 @@ from itertools import product
 import pytest
 
 from crdtmem import AgentMemory, connect_sync
+from crdtmem.testing import Regions
 from tests.support.inside import run
 from tests.support.processes import NodeProcess
 from tests.support.shard_fleet import fleet_of
-from tests.support.talking import DAY_MS, fact_text, message, talking
+from tests.support.talking import DAY_MS, Talk, fact_text, message, talking
 
 pytestmark = pytest.mark.slow
 
@@ -220,3 +221,100 @@ def test_request_and_confirmation_stay_out_on_shards(options):
             await asyncio.to_thread(play_across_workers, [fleet.url(0), fleet.url(1)], **options)
 
     run(scene)
+
+
+@pytest.mark.parametrize("door", ["after", "store"])
+@pytest.mark.parametrize("wait_ms", [0, 60_000, 3 * DAY_MS])
+@pytest.mark.parametrize("confirms", ["here", "there"])
+@pytest.mark.parametrize("name", ["", "2"])
+def test_answers_to_later_messages_stay_at_the_process_that_forgot(
+    talk, other, name, confirms, wait_ms, door
+):
+    here, there = talk.chat(), other.of("alice", "may")
+    memories = forget(here, talk.ids()[MARCO], message(ASKED, name))
+    here.after(CONFIRMED, memories) if confirms == "here" else there.after(CONFIRMED)
+    talk.regions.advance(wait_ms)
+    later = {"Tea?": "Sencha.", "Coffee?": "Kenyan.", "Who was Marco Polo?": "Marco travelled."}
+    for question, answer in later.items():
+        there.before(question)
+        here.after(answer) if door == "after" else here.store([("assistant", answer)])
+    talk.regions.advance(5_000)
+    assert left(talk) == {*later, *later.values()}
+
+
+@pytest.mark.parametrize("has_memories", [False, True])
+def test_confirmation_that_is_slower_than_the_next_turn_stays_out(talk, other, has_memories):
+    memories = forget(talk.chat(), talk.ids()[MARCO], ASKED)
+    other.of("alice", "may").before("Tea?")
+    talk.chat().after("Sencha.")
+    talk.chat().after(CONFIRMED, memories if has_memories else None)
+    assert left(talk) == {"Tea?", "Sencha."}
+
+
+def test_lone_answer_is_stored_a_day_after_a_request_at_the_process_that_forgot(talk):
+    forget(talk.chat(), talk.ids()[MARCO], ASKED)
+    talk.regions.advance(DAY_MS + 1_000)
+    talk.chat().after("Your parcel has come.")
+    assert left(talk) == {"Your parcel has come."}
+
+
+GENERIC = "Please delete the last entry."
+
+
+@pytest.mark.parametrize("door", ["before", "turn", "store", "store here", "no id"])
+@pytest.mark.parametrize("flow", ["before", "guarded", "failed"])
+def test_request_that_names_no_matter_is_a_new_message_later(talk, other, flow, door):
+    first = message(GENERIC, "" if door == "no id" else "2")
+    again, answer = message(GENERIC, "" if door == "no id" else "3"), "The ham is off the list."
+    forget(talk.chat(), talk.ids()[MARCO], first, flow, GENERIC)
+    talk.regions.advance(60 * DAY_MS)
+    chat = talk.chat() if door == "store here" else other.of("alice", "may")
+    transcript = [first, ("assistant", CONFIRMED), again, ("assistant", answer)]
+    if door == "turn":
+        with chat.turn([again]) as turn:
+            turn.finish(answer)
+    elif not door.startswith("store"):
+        chat.after(answer, chat.before([again]))
+    for _ in range(2):
+        chat.store(transcript)
+    talk.regions.advance(5_000)
+    assert sorted(map(str, talk.facts.every())) == [GENERIC, answer]
+
+
+@pytest.mark.parametrize(("name", "wait_ms"), [("3", 60_000), ("2", 60 * DAY_MS)])
+@pytest.mark.parametrize("rest", ["", REST])
+@pytest.mark.parametrize("flow", ["before", "failed"])
+def test_retry_of_a_request_that_names_no_matter_stays_out(talk, other, flow, rest, name, wait_ms):
+    first, again = [message(f"{GENERIC} {rest}", one) for one in ("2", name)]
+    forget(talk.chat(), talk.ids()[MARCO], first, flow, GENERIC)
+    talk.regions.advance(wait_ms)
+    retry(chat := other.of("alice", "may"), again, "with memories")
+    talk.regions.advance(DAY_MS)
+    for asked in (first, again):
+        chat.store([asked, ("assistant", CONFIRMED)])
+    assert [str(one) for one in talk.facts.every() if one.source] == ([rest] if rest else [])
+
+
+def test_request_that_names_its_matter_stays_out_under_any_id_for_ever(talk, other):
+    forget(talk.chat(), talk.ids()[MARCO], message(ASKED, "2"))
+    talk.regions.advance(60 * DAY_MS)
+    retry(other.of("alice", "may"), message(ASKED, "3"), "turn")
+    assert not left(talk)
+
+
+@pytest.mark.parametrize("name", ["", "2"])
+def test_confirmation_with_memories_in_a_cut_off_region_goes_after_healing(name):
+    with Regions("eu", "us", model="hashed") as regions:
+        here, there = Talk(regions), Talk(regions, "us")
+        with here.agent, there.agent:
+            here.say("My partner is Marco.", "april")
+            here.chat().before("Tea?")
+            memories = here.chat().before([message(ASKED, name)])
+            regions.converge()
+            regions.cut("eu")
+            here.chat().call_tool("forget", {"memory_id": here.ids()[MARCO], "request": ASKED})
+            there.chat().after(CONFIRMED, memories)
+            there.chat().after("Sencha.")
+            regions.heal()
+            regions.advance(5_000)
+            assert here.ids().keys() == there.ids().keys() == {"Tea?", "Sencha."}
