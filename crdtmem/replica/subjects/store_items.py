@@ -75,6 +75,14 @@ class Person(NamedTuple):
         """Return the subject of an erasure. Only a whole label or key can match that id."""
         return cls("", lru_cache(_MOST_CACHED)(erasure.names))
 
+    def spaces_to_test(self, spaces: Iterable[SpaceName]) -> list[SpaceName]:
+        """Return the spaces that may hold the person's items, by a quick first test."""
+        if not self.name:
+            return list(spaces)
+        # A label in ASCII has no other Unicode form.
+        name = composed(self.name)
+        return [one for one in spaces if ROOT in one or name in one or not "".join(one).isascii()]
+
     def keys_to_test(self, space: SpaceName, keys: Iterable[str]) -> list[str]:
         """Return the keys of a space whose path may name the person; quicker than ``match_of``."""
         if not (self.name and self.name.isascii()):

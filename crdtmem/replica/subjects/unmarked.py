@@ -103,8 +103,8 @@ class UnmarkedSearch:
 
         tables: list[Table] = []
         for spaces in sliced(list(state.index.spaces(REGISTER)), TABLES_PER_SLICE):
-            held = [state.find(one, REGISTER) for one in spaces if self.may_hold_items(one)]
-            tables += filter(None, held)
+            likely = filter(self.may_hold_items, person.spaces_to_test(spaces))
+            tables += filter(None, [state.find(one, REGISTER) for one in likely])
             yield None, ""
         for table, keys in walk(state, tables, sieve):
             named = person.keys_to_test(table.space, keys)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 
 from crdtmem.replica.subjects.store_items import (
@@ -81,3 +83,14 @@ def test_run_marks_the_items_of_its_user_and_no_coincidence(
     user: str, own: list[str], others: list[str]
 ) -> None:
     assert [path for path in own + others if is_writers(path.split(), user)] == own
+
+
+@pytest.mark.parametrize("name", ["Kim", "Zo\u00eb", "Zoe\u0308", "42"])
+def test_quick_test_of_spaces_drops_none_that_may_hold_items(name: str) -> None:
+    person = Person.called(name)
+    labels = ["store", "app", "users", "memories", "Kim", "\u212aim", "Zo\u00eb", "Zoe\u0308", "42"]
+    spaces = [one for count in (1, 2, 3) for one in product(labels, repeat=count)]
+    wanted = {one for one in spaces if may_hold_items_of(person, one)}
+    assert any(one[0] == "app" for one in wanted)
+    assert wanted <= {*person.spaces_to_test(spaces)}
+    assert not person.spaces_to_test([("app", "users", "Bob")])
