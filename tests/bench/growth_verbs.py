@@ -10,6 +10,7 @@ import pycrdt
 from crdtmem import DocumentConflict
 from crdtmem.api.facts.search_query import RecallQuery
 from crdtmem.crdt.datatypes import DATATYPES
+from crdtmem.crdt.datatypes.bounded import NOBODY
 from crdtmem.crdt.policy import Policy
 from crdtmem.replica.facts.index import FactQuery
 from crdtmem.replica.transaction import Transaction, WriteOptions
@@ -289,7 +290,7 @@ def _of_small_handles() -> list[Case]:
         Case("BoundedCounter.burn", lambda w: budget(w).burn(1)),
         Case("BoundedCounter.consume", lambda w: budget(w).consume()),
         Case("BoundedCounter.release", lambda w: budget(w).release()),
-        Case("BoundedCounter.transfer", lambda w: budget(w).transfer(1, 7)),
+        Case("BoundedCounter.transfer", lambda w: budget(w).transfer(1, NOBODY)),
         Case("BoundedCounter.held", lambda w: budget(w).held()),
         *_handle_cases("BoundedCounter", "", "bounded_counter", whole=False),
         Case("BoundedCounter.delete", _delete_budget),
