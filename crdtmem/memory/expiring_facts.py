@@ -12,12 +12,18 @@ from typing import Final
 
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.datatypes.codes import FACT
+from crdtmem.crdt.slices import sliced
 from crdtmem.errors import CrdtmemError
 from crdtmem.replica.facts.sweep_targets import Target, changed_by, expiring_near
+from crdtmem.replica.facts.users import keys_in
 from crdtmem.replica.group_commit import Flight
 from crdtmem.runtime.asyncio_runtime import Runtime
 
 _MOST_DUE: Final = 50_000
+"""Beyond this many facts, only the space of a further fact is queued, and searched as a whole."""
+
+_WHOLE_SPACE: Final = ""
 _AGAIN_S: Final = 5.0
 _CLOSING_S: Final = 5.0
 
@@ -48,12 +54,10 @@ class ExpiringFacts:
         if replica.state.expiring and not self._runtime.closed:
             for space, keys in changed:
                 for target in expiring_near(space, keys, replica.facts.users):
-                    self._queue(target)
+                    has_room = len(self._due) < _MOST_DUE or target in self._due
+                    self._queue(target if has_room else (space, _WHOLE_SPACE))
 
     def _queue(self, target: Target) -> None:
-        if len(self._due) >= _MOST_DUE and target not in self._due:
-            _log.warning("too many facts wait: the turns of %s may lose their mark", target[1])
-            return
         self._due[target] = object()
         if not self._is_visiting:
             self._is_visiting = True
@@ -99,4 +103,12 @@ class ExpiringFacts:
         # Imported here, so that programs without facts start faster.
         from crdtmem.memory.sweep import Sweep
 
-        await Sweep(self._session.made_from(self._runtime.engine.replica.context), *target).mark()
+        (space, fact_id), replica = target, self._runtime.engine.replica
+        if fact_id != _WHOLE_SPACE:
+            await Sweep(self._session.made_from(replica.context), space, fact_id).mark()
+        elif (table := replica.state.find(space, FACT)) is not None:
+            for keys in sliced(keys_in(table)):
+                for one in expiring_near(space, {*keys}, self._runtime.engine.replica.facts.users):
+                    await self._visit(one)
+                    await asyncio.sleep(0)
+                await asyncio.sleep(0)

@@ -6,6 +6,7 @@ import pytest
 
 from crdtmem import Policy, SyncMemory
 from crdtmem.crdt.facts.turns import USER_TURN
+from crdtmem.memory import expiring_facts
 from crdtmem.testing import Regions
 from tests.support.talking import Talk, fact_text, talking
 
@@ -60,6 +61,16 @@ def test_turns_stay_outdated_if_their_fact_changes_after_it_got_its_expiry(talk,
         talk.facts.update(name, text=AMEX)
     expire(talk)
     assert talk.facts.get(name) is None
+    assert outdated(talk.facts) == {TOLD, REPLY, REPEATED}
+
+
+def test_turns_stay_outdated_if_more_facts_change_than_the_queue_holds(talk, monkeypatch):
+    monkeypatch.setattr(expiring_facts, "_MOST_DUE", 0)
+    talk.say("My city is Oslo.", "may")
+    talk.say("Now my card is Amex.", "june")
+    for text in (fact_text("city", "Oslo"), VISA):
+        talk.facts.update(talk.ids()[text], ttl_ms=HOUR_MS)
+    expire(talk)
     assert outdated(talk.facts) == {TOLD, REPLY, REPEATED}
 
 
