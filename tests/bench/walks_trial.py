@@ -73,7 +73,7 @@ def walks(memory: Memory, texts: dict[str, list[str]]) -> dict[str, Walk]:
         return len(await facts.recall(texts[users[-1 - turn]][0], count=1, everybody=True))
 
     async def newest(_: int) -> list[str]:
-        return [item.key for item in await memory.select("items", newest=True)]
+        return [item.key for item in await memory.select("items", newest=True, limit=100)]
 
     async def mentions(turn: int) -> int:
         return len(await memory.mentions(texts[users[turn]][0]))
