@@ -13,8 +13,9 @@ unless an operator names it. The quarantine is not changed, and a repeated rescu
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.crdt.batch import Batch, Segment, decode_batch, hash_of, superseded_dots
@@ -23,6 +24,7 @@ from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.running_totals import RunningTotals
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
 from crdtmem.crdt.version_vector import Context
+from crdtmem.engine import Engine
 from crdtmem.errors import (
     ConditionFailed,
     CrdtmemError,
@@ -120,7 +122,9 @@ def chains_of(
         by_origin.setdefault(batch.header.replica, []).append(batch)
     found: list[Chain] = []
     for origin in sorted(by_origin):
-        logged = _Logged(store, origin)
+        headers = [batch.header for batch in by_origin[origin]]
+        first, last = min(one.first for one in headers), max(one.last for one in headers)
+        logged = _Logged(store, origin, first, last)
         for chain in _chained(by_origin[origin]):
             found += _sort_chain(chain, logged, vector.get(origin, 0), tips.get(origin))
     return found
@@ -142,25 +146,30 @@ def _chained(batches: Iterable[Batch]) -> list[list[Batch]]:
 
 
 class _Logged:
-    """The log's batches of one origin: all hashes, and the batches that may hold counters."""
+    """The log's batches of one origin, as far as they concern some quarantined sequences."""
 
-    def __init__(self, store: Store, origin: int) -> None:
-        self.hashes: dict[int, tuple[int, bytes]] = {}
-        self.counting: list[Batch] = []
-        sequence = 1
-        while True:
+    def __init__(self, store: Store, origin: int, first: int, last: int) -> None:
+        self._store, self._origin, self._last = store, origin, last
+        self.hashes = {one.header.first: (one.header.last, one.hash) for one in self._from(first)}
+
+    @cached_property
+    def counting(self) -> list[Batch]:
+        """The batches that may hold counters, from the beginning of the history."""
+        return [batch for batch in self._from(1) if any(map(_may_count, batch.segments))]
+
+    def _from(self, sequence: int) -> Iterator[Batch]:
+        while sequence <= self._last:
             try:
-                records = store.read_history(origin, sequence, limit_bytes=_READ_BYTES)
+                records = self._store.read_history(
+                    self._origin, sequence, limit_bytes=_READ_BYTES, through_sequence=self._last
+                )
             except HistoryGap as gap:
                 sequence = gap.details["resume"]
                 continue
             if not records:
                 return
             for record in records:
-                batch = decode_batch(record.data, known_fields=NESTED, from_log=True)
-                self.hashes[record.first_sequence] = (record.last_sequence, batch.hash)
-                if any(_may_count(segment) for segment in batch.segments):
-                    self.counting.append(batch)
+                yield decode_batch(record.data, known_fields=NESTED, from_log=True)
             sequence = records[-1].last_sequence + 1
 
     def holds_other(self, first: int, last: int) -> bool:
@@ -255,21 +264,26 @@ def read_chains(executor: Executor, origins: Collection[int]) -> Procedure[list[
     return chains
 
 
-async def find_chains(runtime: Runtime) -> list[Chain]:
+def ended_ids(engine: Engine) -> set[int]:
+    """Return the ids whose quarantined batches no peer sends again."""
+    return engine.membership.former_ids() | engine.epoch.settled.keys()
+
+
+def chains_to_rescue(executor: Executor) -> Procedure[list[Chain]]:
     """Return the quarantined batches as chains; raises ``StoreError``s.
 
-    Without those of current members, whose batches peers send again.
+    Of a current member only forks count, since peers send its other batches again.
     """
-    engine = runtime.engine
-    given_up = engine.membership.former_ids() | engine.epoch.settled.keys()
-    return await runtime.perform(read_chains(runtime, given_up))
+    ended = ended_ids(executor.engine)
+    chains = yield from read_chains(executor, ended | executor.engine.membership.lost.keys())
+    return [chain for chain in chains if chain.origin in ended or chain.is_fork]
 
 
 async def lost_writes(runtime: Runtime) -> list[LostWrite]:
     """Return every quarantined delta with its state, which may also be ``unclear``."""
     state = runtime.engine.replica.state
     found: list[LostWrite] = []
-    for chain in await find_chains(runtime):
+    for chain in await runtime.perform(chains_to_rescue(runtime)):
         for write in chain.rescue.listing(state):
             unclear = chain.unclear and write.state == "lost"
             found.append(replace(write, state="unclear") if unclear else write)
@@ -286,7 +300,7 @@ async def rescue_all(
     up instead, and counted as ``discarded``. Raises ``InvalidValue`` for a dot that is not
     quarantined, and if nothing was written because another replica is the successor.
     """
-    chains = await find_chains(runtime)
+    chains = await runtime.perform(chains_to_rescue(runtime))
     state = runtime.engine.replica.state
     unknown = set(chosen or ()) - {
         write.dot for chain in chains for write in chain.rescue.listing(state)

@@ -19,6 +19,7 @@ from functools import partial
 from typing import Final
 
 from crdtmem.crdt.entries import SEQUENCE_BITS
+from crdtmem.crdt.table import State
 from crdtmem.engine import Engine
 from crdtmem.errors import CrdtmemError
 from crdtmem.membership.rescue import LostTransaction, is_rescued, lost_transactions
@@ -27,6 +28,8 @@ from crdtmem.runtime.executor import Executor, InStore, Pause, Procedure
 from crdtmem.runtime.rescue_writes import (
     Chain,
     at_once,
+    chains_to_rescue,
+    ended_ids,
     quarantined_batches,
     read_chains,
     write_again,
@@ -44,6 +47,45 @@ _Foreign = list[tuple[Chain, deque[LostTransaction]]]
 """The chains of other members, each with its transactions that none has waited for yet."""
 
 
+class _Forks:
+    """The quarantined transactions whose dots another history uses.
+
+    Only the log tells them from those that have arrived again. It is read after pauses that double,
+    because it may lack that part until the history is fetched, or for good.
+    """
+
+    def __init__(self, executor: Executor) -> None:
+        self._executor = executor
+        self._marks: list[list[int]] = []
+        self._next_us, self._pause_us = 0, _LOOK_US
+        self._is_reading = False
+        self.is_due = False
+
+    def count(self) -> int:
+        """Return how many are known to wait for a rescue, and read the log if that is due."""
+        executor = self._executor
+        if self.is_due and not self._is_reading and executor.steady_us() >= self._next_us:
+            self.is_due, self._is_reading = False, True
+            executor.start(self._read())
+        self._marks = [one for one in self._marks if not _are_rescued(executor.engine.state, one)]
+        return len(self._marks)
+
+    def _read(self) -> Procedure[None]:
+        executor = self._executor
+        try:
+            chains = yield from chains_to_rescue(executor)
+        except CrdtmemError as error:
+            self.is_due = True
+            _report_unreadable(executor, error)
+        else:
+            self.is_due |= any(chain.unclear for chain in chains)
+            forks = [chain.rescue for chain in chains if chain.is_fork and not chain.unclear]
+            self._marks = [o.marks for fork in forks for o in fork.transactions if o.has_data]
+        finally:
+            self._is_reading, self._pause_us = False, 2 * self._pause_us
+            self._next_us = executor.steady_us() + self._pause_us
+
+
 class Rescuer:
     """The automatic rescue on one executor."""
 
@@ -52,6 +94,7 @@ class Rescuer:
         self._procedure: Procedure[None] | None = None
         # The first dot and the marks of each quarantined transaction that a client would miss.
         self._waiting: list[tuple[int, list[int]]] = []
+        self._forks = _Forks(executor)
         self.is_held_back = False
         """Whether the rescue waits for that of another member's writes."""
 
@@ -63,15 +106,14 @@ class Rescuer:
     def waiting(self) -> int:
         """Return how many quarantined transactions have not arrived, and wait for a rescue."""
         engine = self._executor.engine
-        state = engine.state
-        self._waiting = [
-            (first, marks)
-            for first, marks in self._waiting
-            if not (state.vector.covers(first) or all(is_rescued(state, one) for one in marks))
-        ]
-        # Peers send the batches of present members again.
-        given_up = engine.membership.former_ids() | engine.epoch.settled.keys()
-        return sum(first >> SEQUENCE_BITS in given_up for first, _ in self._waiting)
+        state, ended = engine.state, ended_ids(engine)
+        unrescued = [one for one in self._waiting if not _are_rescued(state, one[1])]
+        self._waiting = [one for one in unrescued if not state.vector.covers(one[0])]
+        in_use = {first >> SEQUENCE_BITS for first, _ in unrescued if state.vector.covers(first)}
+        self._forks.is_due |= any(one in ended or one in engine.membership.lost for one in in_use)
+        return (
+            sum(first >> SEQUENCE_BITS in ended for first, _ in self._waiting) + self._forks.count()
+        )
 
     def start(self) -> None:
         """Begin anew with the executor's present engine, if its store has had another id."""
@@ -89,8 +131,7 @@ class Rescuer:
         try:
             self._waiting = yield InStore(partial(_quarantined, self._executor.store))
         except CrdtmemError as error:
-            words = f"the quarantined writes cannot be read: {error}"
-            self._executor.alarm(Alarm("quarantine", words, {"code": error.code}))
+            _report_unreadable(self._executor, error)
 
     def _run(self, engine: Engine) -> Procedure[None]:
         executor = self._executor
@@ -154,6 +195,15 @@ class Rescuer:
             yield Pause(pause_us)
             pause_us = min(2 * pause_us, _LOOK_US)
         self.is_held_back = False
+
+
+def _are_rescued(state: State, marks: list[int]) -> bool:
+    return all(is_rescued(state, one) for one in marks)
+
+
+def _report_unreadable(executor: Executor, error: CrdtmemError) -> None:
+    words = f"the quarantined writes cannot be read: {error}"
+    executor.alarm(Alarm("quarantine", words, {"code": error.code}))
 
 
 def _is_orphan(engine: Engine, chain: Chain, lost: LostTransaction) -> bool:

@@ -18,9 +18,10 @@ from crdtmem.replica.effects import FindEvidence, Rederive
 from crdtmem.replica.install_snapshot import Assembler, Installation, Kind
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.checkpoints import Checkpointer
+from crdtmem.runtime.executor import Procedure
 from crdtmem.runtime.recovery import open_engine
 from crdtmem.runtime.replica_id_change import RETIRED, Retirement, add_lost, read_lost
-from crdtmem.runtime.rescue_writes import sort_out
+from crdtmem.runtime.rescue_writes import chains_to_rescue, write_again
 from crdtmem.store import MemoryDisk, MemoryStore, Store, open_memory_store
 from simulations.faults import clean_links
 from simulations.node import Machine
@@ -302,33 +303,40 @@ def _settle(world: World) -> None:
     assert not world.alarms["repaired"]
 
 
-def _is_kept(world: World, former: int, key: str) -> bool:
-    """Return whether a write is joined, or quarantined so that it can be listed."""
-    if all(key in held(machine) for machine in world.up()):
-        return True
-    for machine in world.up():
-        assert machine.store is not None
-        engine = machine.engine
-        given_up = {former, *engine.membership.former_ids()}
-        for chain in sort_out(machine.store, given_up, engine.state.vector, engine.tips):
-            if any(write.key == key for write in chain.rescue.listing(engine.state)):
-                return True
-    return False
+def _performed(world: World, machine: Machine, procedure: Procedure[Any]) -> Any:
+    results: list[Any] = []
+
+    def run() -> Procedure[None]:
+        results.append((yield from procedure))
+
+    machine.executor.start(run())
+    world.run_until(lambda: bool(results), "the end of a procedure", within_s=30)
+    return results[0]
+
+
+def _is_kept(world: World, key: str) -> bool:
+    """Return whether a write is joined, or quarantined so that a rescue lists it."""
+    return all(key in held(machine) for machine in world.up()) or any(
+        write.key == key
+        for machine in world.up()
+        for chain in _performed(world, machine, chains_to_rescue(machine.executor))
+        for write in chain.rescue.listing(machine.engine.state)
+    )
 
 
 def test_one_of_two_equally_long_histories_stays() -> None:
     """Peers kept different histories of a copied id, and repaired each other without end."""
-    world, former = _forked(writes_of_copy=1)
+    world, _ = _forked(writes_of_copy=1)
     _settle(world)
-    assert _is_kept(world, former, "original")
-    assert _is_kept(world, former, "copy 0")
+    assert _is_kept(world, "original")
+    assert _is_kept(world, "copy 0")
 
 
 def test_holder_of_shorter_history_starts_again() -> None:
-    world, former = _forked(writes_of_copy=3)
+    world, _ = _forked(writes_of_copy=3)
     _settle(world)
     for key in ("original", "copy 0", "copy 1", "copy 2"):
-        assert _is_kept(world, former, key)
+        assert _is_kept(world, key)
     assert all("shared" in held(machine) for machine in world.up())
 
 
@@ -350,17 +358,40 @@ def test_histories_equally_long_after_handshake_are_not_repaired() -> None:
     assert not world.alarms["repaired"]
 
 
+def test_peer_reports_and_rescues_the_history_of_a_member_that_it_gave_up() -> None:
+    world, former = _forked(writes_of_copy=3, machines=3)
+    m1 = world.machines["m1"]
+    first_id = m1.engine.replica_id
+    world.machines["m0"].stop()
+    world.machines["copy"].stop()
+    clean_links(world)
+    world.run_until(lambda: m1.up and "copy 2" in held(m1), "the longer history", within_s=120)
+    assert former in m1.engine.epoch.members
+    assert "original" not in held(m1)
+    world.run_until(lambda: m1.services.rescuer.waiting() == 1, "the alarm", within_s=30)
+    world.machines["copy"].start()
+    world.run_until(lambda: m1.replica.writable, "the admission", within_s=60)
+    m1.executor.apply(m1.engine.evict(first_id, m1.executor.steady_us(), forced=True))
+    world.run_until(lambda: first_id not in m1.engine.epoch.members, "the eviction", within_s=120)
+    world.run(10)
+    chains = _performed(world, m1, chains_to_rescue(m1.executor))
+    wanted = [(chain, lost) for chain in chains for lost in chain.rescue.transactions]
+    assert not _performed(world, m1, write_again(m1.executor, chains, wanted)).failed
+    world.run_until(lambda: "original" in held(world.machines["m2"]), "the rescue", within_s=30)
+    assert m1.services.rescuer.waiting() == 0
+
+
 @pytest.mark.parametrize("alone", [False, True])
 def test_node_that_fenced_an_id_follows_longer_history(alone: bool) -> None:
     """A node that had refused a history never requested it again."""
-    world, former = _forked(writes_of_copy=1)
+    world, _ = _forked(writes_of_copy=1)
     m0, m1 = world.machines["m0"], world.machines["m1"]
     # The original introduces itself to one of the other side, is refused, and is fenced there.
     world.network.heal(["m0"], ["m2"])
     put_and_wait(m0, [("more", 3)])
     world.run(15 if alone else 0.5)
     _settle(world)
-    assert _is_kept(world, former, "more")
+    assert _is_kept(world, "more")
     assert m1.up
 
 
@@ -385,7 +416,7 @@ def _cut_and_restart(world: World, *names: str) -> None:
 def test_fork_loses_no_write_if_histories_meet_in_a_snapshot(
     cut: list[str], stopped: list[str], writes_of_original: int
 ) -> None:
-    world, former = _forked(writes_of_copy=3, machines=3)
+    world, _ = _forked(writes_of_copy=3, machines=3)
     m1, m2 = world.machines["m1"], world.machines["m2"]
     for number in range(writes_of_original):
         put_and_wait(world.machines["m0"], [("original", number)])
@@ -409,7 +440,7 @@ def test_fork_loses_no_write_if_histories_meet_in_a_snapshot(
     assert len({machine.engine.state.digest() for machine in world.up()}) == 1
     assert not world.alarms["repaired"]
     for key in ("shared", "original", "copy 0", "copy 1", "copy 2", "m1", "m2"):
-        assert _is_kept(world, former, key), key
+        assert _is_kept(world, key), key
 
 
 def test_snapshot_is_joined_after_restarts_without_a_fork() -> None:
