@@ -51,7 +51,6 @@ from crdtmem.api.shards.answers import unmerged_erasure
 from crdtmem.api.shards.one_store import one_shard_fields, warn_of_other_shards
 from crdtmem.api.span_summary import trace_calls
 from crdtmem.common.html_tables import Results
-from crdtmem.common.store_urls import is_postgres
 from crdtmem.common.telemetry import tracer
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
@@ -208,10 +207,9 @@ class Memory(MemoryBase):
         self._expiring_facts = ExpiringFacts(runtime, self.session())
         self._sweeper.visit_all()
         self.services.after_restart.append(self._sweeper.visit_all)
-        if is_postgres(runtime.store.url):
-            lost = LostErasures(runtime, self.slicer)
-            self.services.before_restart.append(lost.keep)
-            self.services.after_restart.append(lost.repeat)
+        lost = LostErasures(runtime, self.slicer)
+        self.services.before_restart.append(lost.keep)
+        self.services.after_restart.append(lost.repeat)
 
     def __dir__(self) -> list[str]:
         """Leave the plumbing out of what a shell or a notebook proposes."""

@@ -6,7 +6,7 @@
 - ``change_feed`` and ``shared_changes`` deliver changes to readers.
 - ``maintenance``, ``replica_id_change``, ``rescue_writes`` and ``stranded_rights`` repair a replica
   and handle the consequences of an eviction; ``rescuer`` starts a rescue without an operator.
-- ``lost_erasures`` repeats the erasures that a database failover has lost.
+- ``lost_erasures`` repeats the erasures that a database failover or a quarantine has undone.
 - ``admission``, ``memory_pressure`` and ``process_tuning`` keep a process within its limits.
 
 Imports ``engine``, ``store`` and their imports.

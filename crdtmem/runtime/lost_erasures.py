@@ -1,6 +1,6 @@
-"""Repeats the erasures, and the revocations of API keys, that a store on a server has lost.
+"""Repeats the erasures, and the revocations of API keys, that a store has lost or quarantined.
 
-Their records are permanent, so the state in RAM has all of them, however far the store was set
+Their records are permanent, so the state in RAM has all of them, however far the store is set
 back. They are repeated after a deliberate restore too: no operator means to undo them.
 
 A repeated erasure keeps its id and time. It spares what the person has stored since, as the late
@@ -103,7 +103,7 @@ async def repeat_lost(runtime: Runtime, slicer: Slicer, records: Sequence[Record
 
 
 class LostErasures:
-    """Carries the records from a replica whose store was set back to the one that succeeds it."""
+    """Carries the records from a replica that gives up its id to the one that succeeds it."""
 
     def __init__(self, runtime: Runtime, slicer: Slicer) -> None:
         self._runtime, self._slicer = runtime, slicer
@@ -111,8 +111,7 @@ class LostErasures:
 
     def keep(self) -> None:
         """Take the records of the engine that is about to be replaced."""
-        if not self._runtime.store.boot.continuous:
-            self._records += lasting_records(self._runtime.engine)
+        self._records += lasting_records(self._runtime.engine)
 
     def repeat(self) -> None:
         """Start to write them with the new engine."""

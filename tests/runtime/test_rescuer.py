@@ -174,6 +174,34 @@ def test_writes_of_a_lasting_member_stay_quarantined(regions: Regions) -> None:
     assert regions["us"].services.rescuer.waiting() == 0
 
 
+@pytest.mark.parametrize("evicted", ["us", "pod"])
+def test_erasure_of_an_evicted_member_holds_without_an_operator(regions: Regions, evicted) -> None:
+    eu, former = regions.sync("eu"), regions[evicted].replica_id
+    for person in "alice", "bob":
+        eu.session(about=person).space("team").put(person, "called")
+    regions.converge()
+    regions.cut(evicted)
+    regions.sync(evicted).erase("alice", reason="asked")
+    runtime = regions["eu"].runtime
+
+    async def evict() -> None:
+        runtime.apply(runtime.engine.evict(former, runtime.steady_us(), forced=True))
+
+    regions.run(evict())
+    _await_eviction(regions)
+    regions.heal()
+    _advance_until(regions, lambda: eu.space("team").get("alice") is None)
+    _advance_until(regions, lambda: all(one["complete"] for one in eu.erasures()))
+    eu.session(about="alice").space("team").put("returned", "called")
+    regions.converge()
+    assert not regions.run(regions[evicted].rescue())["failed"]
+    regions.advance(20_000)
+    for name in "eu", evicted:
+        team = regions.sync(name).space("team")
+        assert [team.get(key) for key in ("alice", "bob", "returned")] == [None, "called", "called"]
+    assert [one["complete"] for one in eu.erasures()] == [True]
+
+
 def test_buckets_of_a_consumer_at_a_killed_member_move_on(regions: Regions) -> None:
     here, there = (regions.sync(name).space("shop").stream("orders") for name in ("eu", "pod"))
     for number in range(4):
