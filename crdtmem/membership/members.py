@@ -696,6 +696,10 @@ class Epoch:
         _, _, dot, replica = min(claims)
         return replica if self.is_known_to_present(dot) else None
 
+    def inherited(self, origin: int, members: Iterable[int]) -> int:
+        """Return the last sequence of a former id that the store of one of some members has."""
+        return max((self._last_as(one, origin) or 0 for one in members), default=0)
+
     def _last_as(self, replica: int, origin: int) -> int | None:
         """Return the last sequence that a replica wrote as ``origin``, ``None`` if it never was."""
         passed: set[int] = set()

@@ -121,7 +121,8 @@ async def require_no_loss(
     """Raise ``ConditionFailed`` if some members may hold the only copy of something.
 
     The last writes of those that go on ``running`` are on their way, or are rescued from their
-    quarantine. One that is shut out can hand nothing over, and a repeated proposal loses no more.
+    quarantine, as are those of a former id in its successor's store. One that is shut out can hand
+    nothing over, and a repeated proposal loses no more.
     """
     engine, epoch = memory.runtime.engine, memory.runtime.engine.epoch
     going = (epoch.members & {*victims}) - epoch.leaving - epoch.excluded.keys() - {epoch.own}
@@ -129,12 +130,14 @@ async def require_no_loss(
         return
     own = await _own_history(memory)
     others = (epoch.present & epoch.voters) - epoch.leaving - going - {epoch.own}
+    staying = {epoch.own, *others}
     announced = {one: epoch.acknowledged(one).get(one, 0) for one in going.difference(running)}
 
     def loss_beside(holders: Collection[int]) -> Loss:
         vectors = [engine.state.vector, *map(epoch.acknowledged, others)]
         unsent = [
-            last - max(held.get(one, 0) for held in vectors) for one, last in announced.items()
+            last - max(epoch.inherited(one, staying), *(held.get(one, 0) for held in vectors))
+            for one, last in announced.items()
         ]
         loss = loss_with(memory, own, going, {epoch.own, *holders})
         return loss._replace(writes=sum(max(0, one) for one in unsent))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -77,6 +78,29 @@ def test_dead_member_needs_force_only_for_writes_that_it_has_announced(tmp_path:
             with pytest.raises(ConditionFailed, match=r"only copy of 1,0\d\d writes"):
                 await call(one, "evict", victim, False)
             assert await call(two, "evict", victim, False)
+
+    run(play)
+
+
+def test_former_id_needs_force_only_for_writes_that_its_successor_lacks(tmp_path: Path) -> None:
+    async def play() -> None:
+        async with cluster(tmp_path, 3) as (one, two, dead):
+            victim, epoch = dead.memory.replica_id, one.memory.engine.epoch
+            await dead.memory.session(durability="all").space("s").put("k", 1)
+            await dead.stop()
+            await eventually(lambda: victim not in reachable_members(one), "departure")
+            last, heir = dead.memory.engine.state.vector[victim] + 1_000, two.memory.replica_id
+            epoch.acknowledged(victim)[victim] = last
+
+            def inherit(through: int) -> None:
+                record = epoch.records[heir]
+                epoch.records[heir] = replace(record, predecessor=victim, predecessor_last=through)
+
+            inherit(last - 1)
+            with pytest.raises(ConditionFailed, match=r"only copy of 1 write\b"):
+                await call(one, "evict", victim, False)
+            inherit(last)
+            assert await call(one, "evict", victim, False)
 
     run(play)
 
