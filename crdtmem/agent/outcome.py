@@ -17,7 +17,7 @@ from crdtmem.agent.lone_answers import follow_later_turn
 from crdtmem.agent.message_lists import unanswered
 from crdtmem.agent.message_store import MessageStore
 from crdtmem.agent.participant import Participant
-from crdtmem.agent.pauses import question_of, resumed_context, store_pause
+from crdtmem.agent.pauses import lone_answer_context, question_of, resumed_context, store_pause
 from crdtmem.agent.tool_writes import TentativeWrite
 from crdtmem.api.facts import Assembled
 from crdtmem.api.facts.holds import hidden_by_holds
@@ -79,6 +79,8 @@ class Outcome:
                 spoken = spoken._replace(text="")
             said = [*await messages.prepare(session, course, course.pending, spoken), spoken]
             writer = speaker.in_turn(session, course.opened)
+            if course.opened is None and speaker.user:
+                writer = speaker.fenced(session, await lone_answer_context(speaker, session))
             matters, _, asked_in, _ = turns.forgetting(speaker.scopes, number)
             if not is_later and (matters or asked_in == number or messages.repeats_request):
                 said = await messages.without_requests(writer, said, number, range(len(said)))

@@ -61,6 +61,14 @@ async def resumed_context(speaker: Participant, session: Session, question: Mess
     return now if is_stored else Context()
 
 
+async def lone_answer_context(speaker: Participant, session: Session) -> Context:
+    """Do the same for an answer that names no turn: any stored message of the user counts."""
+    with concerning(speaker.spaces):
+        now = await session._backend.joined()
+    last = await ForgetRequests(session, speaker.space, speaker.scopes).last_question()
+    return Context() if last is None else now
+
+
 def _pause(speaker: Participant, session: Session, question: Message) -> Register[Any]:
     """Return the register of a turn. Its key has no digest of the text, which may be blocked."""
     persons = dict.fromkeys([*session.options.about, speaker.user])

@@ -567,3 +567,25 @@ def test_resumed_turn_stores_unless_its_user_was_erased_since_it_began(
         turn.finish("It is refunded.")
     expected = set() if erased == "meanwhile" else {"The user has a pump.", "It is refunded."}
     assert {*stored(shared)} - {NUTS, "Refund my pump."} == expected
+
+
+@pytest.mark.parametrize("erased", ["never", "before", "meanwhile"])
+def test_lone_answer_in_another_process_is_stored_unless_its_user_was_erased_meanwhile(
+    shared, one, other, erased
+):
+    allergy(one)
+    if erased == "before":
+        erase(shared)
+    one.of("alice", "may").before("May I swim?")
+    if erased == "meanwhile":
+        erase(shared)
+    other.of("alice", "may").after("Not alone.")
+    assert ("Not alone." in stored(shared)) == (erased != "meanwhile")
+
+
+def test_unprompted_answer_is_stored_for_a_user_who_was_never_erased(shared, one):
+    allergy(one)
+    erase(shared)
+    one.of("bob", "may").after("Your pump has arrived.")
+    bobs = shared.run(lambda memory: memory.space("memories").facts.of(user="bob").get_all())
+    assert [*map(str, bobs)] == ["Your pump has arrived."]
