@@ -15,7 +15,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.slices import sliced
 from crdtmem.errors import CrdtmemError
-from crdtmem.replica.facts.sweep_targets import Target, changed_by, expiring_near
+from crdtmem.replica.facts.sweep_targets import Target, changed_by, changed_origins, expiring_near
 from crdtmem.replica.facts.users import keys_in
 from crdtmem.replica.group_commit import Flight
 from crdtmem.runtime.asyncio_runtime import Runtime
@@ -42,9 +42,12 @@ class ExpiringFacts:
 
     def note(self, flight: Flight) -> None:
         """Note the facts that a flight changes. The state has it only after this call."""
+        users = self._runtime.engine.replica.facts.users
         for batch in flight.batches:
             for segment in batch.segments:
-                if keys := changed_by(segment):
+                if segment.datatype != FACT:
+                    continue
+                if keys := changed_by(segment) | changed_origins(segment, users):
                     if not self._changed:
                         asyncio.get_running_loop().call_soon(self._queue_changed)
                     self._changed.append((segment.space, keys))

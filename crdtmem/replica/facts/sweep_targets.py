@@ -17,10 +17,15 @@ from crdtmem.crdt.facts.fact_ids import cited_facts
 from crdtmem.crdt.facts.turns import (
     ASKED_FIELD,
     CUT_FIELD,
+    LEARNED_FIELD,
     MARKER,
+    ORIGINS,
     ORIGINS_FIELD,
     SPEAKERS,
+    digests_in,
     is_marker_key,
+    repeated_in,
+    text_digest,
 )
 from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.facts.verdicts import COMPATIBLE, other_of
@@ -78,16 +83,42 @@ def changed_by(segment: Segment) -> set[str]:
     return {key for key, field in pairs if (rewrites if field == CLAIM else other_of(field))}
 
 
+def changed_origins(segment: Segment, users: UserSpaces) -> set[str]:
+    """Return the facts that the answers in a segment of facts repeat, and that have changed.
+
+    The facts of a repeated turn count as repeated too.
+    """
+    if segment.values is None or ORIGINS_FIELD not in segment.fields:
+        return set()
+    find, digests = users.finder_of_writes(segment.space), list[tuple[str, str]]()
+    for field, value in zip(segment.fields, segment.values, strict=True):
+        for name, one in repeated_in({ORIGINS: value}).items() if field == ORIGINS_FIELD else ():
+            digests.append((name, one.text))
+            for _, mark, _ in as_siblings((find(name) or {}).get(LEARNED_FIELD)):
+                digests += digests_in(mark).items()
+    return {name for name, digest in digests if _has_changed(find(name) or {}, digest)}
+
+
+def _has_changed(place: Place, digest: str) -> bool:
+    """Return whether a fact has a verdict that matters, or another text than that of a digest."""
+    texts = [str(claim.get("text")) for _, claim, _ in as_siblings(place.get(CLAIM))]
+    return bool(_judged_beside(place)) or any(text_digest(one) != digest for one in texts)
+
+
+def _judged_beside(place: Place) -> list[str]:
+    """Return the other facts of a fact's verdicts, unless these are compatible."""
+    return [
+        other
+        for field, slot in place.items()
+        if (other := other_of(field))
+        and any(one[1].get("relation") != COMPATIBLE for one in as_siblings(slot))
+    ]
+
+
 def expiring_near(space: SpaceName, changed: set[str], users: UserSpaces) -> list[Target]:
     """Return the facts with an expiry among some changed ones, and among those that these judge."""
     find = users.finder_of_writes(space)
-    near = changed | {
-        other
-        for key in changed
-        for field, slot in (find(key) or {}).items()
-        if (other := other_of(field))
-        and any(one[1].get("relation") != COMPATIBLE for one in as_siblings(slot))
-    }
+    near = changed | {other for key in changed for other in _judged_beside(find(key) or {})}
     return [(main_space_of(space), o) for o in sorted(near) if _is_expiring_fact(find(o) or {})]
 
 

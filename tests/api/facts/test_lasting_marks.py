@@ -64,6 +64,21 @@ def test_turns_stay_outdated_if_their_fact_changes_after_it_got_its_expiry(talk,
     assert outdated(talk.facts) == {TOLD, REPLY, REPEATED}
 
 
+@pytest.mark.parametrize("change", ["replaced", "corrected", "none"])
+def test_answer_that_was_under_way_during_the_change_stays_outdated(talk, change):
+    talk.facts.update(name := talk.ids()[VISA], ttl_ms=HOUR_MS)
+    chat, late = talk.chat("july"), "The card that you use is Visa1234."
+    memories = chat.before("Which card do I use?")
+    if change == "replaced":
+        talk.say("Now my card is Amex.", "june")
+    elif change == "corrected":
+        talk.facts.update(name, text=AMEX)
+    talk.regions.advance(1_000)
+    chat.after(late, memories)
+    expire(talk)
+    assert outdated(talk.facts) == (set() if change == "none" else {TOLD, REPLY, REPEATED, late})
+
+
 def test_turns_stay_outdated_if_more_facts_change_than_the_queue_holds(talk, monkeypatch):
     monkeypatch.setattr(expiring_facts, "_MOST_DUE", 0)
     talk.say("My city is Oslo.", "may")
