@@ -6,7 +6,8 @@ import shutil
 from contextlib import closing
 from pathlib import Path
 
-from crdtmem.errors import StoreCorrupt
+from crdtmem.common.store_urls import is_postgres
+from crdtmem.errors import InvalidValue, StoreCorrupt
 from crdtmem.store.backup_file import mark_as_restored
 from crdtmem.store.error_translation import translated
 from crdtmem.store.files import StoreLock
@@ -34,6 +35,11 @@ def restore(backup: Path, store: Path) -> int:
 
     Raises as ``new_store`` and ``verify_copy`` do, and ``StoreLocked`` while ``backup`` is written.
     """
+    if is_postgres(str(store)):
+        raise InvalidValue(
+            "a backup is restored to a SQLite file, not to PostgreSQL",
+            hint="name a new file, or restore the store's schema from a dump of pg_dump",
+        )
     with translated("restoring", str(store)), new_store(store) as draft:
         _copy_with_journals(backup.resolve(), draft)
         records = verify_copy(draft, "the backup", "use another backup")

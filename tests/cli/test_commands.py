@@ -425,6 +425,8 @@ def test_restored_backup_has_the_same_values(ask: Run, run: Run, tmp_path: Path)
     place.mkdir()
     assert run("restore", "copy.db", str(place / "store.db"), "--json").json["records"] > 0
     assert run("restore", "copy.db", str(place / "store.db")).code == 4
+    refused = run("restore", "copy.db", "postgresql://eu:secret@db/memory")
+    assert (refused.code, "pg_dump" in refused.err, "secret" in refused.err) == (4, True, False)
     assert [path.name for path in place.iterdir()] == ["store.db"]
     with NodeProcess(place) as restored:
         found = run("get", "saved", "key", "--json", "--node", restored.url).json
