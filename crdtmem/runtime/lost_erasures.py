@@ -3,8 +3,10 @@
 Their records are permanent, so the state in RAM has all of them, however far the store is set
 back. They are repeated after a deliberate restore too: no operator means to undo them.
 
-A repeated erasure keeps its id and time. It spares what the person has stored since, as the late
-copy on a shard does: see ``subjects.copied_erasures``.
+A repeated erasure keeps its id and time. If the store has lost it, it spares what the person has
+stored since, as the late copy on a shard does: see ``subjects.copied_erasures``. A quarantined one
+is written as it was. The other members never had it, so it also takes what they have written
+meanwhile, as after a partition.
 """
 
 from __future__ import annotations
@@ -68,25 +70,40 @@ def _is_revoked(record: Record) -> bool:
     return type(record.value) is dict and record.value.get("revoked_us") is not None
 
 
+def _lacking(engine: Engine, records: Sequence[Record]) -> dict[str, Record]:
+    held = {one.key for one in lasting_records(engine)}
+    return {one.key: one for one in records if one.key not in held}
+
+
+async def _write(runtime: Runtime, record: Record) -> None:
+    """Write a record as it was. Of concurrent versions of an API key, the revoked one wins."""
+    space = ERASURES_SPACE if record.key.startswith(ERASURE) else SYSTEM_SPACE
+    arguments = (thaw(record.value),), Options(observed=frozenset())
+    transaction, ticket = Transaction(author="crdtmem"), runtime.ticket()
+    transaction.add(Operation(space, REGISTER, record.key, "set", *arguments))
+    transaction.finalize(runtime.engine.limits)
+    runtime.queued(runtime.engine.submit(ticket, transaction, runtime.steady_us()))
+    await ticket
+
+
+async def _repeat_quarantined(runtime: Runtime, records: Sequence[Record]) -> int:
+    lacking = _lacking(runtime.engine, records)
+    for record in lacking.values():
+        await _write(runtime, record)
+    return len(lacking)
+
+
 async def repeat_lost(runtime: Runtime, slicer: Slicer, records: Sequence[Record]) -> int:
-    """Write the records that the replica lacks, and return their number.
+    """Write the records that the store has lost, and return their number.
 
     No read shows the erased data afterwards. Raises the errors of a commit.
     """
-    held = {one.key for one in lasting_records(runtime.engine)}
-    lost = {one.key: one for one in records if one.key not in held}
-    erasures = []
+    lost, erasures = _lacking(runtime.engine, records), []
     for record in lost.values():
         if erasure := erasure_of(record.key, 0, record.value):
             erasures.append(erasure)
-            continue
-        # Of concurrent versions of a key, the revoked one wins.
-        arguments = (thaw(record.value),), Options(observed=frozenset())
-        revocation, ticket = Transaction(author="crdtmem"), runtime.ticket()
-        revocation.add(Operation(SYSTEM_SPACE, REGISTER, record.key, "set", *arguments))
-        revocation.finalize(runtime.engine.limits)
-        runtime.queued(runtime.engine.submit(ticket, revocation, runtime.steady_us()))
-        await ticket
+        else:
+            await _write(runtime, record)
     if erasures:
         # Only a store with erasures needs these modules.
         from crdtmem.runtime.subjects.copied_erasures import copy_erasures
@@ -107,15 +124,18 @@ class LostErasures:
 
     def __init__(self, runtime: Runtime, slicer: Slicer) -> None:
         self._runtime, self._slicer = runtime, slicer
-        self._records: list[Record] = []
+        self._lost: list[Record] = []
+        self._quarantined: list[Record] = []
 
     def keep(self) -> None:
         """Take the records of the engine that is about to be replaced."""
-        self._records += lasting_records(self._runtime.engine)
+        engine = self._runtime.engine
+        kept = self._lost if engine.replica_id == self._runtime.set_back_id else self._quarantined
+        kept += lasting_records(engine)
 
     def repeat(self) -> None:
         """Start to write them with the new engine."""
-        if self._records:
+        if self._lost or self._quarantined:
             self._runtime.spawn(self._repeat(self._runtime.engine))
 
     async def _repeat(self, engine: Engine) -> None:
@@ -124,13 +144,15 @@ class LostErasures:
             # Peers send the records that they hold.
             if engine.replica.writable and engine.membership.state_wait.is_over:
                 try:
-                    count = await repeat_lost(runtime, self._slicer, self._records)
+                    count = await repeat_lost(runtime, self._slicer, self._lost)
+                    count += await _repeat_quarantined(runtime, self._quarantined)
                 except CrdtmemError as error:
                     if failure != (failure := error.code):
                         words = f"lost erasures and revocations wait to be repeated: {error}"
                         runtime.alarm(Alarm(LOST_WRITES, words, {"code": error.code}))
                 else:
-                    self._records = []
+                    if engine is runtime.engine:
+                        self._lost, self._quarantined = [], []
                     words = f"{count} lost erasures and revocations of API keys were repeated"
                     runtime.apply([Alarm("rescued", words, {"written": count})] if count else [])
                     return

@@ -181,7 +181,11 @@ def test_erasure_of_an_evicted_member_holds_without_an_operator(regions: Regions
         eu.session(about=person).space("team").put(person, "called")
     regions.converge()
     regions.cut(evicted)
+    regions.skew(evicted, -2_000)
     regions.sync(evicted).erase("alice", reason="asked")
+    regions.advance(3_000)
+    eu.session(about="alice").space("team").put("unaware", "called")
+    regions.sync(evicted).session(about="alice").space("team").put("aware", "called")
     runtime = regions["eu"].runtime
 
     async def evict() -> None:
@@ -198,7 +202,8 @@ def test_erasure_of_an_evicted_member_holds_without_an_operator(regions: Regions
     regions.advance(20_000)
     for name in "eu", evicted:
         team = regions.sync(name).space("team")
-        assert [team.get(key) for key in ("alice", "bob", "returned")] == [None, "called", "called"]
+        keys = "alice", "unaware", "aware", "bob", "returned"
+        assert [key for key in keys if team.get(key)] == ["aware", "bob", "returned"]
     assert [one["complete"] for one in eu.erasures()] == [True]
 
 
