@@ -17,7 +17,7 @@ from crdtmem.api.handles import Register
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.crdt.facts.fact_ids import fact_id
-from crdtmem.crdt.facts.turns import LEARNING
+from crdtmem.crdt.facts.turns import LEARNING, USER_TURN
 from crdtmem.crdt.own_records import PAUSED_TURN
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidToken
@@ -65,8 +65,8 @@ async def lone_answer_context(speaker: Participant, session: Session) -> Context
     """Do the same for an answer that names no turn: any stored message of the user counts."""
     with concerning(speaker.spaces):
         now = await session._backend.joined()
-    last = await ForgetRequests(session, speaker.space, speaker.scopes).last_question()
-    return Context() if last is None else now
+    facts = session.space(speaker.space).facts.of(user=speaker.user)
+    return now if (await facts.get_all(where={"source": USER_TURN}, limit=1)).facts else Context()
 
 
 def _pause(speaker: Participant, session: Session, question: Message) -> Register[Any]:

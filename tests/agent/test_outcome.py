@@ -583,6 +583,14 @@ def test_lone_answer_in_another_process_is_stored_unless_its_user_was_erased_mea
     assert ("Not alone." in stored(shared)) == (erased != "meanwhile")
 
 
+def test_unprompted_answer_is_stored_for_an_erased_user_who_has_returned(shared, one):
+    allergy(one)
+    erase(shared)
+    one.of("alice", "june").before("I am back.")
+    one.of("alice", "july").after("Your pump has arrived.")
+    assert {*stored(shared)} == {"I am back.", "Your pump has arrived."}
+
+
 def test_unprompted_answer_is_stored_for_a_user_who_was_never_erased(shared, one):
     allergy(one)
     erase(shared)
