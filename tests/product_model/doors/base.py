@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, ClassVar, NamedTuple
 
 from crdtmem import connect
-from crdtmem.api.facts.layout import place_of_user
+from crdtmem.api.facts.layout import places_of_user
 from crdtmem.crdt.space_names import space_text
 from crdtmem.errors import CrdtmemError
 from tests.product_model.answers import as_json
@@ -53,13 +53,13 @@ class Door:
         raise NotOffered
 
     def require_named_space(self, space: tuple[str, ...], user: str | None) -> None:
-        """Raise ``NotOffered`` if a door that looks for a user's place would leave ``space``."""
+        """Raise ``NotOffered`` if a door that looks for a user's places would leave ``space``."""
 
-        async def find_place() -> tuple[str, ...]:
+        async def find_places() -> list[tuple[str, ...]]:
             async with await connect(self.socket, timeout_ms=PATIENCE_MS) as memory:
-                return await place_of_user(memory.space(*space).facts, user)
+                return [*await places_of_user(memory.space(*space).facts, user)]
 
-        if self.cluster.has_groups and self.cluster.run(find_place) != tuple(space):
+        if self.cluster.has_groups and self.cluster.run(find_places) != [tuple(space)]:
             raise NotOffered
 
     def close(self) -> None:
