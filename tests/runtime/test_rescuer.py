@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from crdtmem import InsufficientRights, Policy
+from crdtmem import InsufficientRights, Policy, connect
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import RESCUED
 from crdtmem.membership.node_info import NodeInfo
@@ -186,12 +186,7 @@ def test_erasure_of_an_evicted_member_holds_without_an_operator(regions: Regions
     regions.advance(3_000)
     eu.session(about="alice").space("team").put("unaware", "called")
     regions.sync(evicted).session(about="alice").space("team").put("aware", "called")
-    runtime = regions["eu"].runtime
-
-    async def evict() -> None:
-        runtime.apply(runtime.engine.evict(former, runtime.steady_us(), forced=True))
-
-    regions.run(evict())
+    regions.run(regions["eu"].evict(former, forced=True))
     _await_eviction(regions)
     regions.heal()
     _advance_until(regions, lambda: eu.space("team").get("alice") is None)
@@ -205,6 +200,28 @@ def test_erasure_of_an_evicted_member_holds_without_an_operator(regions: Regions
         keys = "alice", "unaware", "aware", "bob", "returned"
         assert [key for key in keys if team.get(key)] == ["aware", "bob", "returned"]
     assert [one["complete"] for one in eu.erasures()] == [True]
+
+
+def test_revocation_of_an_evicted_member_holds_without_an_operator(regions: Regions) -> None:
+    for author in "leaked", "kept":
+        regions.create_key(author)
+
+    async def call(name: str, verb: str, *body: Any) -> Any:
+        async with connect(regions.url(name)) as owner:
+            return await owner.call(verb, body)
+
+    def revoked_at_eu() -> list[str]:
+        return [one["name"] for one in regions.run(call("eu", "api_keys")) if one["revoked_us"]]
+
+    ids = {one["name"]: one["id"] for one in regions.run(call("us", "api_keys"))}
+    regions.cut("us")
+    regions.run(call("us", "revoke_api_key", ids["leaked"], False))
+    regions.run(regions["eu"].evict(regions["us"].replica_id, forced=True))
+    _await_eviction(regions)
+    assert not revoked_at_eu()
+    regions.heal()
+    _advance_until(regions, revoked_at_eu)
+    assert revoked_at_eu() == ["leaked"]
 
 
 def test_buckets_of_a_consumer_at_a_killed_member_move_on(regions: Regions) -> None:
