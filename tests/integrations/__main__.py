@@ -150,8 +150,8 @@ def main() -> int:
         return 0
     rows: list[str] = []
     passed = True
-    # Most tests wait for processes, so three integrations run at a time.
-    with ThreadPoolExecutor(3) as pool:
+    # Most tests wait for processes, so two integrations run at a time.
+    with ThreadPoolExecutor(2) as pool:
         run = partial(test, options=options, previous=chosen.previous)
         running = {name: pool.submit(run, name, environments[name]) for name in wanted}
         for name, outcome in running.items():
