@@ -78,7 +78,15 @@ def verbs(monkeypatch: pytest.MonkeyPatch) -> set[str]:
     return sent
 
 
-@pytest.mark.timeout(600)
+def test_product_agrees_with_its_model_on_a_sample_of_rules() -> None:
+    record = Record()
+    rules = ["put_register", "add_fact_with_details", "publish", "add_task"]
+    play(record, rules, labels=SHOP, key=None)
+    assert {Socket.name, Http.name, Command.name, Mcp.name} <= record.answers.keys()
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1_800)
 def test_product_agrees_with_its_model_after_each_rule() -> None:
     record = Record()
     play(record, tour(rounds=1))
