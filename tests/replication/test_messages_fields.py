@@ -9,7 +9,7 @@ import pytest
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.replication import messages as m
-from crdtmem.replication.framing import MESSAGES
+from crdtmem.replication.framing import HEADER_BYTES, MESSAGES, decode_payload, encode_frame
 
 A, B, C = (VersionVector({number: number + 1}) for number in (1, 2, 3))
 SHORT, OTHER, LONG = b"a" * 8, b"b" * 8, b"c" * 16
@@ -37,11 +37,88 @@ EXAMPLES = [
     m.Hears(frozenset({1}), frozenset({2})), m.Prune(frozenset({1})), m.Awaits(1, 1),
     m.Holders(1, (2,), ((b"\3", (0, 4)),)), m.ShortBatches(1, (2,), ((b"a", (0, 1), b"z"),)),
     m.RollCall(1, 2, NAMED), m.RollAnswer(1, 2, m.RollStatus.BROKEN, NAMED),
+    m.Pong(1, 2, 3), m.HistoryPart(1, m.HistoryAnswer.BUSY), m.Prune(frozenset({1, 8})),
 ]  # fmt: skip
+
+PAYLOADS = [
+    (  # Hello
+        "dc001401a7637264746d656d920103a1630204a16ea17205940102030492c400c41063636363636363636363"
+        "63636363636306a16107080991a166a1699193c408616161616161616101c410636363636363636363636363"
+        "63636363920203"
+    ),
+    "994a0192010292020392030402c4017203c3",  # HistoryRequest
+    "940c0102920102",  # SnapshotRequest
+    "930d0102",  # SnapshotOffer
+    "940e01c3c40164",  # SnapshotChunk
+    "930f0191c40162",  # SnapshotBatches
+    "931001c40168",  # SnapshotEnd
+    "931101a172",  # SnapshotRefuse
+    "94490102c3",  # SnapshotProgress
+    "9412019201029402030405",  # ReconcileOffer
+    "9313019193010101",  # ReconcileExpand
+    "93140191c40161",  # ReconcileRanges
+    "921501",  # ReconcileFetch
+    "934501c4086161616161616161",  # ReconcileBuckets
+    "934601c40166",  # ReconcileOnly
+    "941601c4086161616161616161c4086262626262626262",  # RepairStart
+    "9317019102",  # RepairFind
+    "93180191c40165",  # RepairFound
+    "95190191c40165910291c40163",  # RepairSettle
+    "931a0191c40163",  # RepairEntries
+    "96430191a173a174920102920203",  # EventsRequest
+    "95440191930203c40164c3c2",  # EventsPart
+    "96440190c2c3920102",  # EventsPart
+    "984b0102919203c4016293920102040506c4016591929202039291a17391a174",  # HistoryPart
+    "94470102c40164",  # Piece
+    "9348c408616161616161616101",  # Resume
+    "9302a163a16d",  # Refuse
+    "920b00",  # Evicted
+    "920901",  # Ping
+    "930a0102",  # Pong
+    "920391c40162",  # Batches
+    "930492010290",  # Acknowledge
+    "92059193010203",  # Request
+    "93060100",  # Gap
+    "920701",  # Credit
+    (  # Digest
+        "9408c4086161616161616161c41063636363636363636363636363636363c4086262626262626262"
+    ),
+    "9140",  # Hurry
+    "934191019102",  # Hears
+    "92429101",  # Prune
+    "934e0101",  # Awaits
+    "944c01910292c40103920004",  # Holders
+    "944d0191029193c40161920001c4017a",  # ShortBatches
+    "964f0102039104c40105",  # RollCall
+    "9750010202039104c40105",  # RollAnswer
+    "940a010203",  # Pong
+    "984b010190c000c40090",  # HistoryPart
+    "9242920108",  # Prune
+]
+"""The bytes of each example. Released nodes send and expect them, so they must never change."""
 
 
 def on_wire(message):
     return unpack(pack(message.body()))
+
+
+def test_every_message_keeps_its_bytes():
+    assert [encode_frame(message)[HEADER_BYTES:].hex() for message in EXAMPLES] == PAYLOADS
+    assert [decode_payload(bytes.fromhex(payload)) for payload in PAYLOADS] == EXAMPLES
+
+
+def test_message_with_an_unchecked_field_cannot_be_declared():
+    class Unchecked(m.Message):
+        __annotations__ = {"transfer": m.Number, "entries": int}
+
+    with pytest.raises(TypeError, match=r"Unchecked\.entries"):
+        m.message(99)(Unchecked)
+
+
+@pytest.mark.parametrize("parts", [(1,), (1, 2, 3)])
+def test_message_with_too_few_or_too_many_fields_is_refused(parts):
+    with pytest.raises(ValueError, match="2 fields"):
+        m.Gap.parse(parts)
 
 
 def test_every_message_is_parsed_whole_and_refuses_a_field_of_another_type():
