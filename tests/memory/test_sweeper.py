@@ -6,8 +6,11 @@ import pytest
 
 from crdtmem import AgentMemory, Policy
 from crdtmem.api.facts.markers import markers_of
-from crdtmem.crdt.facts.turns import USER_TURN
+from crdtmem.crdt.datatypes.fact import CLAIM
+from crdtmem.crdt.entries import RESCUED, Stamp
+from crdtmem.crdt.facts.turns import ASKED_FIELD, CUT_FIELD, ORIGINS_FIELD, USER_TURN, learned_key
 from crdtmem.memory import sweeper
+from crdtmem.replica.facts.sweep_targets import unsettled
 from crdtmem.testing import Regions
 
 PIN = {"role": "user", "content": "My PIN is 4711.", "id": "m1"}
@@ -160,6 +163,58 @@ def test_cut_does_not_restore_an_answer_that_another_region_has_regenerated(regi
     regions.heal()
     regions.advance(5_000)
     assert texts(regions) == texts(regions, "us") == ["It is closed.", "Swim?"]
+
+
+@pytest.fixture(params=[100, 0], ids=["queued", "overflow"])
+def any_queue(request, monkeypatch):
+    """Runs a test also with a full queue, so that a search has to find each visit."""
+    monkeypatch.setattr(sweeper, "_MOST_DUE", request.param)
+
+
+@pytest.mark.parametrize("facts_per_user", [False, True])
+def test_undo_of_a_turn_takes_a_fact_that_another_region_learns_from_it(
+    regions, any_queue, facts_per_user
+):
+    regions.sync("eu").space("memories").set_policy(Policy(facts_per_user=facts_per_user))
+    name = facts(regions, author="rash").add(PIN["content"], source=USER_TURN).id
+    regions.converge()
+    regions.cut("eu")
+    regions.sync("eu").undo(author="rash", since=0)
+    facts(regions, "us").add("The PIN is set.", key=learned_key(name, 0), evidence=[f"fact:{name}"])
+    regions.heal()
+    regions.advance(5_000)
+    assert (texts(regions), texts(regions, "us"), is_marked(regions, name)) == ([], [], False)
+
+
+def test_search_finds_rescued_and_cut_memories_and_absent_origins():
+    def place(fields, **metadata):
+        stamp = Stamp(1, 1, 1, "bot", "eu", 0, None, metadata)
+        return {field: (1, value, stamp) for field, value in ({CLAIM: {}} | fields).items()}
+
+    places = {
+        "plain": place({ASKED_FIELD: "cut"}),
+        "rescued": place({}, **{RESCUED: True}),
+        "cut": place({CUT_FIELD: True}),
+        "answer": place({ASKED_FIELD: "question", ORIGINS_FIELD: {"gone": "", "plain": ""}}),
+    }
+    chosen = [memory_id for key in places for memory_id in unsettled(key, places)]
+    assert chosen == ["rescued", "cut", "question", "gone"]
+
+
+def test_concurrent_cuts_of_an_answer_are_united(regions, agent, any_queue):
+    chat, illnesses = agent.of("alice", "may"), ("epilepsy", "diabetes")
+    for illness in illnesses:
+        chat.remember(f"The user has {illness}.", kind="always")
+    chat.after("It opens at 9. Mind your epilepsy. Mind your diabetes.", chat.before("Swim?"))
+    regions.converge()
+    regions.cut("eu")
+    for region, illness in zip(regions, illnesses, strict=True):
+        (fact,) = facts(regions, region).every(where={"text": {"eq": f"The user has {illness}."}})
+        facts(regions, region).delete(fact.id)
+    regions.heal()
+    regions.advance(5_000)
+    assert texts(regions) == texts(regions, "us") == ["It opens at 9.", "Swim?"]
+    assert not facts(regions).conflicts()
 
 
 def test_undo_that_has_not_seen_a_deletion_does_not_restore_its_answer(regions, agent):

@@ -2,11 +2,14 @@
 
 A visit concerns one id: its markers, and the memories that name it as their origin. It is due
 whichever of the two arrives last, the deletion or the write that the deletion could not see.
+
+``marked`` and ``search`` find the visits again that a full queue has dropped. So they have to yield
+each id that ``targets_of`` or ``expiring_near`` names, if its visit has an effect.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 from crdtmem.crdt.batch import Segment, SpaceName
@@ -37,6 +40,7 @@ Target = tuple[SpaceName, str]
 """A main space, and the id of a memory."""
 
 _FIELDS: Final = frozenset({CLAIM, DECISION, ASKED_FIELD, ORIGINS_FIELD, CUT_FIELD})
+_FACTS_PER_SLICE: Final = 200
 
 
 def targets_of(segment: Segment, state: State, users: UserSpaces, own: int) -> list[Target]:
@@ -51,10 +55,7 @@ def targets_of(segment: Segment, state: State, users: UserSpaces, own: int) -> l
         # An undo leaves no marker. That of this replica has seen all that is here.
         is_undo = UNDOES in metadata and not is_own
         return [(space, key) for key in keys] if is_undo else []
-    due, origins = list[str](), list[str]()
-    evidence = metadata.get(EVIDENCE)
-    if type(evidence) is tuple:
-        origins += cited_facts([one for one in evidence if type(one) is str])
+    due, origins = list[str](), _cited_in(metadata)
     notes = state.find(space, SET)
     for key, field, value in zip(keys, segment.fields, segment.values, strict=True):
         if field not in _FIELDS:
@@ -62,16 +63,28 @@ def targets_of(segment: Segment, state: State, users: UserSpaces, own: int) -> l
         if field == CLAIM:
             is_marked = notes is not None and MARKER + key in notes.slots
             due += [key] if is_marked or (RESCUED in metadata and user_of(value)) else []
-        elif field == ASKED_FIELD:
-            origins += [value] if type(value) is str else []
-        elif field == ORIGINS_FIELD:
-            origins += [*value] if type(value) is dict else []
+        elif field in (ASKED_FIELD, ORIGINS_FIELD):
+            origins += _origins_in(field, value)
         elif not is_own and (field == CUT_FIELD or _is_deletion(value)):
             due.append(key)
     if origins:
         find = users.finder_of_writes(segment.space)
         due += [one for one in origins if one and CLAIM not in (find(one) or ())]
     return [(space, one) for one in due]
+
+
+def _cited_in(metadata: Mapping[str, Any]) -> list[str]:
+    """Return the memories that a write cites as its evidence."""
+    if type(evidence := metadata.get(EVIDENCE)) is not tuple:
+        return []
+    return [*cited_facts([citation for citation in evidence if type(citation) is str])]
+
+
+def _origins_in(field: Any, value: Any) -> list[str]:
+    """Return the memories that one field of a memory names as its origins."""
+    if field == ASKED_FIELD and type(value) is str:
+        return [value]
+    return [*value] if field == ORIGINS_FIELD and type(value) is dict else []
 
 
 def changed_by(segment: Segment) -> set[str]:
@@ -132,13 +145,50 @@ def _is_expiring_fact(place: Place) -> bool:
     )
 
 
-def marked(state: State) -> Iterator[list[Target]]:
-    """Yield all memories that have a marker, in slices that may be empty; unpacks no table."""
-    for tables in sliced(list(state.tables.values())):
+def marked(state: State, space: SpaceName = ()) -> Iterator[list[Target]]:
+    """Yield the memories that have a marker, in slices that may be empty; unpacks no table.
+
+    Without a space, all spaces are searched.
+    """
+    searched = state.in_space.get(space, {}) if space else state.tables
+    for tables in sliced(list(searched.values())):
         for table in [one for one in tables if one.datatype == SET]:
             for keys in sliced(keys_in(table)):
                 yield [(table.space, key[len(MARKER) :]) for key in keys if is_marker_key(key)]
         yield []
+
+
+def unsettled(key: str, places: Mapping[str, Place]) -> list[str]:
+    """Return the absent origins of a stored memory, and its own id if it is rescued or cut."""
+    place, origins = places.get(key, {}), list[str]()
+    for field, slot in place.items():
+        for _, value, stamp in as_siblings(slot):
+            origins += _cited_in(stamp.metadata) + _origins_in(field, value)
+    absent = [origin for origin in origins if origin and CLAIM not in places.get(origin, ())]
+    return [key, *absent] if is_rescued(place) or CUT_FIELD in place else absent
+
+
+def expiring(key: str, places: Mapping[str, Place]) -> list[str]:
+    """Return the id of a stored memory if it is a fact with an expiry."""
+    return [key] if _is_expiring_fact(places.get(key, {})) else []
+
+
+def search(
+    space: SpaceName,
+    state: State,
+    users: UserSpaces,
+    choose: Callable[[str, Mapping[str, Place]], list[str]],
+) -> Iterator[list[Target]]:
+    """Yield the ids that ``choose`` returns for the facts of a main space and its users' spaces.
+
+    ``choose`` is ``unsettled`` or ``expiring``. A packed table stays packed: a copy is decoded.
+    """
+    for holder in [space, *users.of(space)]:
+        table = state.find(holder, FACT)
+        places = {} if table is None else table.view().slots
+        for keys in sliced([*places], _FACTS_PER_SLICE):
+            chosen = {memory_id for key in keys for memory_id in choose(key, places)}
+            yield [(space, memory_id) for memory_id in sorted(chosen)]
 
 
 def is_rescued(place: Place) -> bool:

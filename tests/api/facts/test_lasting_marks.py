@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+from threading import Event
+from types import SimpleNamespace
+
 import pytest
 
 from crdtmem import Policy, SyncMemory
 from crdtmem.crdt.facts.turns import USER_TURN
-from crdtmem.memory import expiring_facts
+from crdtmem.errors import Overloaded
+from crdtmem.memory import sweeper
+from crdtmem.memory.sweep import Sweep
 from crdtmem.testing import Regions
 from tests.support.talking import Talk, fact_text, talking
+from tests.support.waiting import Scenario
 
 pytestmark = pytest.mark.slow
 
@@ -80,7 +86,7 @@ def test_answer_that_was_under_way_during_the_change_stays_outdated(talk, change
 
 
 def test_turns_stay_outdated_if_more_facts_change_than_the_queue_holds(talk, monkeypatch):
-    monkeypatch.setattr(expiring_facts, "_MOST_DUE", 0)
+    monkeypatch.setattr(sweeper, "_MOST_DUE", 0)
     talk.say("My city is Oslo.", "may")
     talk.say("Now my card is Amex.", "june")
     for text in (fact_text("city", "Oslo"), VISA):
@@ -135,12 +141,71 @@ def test_turn_stays_outdated_if_expiry_and_replacement_come_from_two_regions():
             assert not there.conflicts()
 
 
-def test_memory_that_closes_at_once_keeps_the_mark(tmp_path):
+def replace_expiring_fact(memory):
+    """Replace a fact with an expiry; return the turn that told it, and the field of its mark."""
+    facts = memory.space("a").facts.of(user="ann")
+    turn = facts.add(TOLD, source=USER_TURN).id
+    old = facts.add(VISA, evidence=[f"fact:{turn}"], ttl_ms=HOUR_MS).id
+    facts.relate(facts.add(AMEX).id, "replaces", old)
+    return turn, f"verdict:{old}"
+
+
+def has_mark(memory, turn, field):
+    versions = memory.space("a").facts.of(user="ann").history(turn).versions
+    return field in [version.field for version in versions]
+
+
+@pytest.fixture
+def outage(monkeypatch):
+    """Lets each visit that marks turns fail, until ``is_over`` is set."""
+    state, mark = SimpleNamespace(is_over=False, has_failed=Event(), failures=0), Sweep.mark
+
+    async def mark_or_fail(sweep):
+        if not state.is_over:
+            state.failures += 1
+            state.has_failed.set()
+            raise Overloaded("the node is busy")
+        await mark(sweep)
+
+    monkeypatch.setattr(Sweep, "mark", mark_or_fail)
+    return state
+
+
+@pytest.mark.parametrize("facts_per_user", [False, True])
+@pytest.mark.parametrize("most_due", [0, 100])
+def test_memory_that_closes_at_once_keeps_the_mark(tmp_path, monkeypatch, most_due, facts_per_user):
+    monkeypatch.setattr(sweeper, "_MOST_DUE", most_due)
     with SyncMemory.open(url := f"sqlite:///{tmp_path}/m.db") as memory:
-        facts = memory.space("a").facts.of(user="ann")
-        turn = facts.add(TOLD, source=USER_TURN).id
-        old = facts.add(VISA, evidence=[f"fact:{turn}"], ttl_ms=HOUR_MS).id
-        facts.relate(facts.add(AMEX).id, "replaces", old)
+        memory.space("a").set_policy(Policy(facts_per_user=facts_per_user))
+        mark = replace_expiring_fact(memory)
     with SyncMemory.open(url) as memory:
-        stored = memory.space("a").facts.of(user="ann").history(turn).versions
-        assert f"verdict:{old}" in [one.field for one in stored]
+        assert has_mark(memory, *mark)
+
+
+@pytest.mark.parametrize("is_over", [True, False])
+def test_closing_repeats_a_visit_that_awaits_its_retry_and_warns_if_it_fails_again(
+    tmp_path, monkeypatch, caplog, outage, is_over
+):
+    monkeypatch.setattr(sweeper, "_FIRST_RETRY_S", 3_600)
+    with SyncMemory.open(url := f"sqlite:///{tmp_path}/m.db") as memory:
+        mark = replace_expiring_fact(memory)
+        assert outage.has_failed.wait(Scenario.limit_s)
+        assert not has_mark(memory, *mark)
+        outage.is_over = is_over
+    with SyncMemory.open(url) as memory:
+        assert has_mark(memory, *mark) == is_over
+    assert ("may look current again" in caplog.text) != is_over
+
+
+@pytest.mark.parametrize("most_due", [0, 100])
+def test_failed_visit_is_repeated_after_growing_pauses_until_it_succeeds(
+    monkeypatch, outage, most_due
+):
+    monkeypatch.setattr(sweeper, "_MOST_DUE", most_due)
+    with Regions("eu", model="hashed") as regions:
+        mark = replace_expiring_fact(memory := regions.sync("eu"))
+        regions.advance(36_000, exact=True)
+        assert outage.failures == 4  # At once, and after 5, 10 and 20 seconds.
+        outage.is_over = True
+        regions.advance(40_000, exact=True)
+        assert has_mark(memory, *mark)
