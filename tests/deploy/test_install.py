@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import email
 import os
 import re
 import shutil
 import subprocess
 import sys
+import tarfile
 import tomllib
 import zipfile
 from pathlib import Path
 
 import pytest
 
+from crdtmem import __version__
 from crdtmem.recall.embedders.static_files import model_files
 from tests.integrations.__main__ import uv
 from tests.support.capabilities import ROOT
@@ -70,11 +73,25 @@ def test_newest_version_of_every_dependency_has_a_wheel(tmp_path, python, platfo
 
 
 @pytest.mark.deep
-def test_wheel_contains_the_model(clone):
-    output_of(uv(), "build", "--wheel", f"--python={sys.executable}", cwd=clone)
+@pytest.mark.parametrize("options", [["--wheel"], []], ids=["from_source", "from_sdist"])
+def test_wheel_contains_the_model_and_its_metadata_names_the_licence(clone, options):
+    output_of(uv(), "build", *options, f"--python={sys.executable}", cwd=clone)
+    folder, release = "crdtmem/recall/embedders/static_model", f"crdtmem-{__version__}"
     with zipfile.ZipFile(next(clone.glob("dist/*.whl"))) as wheel:
         for name, content in model_files().items():
-            assert wheel.read(f"crdtmem/recall/embedders/static_model/{name}") == content
+            assert wheel.read(f"{folder}/{name}") == content
+        written = wheel.read(f"{release}.dist-info/METADATA")
+        licence = wheel.read(f"{release}.dist-info/licenses/{folder}/LICENSE")
+        assert wheel.read(f"{folder}/LICENSE") == licence
+    assert licence.startswith(b"MIT License\n\nCopyright (c) 2024 Lee Miller\n")
+    metadata = email.message_from_bytes(written)
+    assert metadata["License-Expression"] == "Apache-2.0 AND MIT"
+    assert metadata.get_all("License-File") == ["LICENSE", f"{folder}/LICENSE"]
+    if not options:
+        with tarfile.open(clone / f"dist/{release}.tar.gz") as sdist:
+            assert sdist.extractfile(f"{release}/PKG-INFO").read() == written
+            of_model = [name for name in sdist.getnames() if folder in name]
+        assert of_model == [f"{release}/{folder}/LICENSE"]
 
 
 @pytest.mark.deep
