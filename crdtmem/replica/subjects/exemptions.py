@@ -8,6 +8,7 @@ exemption, and lists only the erasures that were completed since, so its size do
   follows these erasures.
 * No report is needed: the newcomer gets its state and history from members that have erased the
   bytes. It still searches its store, and reports if it finds any, as after every late arrival.
+  A member that returns with erased data names it in its report, and then it has to report too.
 
 A store that held data before, such as a restored backup or that of an evicted member, may have the
 bytes in its log or quarantine, and is never exempt.

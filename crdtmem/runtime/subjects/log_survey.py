@@ -111,8 +111,10 @@ class LogSurvey:
         self._joined = joined
         self._by_place = erased.has_places
         self._decodes = self._by_place or erased.has_authors or bool(removed)
-        self.found: set[str] = set()
-        """The erasures for which the log held entries."""
+        self.found: dict[str, VersionVector] = {}
+        """The erasures for which the log held entries, each with a vector that covers these."""
+        self.touched = VersionVector()
+        """Covers the deltas that this pass erases, and those that earlier ones have changed."""
         self.gone = DotBitmap()
         self._gone_from_log: Dots = frozenset()
         # The dots in the log, and the deltas that keep their places even if they are erased.
@@ -217,6 +219,7 @@ class LogSurvey:
             if not segment.space:
                 # It was redacted before, and its removals may have arrived since.
                 self.gone.add_run(segment.first, segment.count)
+                _cover(self.touched, segment.first + segment.count - 1)
             if self._by_place and segment.space in NAMING_SPACES:
                 if named := [*superseded_names(self._erased, segment)]:
                     self._add(segment.space, named)
@@ -241,8 +244,7 @@ class LogSurvey:
                     self._add(segment.space, (dot, *superseded))
                     # No feed shows a space that has gone to another shard, so none misses this.
                     if self._erased.drop_of(space) is None:
-                        covered = self.removals.setdefault(space, VersionVector())
-                        covered.join({dot >> SEQUENCE_BITS: dot & SEQUENCE_MASK})
+                        _cover(self.removals.setdefault(space, VersionVector()), dot)
                 elif self._erased.erasure_by_subject(dot, segment.stamp, self._joined):
                     # The removal's metadata names the person. It is not added to ``found``: beside
                     # a counter's reset the name stays, and each pass would report it again.
@@ -294,8 +296,13 @@ class LogSurvey:
         for name in (stamp.author, finder_in(stamp.metadata)):
             if self._erased.author_of(name, dot) != name:
                 self._renamed.update((dot,))
-                erasure = self._erased.erasure_by_author(name, dot)
-                self.found |= set() if erasure is None else {erasure.id}
+                if (erasure := self._erased.erasure_by_author(name, dot)) is not None:
+                    self._note_found(erasure, dot)
+            elif self._erased.is_pseudonym(name):
+                _cover(self.touched, dot)
+
+    def _note_found(self, erasure: Erasure, dot: int) -> None:
+        _cover(self.found.setdefault(erasure.id, VersionVector()), dot)
 
     def _is_erased(self, place: _Place, field: Field | None, entry: Entry) -> bool:
         """Return whether an erasure removes an entry, and add that erasure to ``found``."""
@@ -307,7 +314,7 @@ class LogSurvey:
             if found is not None and datatype == FACT and field == CLAIM:
                 self._erased_facts[main, key] = found
         if found is not None:
-            self.found.add(found.id)
+            self._note_found(found, dot)
             return True
         if datatype != FACT or (main, key) not in self._erased_facts:
             return False
@@ -338,7 +345,9 @@ class LogSurvey:
         return live
 
     def _add(self, space: SpaceName, dots: Iterable[int]) -> None:
-        self.gone.update(dots)
+        for dot in dots:
+            self.gone.update((dot,))
+            _cover(self.touched, dot)
         self.spaces.add(space)
 
     @property
@@ -406,6 +415,11 @@ class LogSurvey:
             for record in takewhile(lambda one: one.ordinal <= stretch.through, records)
             if record.kind == KIND_BATCH and self.changes(_dots_of(record))
         ]
+
+
+def _cover(vector: VersionVector, dot: int) -> None:
+    if not vector.covers(dot):
+        vector[dot >> SEQUENCE_BITS] = dot & SEQUENCE_MASK
 
 
 def _dots_of(record: LogRecord) -> range:

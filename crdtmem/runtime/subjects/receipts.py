@@ -293,7 +293,7 @@ def _exempt(
     return {
         replica
         for replica in replicas
-        if engine.replica.erased.exemptions.covers(identity, replica)
+        if engine.replica.erased.owes_no_report(identity, replica)
         and identity not in waits.get(replica, ErasureBlocker()).again
     }
 

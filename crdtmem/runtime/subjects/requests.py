@@ -49,6 +49,7 @@ from crdtmem.crdt.subjects import (
 )
 from crdtmem.crdt.table_walks import TableViews
 from crdtmem.crdt.text.spelling import composed
+from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.engine import Engine
 from crdtmem.errors import CrdtmemError, HistoryGap, InvalidValue, NotCaughtUp, UnknownName
 from crdtmem.replica.effects import Alarm
@@ -66,6 +67,7 @@ from crdtmem.replica.subjects.mentions import (
     sources_of,
 )
 from crdtmem.replica.subjects.old_forms import RUNS, is_event_of_own_thread
+from crdtmem.replica.subjects.reports import Reports
 from crdtmem.replica.subjects.store_items import Person
 from crdtmem.replica.subjects.unmarked import UnmarkedSearch
 from crdtmem.replica.transaction import Operation, Options, Transaction
@@ -76,7 +78,7 @@ from crdtmem.runtime.subjects.names import RenamePlan, plan_renames
 from crdtmem.runtime.subjects.old_forms import CHECKED, unchecked_erasures, unmarked_copies
 from crdtmem.runtime.subjects.receipts import LIST_ERASURES_HINT, receipt_of, statement_of
 from crdtmem.runtime.subjects.repetitions import answer_repetition, refuse_other_places
-from crdtmem.runtime.subjects.scrub import signed_reports
+from crdtmem.runtime.subjects.scrub import Coverage, signed_reports
 from crdtmem.runtime.subjects.similar_names import names_like, refuse_mistaken_name
 from crdtmem.runtime.subjects.unmarked import (
     add_past_keys,
@@ -658,10 +660,13 @@ async def _report_if_exempt(runtime: Runtime, identity: str) -> None:
     """Write the report of an exempt replica, since a receipt needs that of its issuer."""
     engine, own = runtime.engine, runtime.engine.replica_id
     erased = engine.replica.erased
-    is_due = erased.exemptions.covers(identity, own) and own not in erased.done.get(identity, ())
+    is_due = erased.owes_no_report(identity, own) and own not in erased.done.get(identity, ())
     can_write = engine.replica.writable and engine.replica.halted is None
     if is_due and can_write and not own_wait_reason(runtime):
-        for report in await runtime.perform(signed_reports(runtime, engine, [identity])):
+        # The exemption vouches for all that the other members had found before it.
+        searched = erased.reports.get(identity, Reports()).found
+        coverage = {identity: Coverage(searched, VersionVector())}
+        for report in await runtime.perform(signed_reports(runtime, engine, coverage)):
             await _commit(runtime, report)
 
 

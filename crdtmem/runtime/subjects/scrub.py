@@ -3,7 +3,8 @@
 A *pass* begins once the entries have left the state (``replica.subjects.eraser``). It finds the
 erased entries in the log (``log_survey``), and redacts them by the steps of ``history_expiry``.
 Then the replica writes a signed *report* into the space of the erasures. Data of the subject that
-arrives later, from a member that was offline, leads to another pass.
+arrives later, from a member that was offline, leads to another pass, and the erasure is not
+complete until that is reported too: see ``replica.subjects.reports``.
 
 After a crash at any step the pass starts again. Its end is durable before it is reported.
 
@@ -19,11 +20,11 @@ An erasure removes the bytes from each location as follows:
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from copy import copy
 from functools import partial
 from itertools import chain
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.operation_ids import is_generated
@@ -35,6 +36,7 @@ from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.engine import Engine
 from crdtmem.replica.subjects.erased import ErasedSubjects, drop_operation_ids
 from crdtmem.replica.subjects.eraser import LATE
+from crdtmem.replica.subjects.reports import FOUND, SEARCHED, Reports
 from crdtmem.replica.transaction import Operation, Transaction
 from crdtmem.runtime.archive_record import is_given_up
 from crdtmem.runtime.executor import Executor, InStore, Pause, Procedure, Quiet
@@ -58,6 +60,13 @@ _REST: Final = 9
 """After a pass, a replica with writes waits this many times its duration before the next one."""
 
 
+class Coverage(NamedTuple):
+    """The vectors of a report: the deltas that a replica has searched, and the erased ones."""
+
+    searched: VersionVector
+    found: VersionVector
+
+
 class SubjectScrub:
     """Runs the passes of one executor: see the module."""
 
@@ -66,6 +75,8 @@ class SubjectScrub:
         self._expiry = expiry
         self._rests_until_us = 0
         self._seen = VersionVector()
+        # Whether all that earlier passes have redacted is reported; unknown after a start.
+        self._has_reported_all = False
         # The dots of the erasures that the last pass served, its end in the log, and its owner.
         self._last_pass: tuple[frozenset[int], int, tuple[int, int]] = frozenset(), 0, (0, 0)
 
@@ -118,12 +129,18 @@ class SubjectScrub:
         hold = yield Quiet()
         try:
             engine = executor.engine
+            # The flight that was out may have brought an erasure. Checkpoints must not get its
+            # entries, and the log has to hold their removals, which name the erased keys.
+            if engine.eraser.has_work or engine.replica.has_queued_removals:
+                return
             held, late = engine.replica.erased, engine.replica.erased.late_arrivals
             erased, joined = copy(engine.replica.erased), engine.state.vector.copy()
+            known = {identity: reports.found for identity, reports in held.reports.items()}
             order = engine.replica.latest_order
             through = yield InStore(store.last_ordinal)
         finally:
             executor.release(hold)
+        is_resumed, self._has_reported_all = not self._has_reported_all, False
         yield from self._erase_events(erased)
         owner = engine.replica_id, store.boot.put_back
         searched = self._searched_through(erased, owner)
@@ -156,7 +173,7 @@ class SubjectScrub:
         steps = store.rewrite_quarantined(kept.redact_quarantined_record)
         while not (yield InStore(partial(_step_and_check_done, steps))):
             continue
-        on_wait = partial(note_wait, executor, STORE, again=survey.found)
+        on_wait = partial(note_wait, executor, STORE, again=set(survey.found))
         began_us += yield from self._expiry.scrub(through, on_wait)
         ended_us = executor.elapsed_us()
         self._rests_until_us = ended_us + _REST * (ended_us - began_us)
@@ -165,15 +182,32 @@ class SubjectScrub:
         self._last_pass = served, through, owner
         if held.late_arrivals == late:
             yield InStore(partial(_clear_late_flag, store))
-        own = engine.replica_id
         # A record that has arrived during the pass may name other places.
         same = [name for name, one in erased.erasures.items() if held.erasures[name] == one]
-        new = {one for one in same if not held.is_done(one, own)}
-        for report in (yield from signed_reports(executor, engine, sorted(new | survey.found))):
+        due = [name for name in same if name in survey.found or not held.is_done(name, owner[0])]
+        coverage: dict[str, Coverage] = {}
+        for identity in sorted(due):
+            found = _found_for(engine, identity, survey, is_resumed=is_resumed)
+            # Former members are many, so they are listed only if erased deltas are theirs.
+            covered = VersionVector({one: joined[one] for one in engine.epoch.present & {*joined}})
+            for part in found, known.get(identity, {}):
+                covered.join(part)
+            coverage[identity] = Coverage(covered, found)
+        yield from self._report(engine, coverage)
+
+    def _report(self, engine: Engine, coverage: Mapping[str, Coverage]) -> Procedure[None]:
+        """Write the reports, and wait for them: until then the same pass would be wanted again."""
+        executor, held = self._executor, engine.replica.erased
+
+        def own_report(identity: str) -> Any:
+            return held.reports.get(identity, Reports()).of_record.get(engine.replica_id)
+
+        before = {identity: own_report(identity) for identity in coverage}
+        for report in (yield from signed_reports(executor, engine, coverage)):
             executor.attempt(partial(engine.submit, None, report, executor.steady_us()))
         for _ in range(_REPORT_POLLS):
-            # Until its report is published, the replica would want the same pass again.
-            if all(own in held.done.get(one, ()) for one in new):
+            if all(own_report(identity) is not report for identity, report in before.items()):
+                self._has_reported_all = True
                 break
             yield Pause(_POLL_US)
 
@@ -223,8 +257,26 @@ def _forget_in_memory(engine: Engine, erased: ErasedSubjects, survey: LogSurvey)
     engine.replica.views.forget()
 
 
+def _found_for(
+    engine: Engine, identity: str, survey: LogSurvey, *, is_resumed: bool
+) -> VersionVector:
+    """Return a vector that covers the deltas of an erasure which this replica has ever held.
+
+    Removals and redacted deltas do not tell their erasure, so all own ones count. They are left out
+    if the replica only repeats its report: otherwise a steady stream of other erasures would keep
+    outdating the reports of this one. ``is_resumed`` says that an earlier pass may have redacted
+    entries without reporting them.
+    """
+    own, reports = engine.replica_id, engine.replica.erased.reports.get(identity, Reports())
+    found = reports.found_by(own)
+    found.join(survey.found.get(identity, {}))
+    if is_resumed or identity in survey.found or own not in reports.of_record:
+        found.join({own: survey.touched.get(own, 0)})
+    return found
+
+
 def signed_reports(
-    executor: Executor, engine: Engine, identities: Sequence[str]
+    executor: Executor, engine: Engine, coverage: Mapping[str, Coverage]
 ) -> Procedure[list[Transaction]]:
     """Return the writes of a signed report for each erasure, that the store lacks its bytes."""
     erased, own, present = engine.replica.erased, engine.replica_id, sorted(engine.epoch.present)
@@ -234,10 +286,14 @@ def signed_reports(
         *executor.archive.unerasable_locations(),
         *(["the archive of streams, which was given up"] if is_given_up(engine.state) else []),
     ]
-    for identity in identities:
-        # A receipt needs the signature of each member that a report names.
+    for identity, (searched, found) in coverage.items():
+        # A receipt needs the signature of each member that a report names. Exempt members may have
+        # received the erased deltas that no report has covered yet.
+        has_news = not erased.reports.get(identity, Reports()).found.dominates(found)
         members = [
-            one for one in present if one == own or not erased.exemptions.covers(identity, one)
+            member
+            for member in present
+            if member == own or has_news or not erased.owes_no_report(identity, member)
         ]
         said = acknowledgement(engine.cluster_id, erased.erasures[identity], own, now_us, members)
         key, signature = yield InStore(partial(executor.sign, said))
@@ -249,6 +305,8 @@ def signed_reports(
             "signature": signature,
             "archive": executor.archive.storage is not None,
             "outside": outside,
+            SEARCHED: searched.flat(),
+            FOUND: found.flat(),
         }
     return erased.record_transactions(DONE, reports) if engine is executor.engine else []
 

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from crdtmem.crdt.datatypes.codes import REGISTER, SET
-from crdtmem.crdt.entries import ERASES
+from crdtmem.crdt.entries import ERASES, pack_dot
 from crdtmem.crdt.policy import (
     API_KEY_PREFIX,
     AUDIT_SPACE,
@@ -18,6 +18,7 @@ from crdtmem.crdt.policy import (
 )
 from crdtmem.crdt.subjects import DONE, ERASURE, SEEN
 from crdtmem.crdt.version_vector import VersionVector
+from crdtmem.replica.subjects.erased import erase_operations, erasure_transactions
 from crdtmem.runtime.subjects import log_survey, scrub
 from crdtmem.runtime.subjects.dropped_names import is_dropped
 from crdtmem.runtime.subjects.log_survey import LogSurvey
@@ -59,7 +60,7 @@ def test_marked_entries_and_labels_go_but_totals_and_later_writes_stay(form):
     node.put("returned", 7, metadata=ANN)
     node.put("imported", 8, metadata=ANN | {"o": "1:2"})
     survey = surveyed(erased_ann(seen_at=5), [marker("dropped", ()), *records_of(node, form)])
-    assert (gone(survey), survey.found, survey.spaces) == ([2, 4, 5, 8], {"e"}, {SPACE})
+    assert (gone(survey), set(survey.found), survey.spaces) == ([2, 4, 5, 8], {"e"}, {SPACE})
 
 
 @pytest.mark.parametrize("form", FORMS)
@@ -70,7 +71,7 @@ def test_places_are_sought_only_behind_the_last_pass(form):
     node.commit(*[operation("set", "s", "add", one) for one in "yx"])
     records = records_of(node, form)
     surveys = [surveyed(erased, records, searched) for searched in (0, 1, len(records))]
-    assert [(gone(one), one.found) for one in surveys] == [
+    assert [(gone(one), set(one.found)) for one in surveys] == [
         ([1, 4], {"e"}),
         ([4], {"e"}),
         ([], set()),
@@ -163,7 +164,7 @@ def test_marked_removal_beside_a_reset_is_not_reported_by_each_pass():
     node.commit(operation("map", "m", "apply", "c", "counter", "increment", 2))
     node.commit(operation("map", "m", "set", "city", "Rome"))
     node.commit(operation("map", "m", "delete"), metadata=ANN)
-    assert surveyed(erased_ann(), records_of(node)).found == set()
+    assert surveyed(erased_ann(), records_of(node)).found == {}
 
 
 def test_later_removal_and_chunk_of_a_redacted_entry_go_too():
@@ -184,7 +185,7 @@ def test_batch_of_an_erased_author_keeps_its_value_under_the_pseudonym():
     for author in "bo", "ann", "ann":
         node.put("k", "kept", author=author)
     survey, store = surveyed(erased, records_of(node)), store_with(*records_of(node))
-    assert (survey.ordinals_to_redact(store, *survey.stretches), survey.found) == ([2], {"e"})
+    assert (survey.ordinals_to_redact(store, *survey.stretches), *survey.found) == ([2], "e")
     (data,) = survey.redacted(store, [1, 2, 3]).values()
     assert all(word.encode() in data for word in ("kept", erased.pseudonym("ann")))
 
@@ -288,7 +289,7 @@ def test_erasures_by_subject_and_by_author_are_both_found():
     note(erased, 9, 2, ERASURE + "f", record(authors=["bo"], subject=b"bo"))
     node.put("a", 1, metadata=ANN)
     node.put("b", 1, author="bo")
-    assert surveyed(erased, records_of(node)).found == {"e", "f"}
+    assert surveyed(erased, records_of(node)).found.keys() == {"e", "f"}
 
 
 def test_pass_holds_commits_only_while_it_notes_the_end_of_the_log():
@@ -299,4 +300,16 @@ def test_pass_holds_commits_only_while_it_notes_the_end_of_the_log():
     assert steps.send("hold").work is executor.store.last_ordinal
     executor.release.assert_not_called()
     steps.send(5)
+    executor.release.assert_called_once_with("hold")
+
+
+def test_pass_does_not_begin_while_removals_of_erased_entries_are_queued():
+    executor = Mock(engine=executor_of(node := KernelNode(), 1).engine)
+    executor.engine.eraser, node.replica.erased.late_arrivals = Mock(has_work=False), 1
+    steps = scrub.SubjectScrub(executor, None).run()
+    assert isinstance(next(steps), scrub.Quiet)
+    removal = erase_operations(SPACE, REGISTER, "key", {None: [pack_dot(1, 1)]})
+    node.replica.submit(None, *erasure_transactions(removal, node.replica.limits), 7)
+    with pytest.raises(StopIteration):
+        steps.send("hold")
     executor.release.assert_called_once_with("hold")
