@@ -6,7 +6,7 @@ session S brought to a peer that has a connection neither to the origin nor to S
 neighbour of S and the peer has a lower rank (a hash). This is OLSR's multipoint relaying (RFC
 3626).
 
-- A peer that receives deltas twice, or catches up through one relay, *prunes* the other ways.
+- A peer that receives deltas twice, or requests them from another relay, *prunes* the other ways.
 - A peer that requests a range from this node *grafts*: it is sent the origin's next deltas too.
 
 The tree need not be exact: acknowledged vectors show whatever was not forwarded, and the peer
@@ -84,16 +84,21 @@ class BroadcastTree:
         return [needless.send(Prune(frozenset((origin,))))]
 
     def prune_ahead(self, asked: Mapping[int, PeerSession]) -> list[Effect]:
-        """Prune the other relays of the origins that a catch-up has grafted onto some sessions.
+        """Prune the other relays of the origins that requests have grafted onto some sessions.
 
-        The repeated deltas that would prune them wait behind the backlog, and arrive too late.
+        The former source of an origin would forward the requested deltas too once it gets them,
+        which on a thin link takes seconds for a large batch. A catch-up of many origins prunes all
+        other peers: the repeated deltas that would prune them wait behind the backlog.
         """
         relayed = {one: relay for one, relay in asked.items() if one not in self._by_replica}
-        if len(relayed) <= FEW_MEMBERS:
-            return []
+        is_catch_up = len(relayed) > FEW_MEMBERS
         effects: list[Effect] = []
-        for session in self._by_replica.values():
-            origins = {one for one, relay in relayed.items() if relay is not session}
+        for session in self._by_replica.values() if relayed else ():
+            origins = {
+                origin
+                for origin, relay in relayed.items()
+                if relay is not session and (is_catch_up or self._sources.get(origin) is session)
+            }
             if origins := origins - session.pruned:
                 session.pruned |= origins
                 effects.append(session.send(Prune(frozenset(origins))))

@@ -156,6 +156,35 @@ def test_peer_grafts_another_path_after_its_relay_disconnects() -> None:
     assert not sent(cluster, Request), "it is forwarded again without a request"
 
 
+def test_former_relay_does_not_forward_what_a_peer_has_requested_from_another(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    cluster = linked([(1, 2), (1, 3)])
+    origin, receiver = node(cluster, 1), cluster.node(4)
+    origin.put(k=0)
+    cluster.pass_s(1)
+    # Node 4 requests the first batch from node 2, which so becomes its relay.
+    cluster.connect(node(cluster, 2), receiver)
+    cluster.settle()
+    thin, send = stream(cluster, 1, 2), cluster.send
+
+    def slowly(sender: SyncNode, used: Stream, data: bytes) -> None:
+        # The batch reaches node 2 after the request of node 4, but before its acknowledgement.
+        delay_us = 1_000_000 if used is thin else LATENCY_US
+        cluster.latency_us = (delay_us, delay_us)
+        send(sender, used, data)
+
+    monkeypatch.setattr(cluster, "send", slowly)
+    forget_sent(cluster)
+    receiver.disk_us = 2_000_000
+    origin.put(k=1)
+    cluster.pass_s(0.1)
+    cluster.connect(node(cluster, 3), receiver)
+    cluster.settle()
+    assert [who for who, _ in sent(cluster, Request)] == [4]
+    assert (receiver.value("k"), set(copies(cluster).values())) == (1, {3})
+
+
 def test_broken_link_in_full_mesh_is_bypassed_at_once() -> None:
     cluster = linked(full(1, 2, 3, 4))
     cluster.cut(stream(cluster, 1, 4))

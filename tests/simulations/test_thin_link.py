@@ -96,6 +96,10 @@ def test_batch_that_relay_forwards_is_not_sent_again_by_returning_origin() -> No
     assert run_seed(3155).verdict == "pass"
 
 
+def test_batch_that_new_peer_sends_is_not_forwarded_again_by_former_relay() -> None:
+    assert run_seed(34399).verdict == "pass"
+
+
 @pytest.mark.deep
 def test_quiet_site_among_24_regions_moves_few_bytes_beyond_the_values(tmp_path: Path) -> None:
     regions = "".join(f"[regions.r{n}]\nnodes = 3\nwrites_per_s = 0.5\n" for n in range(4))
