@@ -11,7 +11,6 @@ from crdtmem import connect_sync
 from tests.node.http.hostile import (
     CONNECTIONS,
     GROWTH_BYTES,
-    RECEIVE_MS,
     Wire,
     clients_of,
     length,
@@ -26,10 +25,10 @@ from tests.support.waiting import wait_until
 def hostile_node(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[NodeProcess]:
-    """Yield a node that cuts slow requests off; an indirect parameter is its limit in ms."""
+    """Yield a node; an indirect parameter is the time in ms after which it cuts requests off."""
     flags = (
         "--http=127.0.0.1:0",
-        f"--set=http.receive_ms={getattr(request, 'param', RECEIVE_MS)}",
+        f"--set=http.receive_ms={getattr(request, 'param', 300_000)}",
         f"--set=http.connections={CONNECTIONS}",
     )
     with NodeProcess(tmp_path_factory.mktemp("hostile"), *flags) as started:

@@ -12,7 +12,8 @@ import psutil
 from tests.support.owner import as_owner
 from tests.support.processes import NodeProcess
 
-RECEIVE_MS: Final = 1_500
+SHORT_RECEIVE_MS: Final = 1_500
+"""The time limit of a request in the tests that wait for it; all others have one of minutes."""
 CONNECTIONS: Final = 60
 LIMIT_S: Final = 30.0
 GROWTH_BYTES: Final = 64 << 20

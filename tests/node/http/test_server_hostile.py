@@ -23,6 +23,7 @@ from tests.node.http.hostile import (
     HOST,
     LIMIT_S,
     MIB,
+    SHORT_RECEIVE_MS,
     SMUGGLED,
     Wire,
     get,
@@ -34,6 +35,10 @@ from tests.node.http.hostile import (
 )
 from tests.support.processes import NodeProcess
 from tests.support.waiting import wait_until
+
+_WITH_SHORT_LIMIT: Final = pytest.mark.parametrize(
+    "hostile_node", [SHORT_RECEIVE_MS], indirect=True
+)
 
 # ---------------------------------------------------------------------- smuggling
 
@@ -266,8 +271,6 @@ def test_msgpack_that_is_expensive_to_parse_is_refused_early(
     assert code in ("invalid_value", "limit_exceeded", "malformed_frame")
 
 
-# A busy machine needs more than the usual limit to parse 100,000 chunks.
-@pytest.mark.parametrize("hostile_node", [int(LIMIT_S * 1_000)], indirect=True)
 def test_body_in_single_byte_chunks_uses_bounded_memory(node: NodeProcess) -> None:
     value = b'{"value":"' + b"x" * 100_000 + b'"}'
     pieces = b"".join(b"1;a=%d\r\n%c\r\n" % (at, byte) for at, byte in enumerate(value))
@@ -286,6 +289,7 @@ def _flood(wire: Wire, piece: bytes) -> threading.Thread:
 
 
 @pytest.mark.slow
+@_WITH_SHORT_LIMIT
 def test_endless_chunk_extension_closes_connection(node: NodeProcess) -> None:
     with Wire(node) as wire:
         wire.send(put(CHUNKED, b"b;"))
@@ -337,6 +341,7 @@ def test_oversized_bodies_delay_no_other_client(node: NodeProcess) -> None:
         ),
     ],
 )
+@_WITH_SHORT_LIMIT
 def test_slow_requests_time_out_while_other_clients_are_served(
     node: NodeProcess, begun: bytes, drip: bytes
 ) -> None:

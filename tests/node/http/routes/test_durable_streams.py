@@ -193,6 +193,9 @@ def test_deleted_content_is_not_in_the_next_stream_of_that_name(tmp_path: Path) 
 def test_expired_stream_is_deleted_unless_a_fork_reads_it_or_a_region_has_prolonged_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # A run of the node's own would delete the expired streams between two steps.
+    monkeypatch.setattr("crdtmem.runtime.streams.retention._SOON_US", 3_600_000_000)
+
     async def scene(served: Served) -> None:
         memory, headers = served.node.memory, {**_TEXT, "Stream-TTL": "1000"}
         names = {name: f"/streams/team/{name}" for name in ("gone", "source", "fork", "renewed")}
@@ -210,6 +213,7 @@ def test_expired_stream_is_deleted_unless_a_fork_reads_it_or_a_region_has_prolon
 
         async def left() -> set[str]:
             await memory.runtime.perform(Retention(memory.runtime).run())
+            await memory.space("team").put("after", "the cuts")
             return {name for name, stream in streams.items() if (await stream.read()).events}
 
         for name in ("gone", "source", "renewed"):

@@ -67,7 +67,12 @@ def test_files_are_listed_in_pages(
     run(tmp_path, scene)
 
 
-def test_repeated_changes_of_a_file_count_once(tmp_path: Path) -> None:
+def test_repeated_changes_of_a_file_count_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Once a node has measured its pace, it admits only one of the two large attempts at a time.
+    monkeypatch.setattr("crdtmem.runtime.admission._LEAST_BYTES", 8 << 20)
+
     async def scene(served: Served) -> None:
         files, moved = served.node.memory.space("team").files, f"{_FILES}/trip.md"
         changes = [
