@@ -134,6 +134,7 @@ RELEASES = {
     "0.5.0": "7fb3c19c",
     "0.6.0": "d1827bb1",
     "0.7.0": "f4e451ff",
+    "0.8.0": "e4067963",
 }
 """The commit of each release, oldest first."""
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -11,6 +13,7 @@ from crdtmem import AgentMemory, Context, InvalidValue, Policy, SyncMemory
 from tests.compatibility.stores import since
 from tests.support.waiting import wait_until
 
+YEAR_S = 365 * 86_400
 HOTELS = [f"Alice stayed in hotel {number}." for number in range(6)]
 
 
@@ -120,6 +123,98 @@ def check_findings(memory: SyncMemory) -> None:
     assert claims == {"ann": "B12", "ben": "B12", "cy": "A7"}
 
 
+def check_edits(memory: SyncMemory) -> None:
+    """Check the values and files that two regions changed while they were cut off."""
+    space = memory.space("edits")
+    merged = {"city": "Oslo", "diet": "vegan", "trips": ["Faro", "Rome", "Kiel"]}
+    assert space.get("card") == merged | {"notes": "A!\nB.\nC!\n"}
+    assert not space.register("card").read().contested
+    # The loser is a stub, which a reading completes.
+    rest = {"diet": "vegan", "trips": ["Rome"], "notes": "A.\nB.\nC.\n", "seat": "12A"}
+    contested = space.register("contested").read()
+    assert (contested.value, contested.contested) == (rest | {"city": "Oslo"}, True)
+    assert {sibling.author: sibling.value for sibling in contested.siblings} == {
+        "ada": rest | {"city": "Bern"}, "cy": rest | {"city": "Oslo"},
+    }  # fmt: skip
+    files = {
+        "final.md": "One.\nTwo.\n",
+        "list.md": "Buy green tea.\nCall Bea.\nPay the rent.\nWater the roses.\n",
+        "time (conflict 648058).md": "Meet at ten.\n",
+        "time.md": "Meet at noon.\n",
+    }
+    assert {file.path: space.files.read(file.path) for file in space.files.list()} == files
+
+
+def check_choices(memory: SyncMemory) -> None:
+    """Check that concurrent changes of a policy both hold, and what its subspaces inherit."""
+    both = Policy(quota_keys=70, quota_entries=900, history_days=400)
+    assert memory.space("choices").policy() == both
+    assert memory.space("choices", "withdrawn").policy() == both
+    assert memory.space("choices", "unlimited").policy() == replace(both, quota_keys=None)
+
+
+def check_visits(memory: SyncMemory) -> None:
+    """Check the lifetimes, and the writes that had operation ids."""
+    space = memory.space("visits")
+    session, draft = space.map("session").read(), space.register("draft").read()
+    assert (session.value, draft.value) == ({"user": "ada", "cart": "tea"}, {"words": 2})
+    # The member with two years has not renewed the one with one year.
+    assert (years_left(session), years_left(draft)) == ([1, 2], [1])
+    counts = {key: space.counter(key).get() for key in ("orders", "paid", "small", "large")}
+    assert counts == {"orders": 1, "paid": 40, "small": 1, "large": 1}
+    assert (space.log("pages").get(), space.get("coupon")) == (["cart"], "given later")
+    assert [task.value for task in space.tasks.list()] == ["send the order"]
+
+
+def years_left(reading: Any) -> list[int]:
+    ends_s = [sibling.expires_at_us / 1e6 for sibling in reading.siblings]
+    return sorted(round((end_s - time.time()) / YEAR_S) for end_s in ends_s)
+
+
+def check_forgetting(memory: SyncMemory) -> None:
+    """Check what a turn has forgotten, and the notes of rejected, paused and crashed turns."""
+    space = memory.space("turns")
+    assert texts(space.facts.of(user="dora")).keys() == {"Which code is it?", "Have a good day."}
+    animals = {f"Emil keeps {kind}." for kind in ("bees", "goats", "hens")}
+    assert texts(space.facts.of(user="emil")).keys() == animals
+    notes = {key.partition(" ")[0] for key in space.keys("set")}
+    assert notes == {"gone", "holds", "holes", "rejections", "requests", "unanswered"}
+    assert len(memory.space("turns", "learning").keys(prefix="paused ")) == 1
+
+
+def check_settlement(memory: SyncMemory) -> None:
+    """Check that a settlement wins against the majority, whose findings stay stored."""
+    (topic,) = memory.space("teams", "pilots").facts.of(agent="pilots").get_all()
+    assert (topic.text, sorted(topic.authors)) == ("south", ["cy", "tower"])
+    findings = memory.read(("teams", "pilots"), "fact", topic.id).siblings
+    assert sorted(finding.author for finding in findings) == ["ann", "ben", "cy", "tower"]
+
+
+def check_operation_ids(memory: SyncMemory) -> None:
+    """Check that retries are still recognised, and that another write cannot take their ids."""
+    ada = memory.session(author="ada")
+    with ada.transaction(operation_id="back-1") as back:
+        back.space("visits").log("pages").pop()
+    with ada.transaction(operation_id="clear-1") as clear:
+        clear.space("visits").delete("coupon")
+    assert (back.committed.repeated, clear.committed.repeated) == (True, True)
+    with (
+        pytest.raises(InvalidValue, match="has used this operation id"),
+        ada.transaction(operation_id="order-17") as other,
+    ):
+        other.space("visits").counter("refunds").increment()
+    check_visits(memory)
+
+
+def check_missed_erasure(memory: SyncMemory, erasure_id: str) -> None:
+    """Check that the late copy of an erasure has left what its person stored in the meantime."""
+    record = memory.space("crdtmem", "erasures").get(f"erasure {erasure_id}")
+    assert len(record["spares"]) == 16, "one dot"
+    assert [mention.key for mention in memory.mentions(about="noor")] == ["new address"]
+    assert memory.space("returned").get("new address") == "Harbour Road"
+    assert memory.mentions("noor-secret") == []
+
+
 def check_present(
     memory: SyncMemory, release: str, *, is_import: bool, is_mixed: bool = False
 ) -> None:
@@ -135,11 +230,14 @@ def check_present(
         check_turns(memory)
     if since(release, "0.6.0"):
         check_findings(memory)
+    if since(release, "0.8.0"):
+        for check in (check_edits, check_choices, check_visits, check_forgetting, check_settlement):
+            check(memory)
     assert memory.mentions("mira-secret") == memory.mentions(about="mira") == []
 
 
 def check_past(memory: SyncMemory, release: str, notes: dict[str, str]) -> None:
-    """Check what an export lacks: the history, the erasure and the eviction."""
+    """Check what an export lacks: the history, the erasures, the eviction and the used ids."""
     space = memory.space("values")
     city = space.register("city")
     assert city.get(as_of=Context.parse(notes["then"])) == "Rome"
@@ -151,10 +249,15 @@ def check_past(memory: SyncMemory, release: str, notes: dict[str, str]) -> None:
     stranded = {"available": 0, "consumed": 3, "rights": {}, "stranded": {notes["evicted"]: 7}}
     wait_until(lambda: space.bounded_counter("stranded").get() == stranded, "stranded rights")
     if since(release, "0.3.0"):
-        assert [one["reason"] for one in memory.erasures()] == ["asked"]
+        reasons = ["asked", "missed"] if "missed" in notes else ["asked"]
+        assert sorted(erasure["reason"] for erasure in memory.erasures()) == reasons
         answers = memory.space("chat").audit("alice")
         assert [one["value"] for one in answers] == ["Booked.", "Booked again."]
         assert sorted(line.partition(" (")[0] for line in answers[0]["known"]) == HOTELS
+    if since(release, "0.8.0"):
+        check_operation_ids(memory)
+    if "missed" in notes:
+        check_missed_erasure(memory, notes["missed"])
 
 
 def check_prompts(url: str, release: str) -> None:
@@ -172,3 +275,11 @@ def check_prompts(url: str, release: str) -> None:
             findings = agent.of(author="planner").before("Which gate has flight 88?").findings
             assert "gate of flight 88: B12 (" in findings.text
             assert "contradicted by: A7" in findings.text
+    if since(release, "0.8.0"):
+        with AgentMemory(url, space="turns") as agent:
+            # The crashed turn's hold hides the bees.
+            text = agent.of("emil", "june").before("What does Emil keep?", store=False).text
+            assert [kind in text for kind in ("bees", "goats", "hens")] == [False, True, True]
+        with AgentMemory(url, team="pilots") as agent:
+            findings = agent.of(author="planner").before("Which runway is open?").findings
+            assert "open runway: south (" in findings.text

@@ -1,14 +1,26 @@
 """The program that fills a store. It runs with the code of a release.
 
-``program.py RELEASE PHASE URL URL`` writes what that release can, at the node that stays and at the
-node that is evicted between the phases ``before`` and ``after``. The phase ``threads`` needs
-LangGraph. It prints some notes as JSON.
+``program.py RELEASE PHASE URL…`` writes what that release can, and prints some notes as JSON. The
+first URL is that of the node which stays, and the second that of a node which is evicted.
+
+| phase | runs | since |
+|---|---|---|
+| ``missed`` | on the store itself, before its node starts | 0.8.0 |
+| ``before`` | at both nodes | |
+| ``apart`` | at both nodes, while they cannot reach each other | 0.8.0 |
+| ``healed`` | at both nodes, once they can again | 0.8.0 |
+| ``after`` | after the eviction | |
+| ``crash`` | likewise, and ends in the middle of a turn | 0.8.0 |
+| ``threads`` | likewise, with LangGraph | 0.2.0 |
+| ``sessions`` | likewise, with Google's ADK | 0.8.0 |
 """
 
 from __future__ import annotations
 
+import asyncio
 import json
 import operator
+import os
 import subprocess
 import sys
 from dataclasses import replace
@@ -23,6 +35,8 @@ from tests.support.waiting import wait_until
 YEAR_MS = 365 * 86_400_000
 PATIENCE_MS = 120_000
 RELEASE = sys.argv[1]
+CARD = {"city": "Rome", "diet": "none", "trips": ["Rome"], "notes": "A.\nB.\nC.\n"}
+LIST = "Buy tea.\nCall Bea.\nPay the rent.\n"
 
 
 def since(release: str) -> bool:
@@ -65,6 +79,7 @@ def write_datatypes(memory: Any) -> dict[str, str]:
     if since("0.8.0"):
         space = memory.session(author="ada").space("visits")
         space.map("session").set("user", "ada", ttl_ms=YEAR_MS)
+        space.map("session").set("cart", "tea", ttl_ms=2 * YEAR_MS)
         space.register("draft").set({"words": 1}, ttl_ms=YEAR_MS)
         space.update("draft", lambda draft: {**draft, "words": 2})
         with memory.session(author="ada").transaction(operation_id="order-17") as order:
@@ -73,6 +88,9 @@ def write_datatypes(memory: Any) -> dict[str, str]:
         space.log("pages").extend(["cart", "payment"])
         with memory.session(author="ada").transaction(operation_id="back-1") as back:
             back.space("visits").log("pages").pop()
+        with memory.session(author="ada").transaction(operation_id="clear-1") as clear:
+            clear.space("visits").delete("coupon")
+        space.put("coupon", "given later")
     return {"then": str(then)}
 
 
@@ -113,6 +131,54 @@ def write_policies(memory: Any) -> None:
         memory.space("work").set_policy(Policy(task_handover=True, tasks_hours=720))
 
 
+def write_ancestors(memory: Any) -> None:
+    """Write the values, files and policies that both regions then change."""
+    space = memory.session(author="ada").space("edits")
+    space.put_many({"card": CARD, "contested": CARD})
+    space.files.write("list.md", "Buy tea.\nCall Bea.\n")
+    space.files.write("list.md", LIST)
+    space.files.write("time.md", "Meet at nine.\n")
+    space.files.write("draft.md", "One.\n")
+    space.files.write("draft.md", "One.\nTwo.\n")
+    space.files.rename("draft.md", "final.md")
+    memory.space("choices").set_policy(Policy(quota_entries=900))
+    memory.space("choices", "unlimited").set_policy(Policy(quota_keys=None))
+    memory.space("choices", "withdrawn").set_policy(Policy("keep_all"))
+    memory.space("choices", "withdrawn").set_policy(Policy())
+
+
+def write_apart(memory: Any, other: Any) -> None:
+    """Change the same keys in two regions that cannot reach each other. ``other`` writes later."""
+    here, there = (node.session(author=name) for node, name in ((memory, "ada"), (other, "bea")))
+    space = here.space("edits")
+    space.put("card", CARD | {"diet": "vegan", "trips": ["Rome", "Kiel"], "notes": "A!\nB.\nC.\n"})
+    space.put("contested", CARD | {"city": "Bern", "diet": "vegan"})
+    space.files.write("list.md", LIST.replace("tea", "green tea"))
+    space.files.write("time.md", "Meet at ten.\n")
+    here.space("choices").set_policy(Policy(quota_keys=70))
+    space = there.space("edits")
+    space.put("card", CARD | {"city": "Oslo", "trips": ["Faro", "Rome"], "notes": "A.\nB.\nC!\n"})
+    space.put("contested", CARD | {"city": "Oslo"})
+    space.files.write("list.md", LIST + "Water the roses.\n")
+    space.files.write("time.md", "Meet at noon.\n")
+    there.space("choices").set_policy(Policy(history_days=400))
+    for session, parcel in ((here, "small"), (there, "large")):
+        with session.transaction(operation_id="pay-1") as retried:
+            retried.space("visits").counter("paid").increment(40)
+        with session.transaction(operation_id="ship-1") as rival:
+            rival.space("visits").counter(parcel).increment()
+
+
+def write_healed(memory: Any, other: Any) -> None:
+    """Leave a stub of the clash. No file is read, since that would store its merge."""
+    memory.wait_for(other.joined(), timeout_ms=PATIENCE_MS)
+    space = memory.session(author="cy").space("edits")
+    space.put("contested", space.get("contested") | {"seat": "12A"})
+    wait_until(lambda: memory.space("visits").counter("paid").get() == 40, "one count of a retry")
+    other.wait_for(memory.joined(), timeout_ms=PATIENCE_MS)
+    memory.wait_for(other.joined(), timeout_ms=PATIENCE_MS)
+
+
 def write_streams(memory: Any) -> None:
     space = memory.session(author="ada", about="alice").space("chat")
     schema = {"type": "object", "required": ["day"], "properties": {"day": {"format": "date"}}}
@@ -144,6 +210,26 @@ def write_erasure(memory: Any) -> None:
     wait_until(lambda: memory.erasures()[0]["complete"], "the erasure")
 
 
+async def write_missed_erasure(store_url: str) -> dict[str, str]:
+    """Take an erasure late, after its person has returned, so that its record spares new data.
+
+    Only a shard that was restored, or a database that has failed over, gets there. So this calls
+    the function that both of them call.
+    """
+    from crdtmem.crdt.subjects import ERASURE, SECRET_BYTES, erasure_of, record_value
+    from crdtmem.runtime.subjects.copied_erasures import copy_erasures
+
+    async with crdtmem.Memory.open(store_url, region="eu") as memory:
+        space = memory.session(about="noor").space("returned")
+        await space.put("old address", "noor-secret lane")
+        (old,) = await memory.mentions(about="noor")
+        await space.put("new address", "Harbour Road")
+        record = record_value(os.urandom(SECRET_BYTES), "noor", (), "missed", "dpo", old.time_us)
+        erasure = erasure_of(ERASURE + os.urandom(SECRET_BYTES).hex(), 1, record)
+        assert not await copy_erasures(memory.runtime, memory.slicer, [erasure])
+    return {"missed": erasure.id}
+
+
 def write_turns(url: str) -> None:
     def model(_: str, question: str) -> str:
         asked = json.loads(question)
@@ -158,6 +244,49 @@ def write_turns(url: str) -> None:
             chat = agent.of("carol", talk)
             chat.after(f"Noted in {talk}.", chat.before(text))
             assert agent.wait_for_learning()
+
+
+def write_ended_turns(url: str) -> None:
+    """Write a turn that forgets a memory, a rejected turn, and a paused one."""
+    with crdtmem.AgentMemory(url, space="turns", timeout_ms=PATIENCE_MS) as agent:
+        chat = agent.of("dora", "may")
+        chat.after("Noted.", chat.before("My locker code is 4711."))
+        chat.after("Your locker code is 4711. Have a good day.", chat.before("Which code is it?"))
+        with chat.turn("Forget my locker code.") as turn:
+            code = id_of(url, "dora", "My locker code is 4711.")
+            turn.call_tool("forget", {"memory_id": code, "request": "Forget my locker code."})
+            turn.finish("I have forgotten it.")
+        with agent.of("dora", "june").turn("Say something rude.") as turn:
+            turn.reject()
+        with agent.of("dora", "july").turn("Book the dear hotel.") as turn:
+            turn.pause()
+
+
+def crash_in_a_turn(url: str) -> None:
+    """End the process while a guard may still reject the turn, which leaves its hold."""
+    agent = crdtmem.AgentMemory(url, space="turns", timeout_ms=PATIENCE_MS)
+    chat = agent.of("emil", "may")
+    chat.remember("Emil keeps bees.")
+    chat.remember("Emil keeps goats.")
+    with chat.turn("Forget the bees. I keep hens.") as turn:
+        bees = id_of(url, "emil", "Emil keeps bees.")
+        turn.call_tool("forget", {"memory_id": bees, "request": "Forget the bees."})
+        turn.call_tool("remember", "Emil keeps hens.")
+        os._exit(0)
+
+
+def id_of(url: str, user: str, text: str) -> str:
+    with connect_sync(url, timeout_ms=PATIENCE_MS) as memory:
+        facts = memory.space("turns").facts.of(user=user).get_all()
+        return next(str(fact.id) for fact in facts if fact.text == text)
+
+
+def write_settlement(url: str) -> None:
+    team = crdtmem.Team("pilots", settlers=["tower"])
+    with crdtmem.AgentMemory(url, team=team, timeout_ms=PATIENCE_MS) as agent:
+        for author, runway in (("ann", "north"), ("ben", "north"), ("cy", "south")):
+            agent.of(author=author).share(runway, topic="open runway")
+        agent.of(author="tower").settle("south", topic="open runway")
 
 
 def write_findings(urls: list[str]) -> None:
@@ -199,6 +328,58 @@ def write_threads(memory: Any, url: str) -> None:
                 graph.invoke({"said": [text * 200]}, {"configurable": {"thread_id": thread}})
 
 
+def write_branches(url: str) -> None:
+    """Write threads with two leaves, a join, a deletion and a second generation, and an item."""
+    from langgraph.graph import START, StateGraph
+
+    from crdtmem.integrations.langgraph import CrdtSaver, CrdtStore
+
+    def say(saver: Any, thread: str, text: str) -> None:
+        builder = StateGraph(Trip).add_node("answer", lambda _: {"said": ["ok"]})
+        graph = builder.add_edge(START, "answer").compile(checkpointer=saver)
+        graph.invoke({"said": [text]}, {"configurable": {"thread_id": thread}})
+
+    with crdtmem.Shared(url) as shared, crdtmem.Shared(url) as second_worker:
+
+        class OvertakenSaver(CrdtSaver):
+            """Lets another worker run between the load of a thread and its next checkpoint."""
+
+            def get_tuple(self, config: Any) -> Any:
+                loaded = super().get_tuple(config)
+                say(CrdtSaver(second_worker), config["configurable"]["thread_id"], "left")
+                return loaded
+
+        saver = CrdtSaver(shared)
+        for thread in ("forked", "joined", "deleted", "reused"):
+            say(saver, thread, "first")
+        for thread in ("forked", "joined"):
+            say(OvertakenSaver(shared), thread, "right")
+        say(saver, "joined", "both")
+        for thread in ("deleted", "reused"):
+            saver.delete_thread(thread)
+        say(saver, "reused", "anew")
+        item = {"title": "Night trains", "code": "harbour"}
+        CrdtStore(shared).put(("articles",), "trains", item, index=["title"])
+
+
+async def write_sessions(url: str) -> None:
+    from google.adk.events import Event, EventActions
+    from google.genai.types import UserContent
+
+    from crdtmem.integrations.adk import CrdtSessionService
+
+    with crdtmem.Shared(url) as shared:
+        service = CrdtSessionService(shared)
+        state = {"step": 0, "user:cart": [], "app:currency": "EUR"}
+        names = {"app_name": "shop", "user_id": "finn", "session_id": "may"}
+        session = await service.create_session(**names, state=state)
+        for step, item in enumerate(("tea", "milk"), 1):
+            changes = {"step": step, "user:cart": [*session.state["user:cart"], item]}
+            actions = EventActions(state_delta=changes)
+            event = Event(author="user", content=UserContent(item), actions=actions)
+            await service.append_event(session, event)
+
+
 def before(memory: Any, other: Any, urls: list[str]) -> dict[str, str]:
     """Write while the second node is a member."""
     other.space("values").put("of the evicted", "stays")
@@ -213,6 +394,9 @@ def before(memory: Any, other: Any, urls: list[str]) -> dict[str, str]:
         write_erasure(memory)
     if since("0.6.0"):
         write_findings(urls)
+    if since("0.8.0"):
+        write_ancestors(memory)
+        other.wait_for(memory.joined(), timeout_ms=PATIENCE_MS)
     memory.wait_for(other.joined(), timeout_ms=PATIENCE_MS)
     return notes
 
@@ -232,19 +416,42 @@ def after(memory: Any, url: str) -> None:
         write_tasks(memory)
     if since("0.5.0"):
         write_turns(url)
+    if since("0.8.0"):
+        write_ended_turns(url)
+        write_settlement(url)
     memory.space("values").put("last", RELEASE)
 
 
-def main(phase: str, *urls: str) -> None:
-    notes = {}
-    with connect_sync(urls[0], timeout_ms=PATIENCE_MS) as memory:
-        if phase == "after":
-            after(memory, urls[0])
-        elif phase == "threads":
-            write_threads(memory, urls[0])
-        else:
-            with connect_sync(urls[1], timeout_ms=PATIENCE_MS) as other:
-                notes = before(memory, other, list(urls))
+def at_both_nodes(phase: str, urls: list[str]) -> dict[str, str] | None:
+    with (
+        connect_sync(urls[0], timeout_ms=PATIENCE_MS) as memory,
+        connect_sync(urls[1], timeout_ms=PATIENCE_MS) as other,
+    ):
+        if phase == "before":
+            return before(memory, other, urls)
+        {"apart": write_apart, "healed": write_healed}[phase](memory, other)
+        return None
+
+
+def main(phase: str, url: str, *other_urls: str) -> None:
+    notes = None
+    match phase:
+        case "missed":
+            notes = asyncio.run(write_missed_erasure(url))
+        case "after":
+            with connect_sync(url, timeout_ms=PATIENCE_MS) as memory:
+                after(memory, url)
+        case "crash":
+            crash_in_a_turn(url)
+        case "threads":
+            with connect_sync(url, timeout_ms=PATIENCE_MS) as memory:
+                write_threads(memory, url)
+            if since("0.8.0"):
+                write_branches(url)
+        case "sessions":
+            asyncio.run(write_sessions(url))
+        case _:
+            notes = at_both_nodes(phase, [url, *other_urls])
     print(json.dumps(notes))
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.compatibility.released_node import joining, node_of, run_python
+from tests.compatibility.stores import since
 
 PROGRAM = Path(__file__).with_name("program.py")
 
@@ -18,8 +19,15 @@ def write_all(node: Any, release: str, *, program: str, second: str) -> dict[str
     ``program`` is the version of the writer, and ``second`` that of the node which is evicted.
     """
     python = partial(run_python, program, node.folder)
-    with node_of(second, node.folder / "lost", "--region=us", joining(node)) as lost:
+    second_node = partial(node_of, second, node.folder / "lost", "--region=us")
+    with second_node(joining(node)) as lost:
         notes = json.loads(python(PROGRAM, release, "before", node.url, lost.url))
+    if since(release, "0.8.0"):
+        for phase, flag in (("apart", "--isolated"), ("healed", joining(node))):
+            with second_node(flag) as lost:
+                python(PROGRAM, release, phase, node.url, lost.url)
     python("-m", "crdtmem", "evict", lost.ready["replica"], "--force", "--yes", "--node", node.url)
     python(PROGRAM, release, "after", node.url)
+    if since(release, "0.8.0"):
+        python(PROGRAM, release, "crash", node.url)
     return notes | {"replica": node.ready["replica"], "evicted": lost.ready["replica"]}
