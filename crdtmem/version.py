@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-__version__ = "0.8.0"
+__version__ = "0.9.0"
 
-PREVIOUS_RELEASE = "0.7.0"
+PREVIOUS_RELEASE = "0.8.0"
 """The only earlier release whose nodes and clients work beside this version."""

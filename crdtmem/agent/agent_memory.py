@@ -70,8 +70,7 @@ class AgentMemory:
     - ``space`` holds the turns and facts: labels, or a text such as ``"team/support"``.
     - ``spread=True`` makes ``space`` a spread one, as ``Space.spread_facts`` does: its new users
       are divided among spaces below it, and so among shards. Other programs find that out.
-    - ``facts_per_user`` is ignored, whatever its value. Each new user gets a separate table unless
-      the space has ``Policy(facts_per_user=False)``: see ``docs/users.md``.
+      Each new user gets a separate table, unless the space has ``Policy(facts_per_user=False)``.
     - ``author`` is that of turns, answers and the tool ``remember``, unless a session or an API key
       has one.
     - ``budget_tokens`` limits the memories in a prompt, and the answer of the tool ``recall``.
@@ -108,7 +107,6 @@ class AgentMemory:
         *,
         space: str | Sequence[str] = "memories",
         spread: bool = False,
-        facts_per_user: bool = False,
         author: str = "agent",
         learn: bool = False,
         calls_per_hour: int = 1_000,

@@ -32,14 +32,7 @@ def confirm_eviction(*, forced: bool) -> None:
 
 async def exclude_member(client: Client, replica: int, *, forced: bool, wait_ms: int) -> None:
     """Shut a member out, and exchange the keys."""
-    body = replica, wait_ms
-    try:
-        await client.call("exclude", body, wait_ms=wait_ms + 1_000)
-    except ConditionFailed as error:
-        # Only then is the flag sent: a node of the previous release knows neither it nor the loss.
-        if not (forced and any(name.endswith("_lost") for name in error.details)):
-            raise
-        await client.call("exclude", (*body, True), wait_ms=wait_ms + 1_000)
+    await client.call("exclude", (replica, wait_ms, forced), wait_ms=wait_ms + 1_000)
 
 
 async def propose_eviction(

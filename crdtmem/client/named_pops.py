@@ -5,8 +5,7 @@ another caller was quicker, the node refuses the transaction, and the client ask
 gets the log's last entry, unless it is known to compete with others: then the node offers each of
 them another one.
 
-A pop stays unnamed after another step of its transaction has changed the log, and at a node of the
-previous release.
+A pop stays unnamed after another step of its transaction has changed the log.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from crdtmem.crdt.datatypes.log import MOST_OFFERED
-from crdtmem.errors import ConditionFailed, CrdtmemError, Overloaded, UnknownName, Unreachable
+from crdtmem.errors import ConditionFailed, CrdtmemError, Overloaded, Unreachable
 from crdtmem.replica.transaction import (
     Committed,
     Operation,
@@ -116,8 +115,6 @@ async def _attempt(
     try:
         offered = await send(asking, replace(options, durability="local"))
     except CrdtmemError as error:
-        if isinstance(_refusal(error), UnknownName):
-            return await send(wanted, options)
         error.details.pop("operation_id", None)  # It is not that of the write.
         raise
     if offered.repeated:

@@ -106,12 +106,6 @@ class Departure:
         """Whether an attempt waits for its answer."""
         return self._attempt is not None
 
-    @property
-    def may_inherit(self) -> bool:
-        """Whether another member has a notice, and this one could be its heir."""
-        epoch = self._epoch
-        return epoch.own in epoch.voters and any(map(self._notice_dot, epoch.members - {epoch.own}))
-
     def note_system_change(self) -> None:
         """Look at this member's proposal."""
         if self.has_proposed and self._replica.halted is None:

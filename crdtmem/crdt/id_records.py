@@ -3,7 +3,7 @@
 An id is replicated with the deltas of its transaction, so a transaction without any needs a record
 to be known elsewhere. A user's own id always gets one. The record removes no entry from a key of
 ``IMPORTS_SPACE``, and that key holds the id's *mark*: a byte of flags, and perhaps a digest (see
-``replica.id_digests``). The previous release joins such a delta, and learns its id.
+``replica.id_digests``).
 """
 
 from __future__ import annotations
@@ -62,12 +62,12 @@ _PREFIXES: Final = (RECORD_PREFIX, UNBACKED_PREFIX)
 
 
 def record_key(mark: bytes) -> str:
-    """Return the key of a record. The mark is empty until the cluster is upgraded."""
+    """Return the key of a record with a mark."""
     return (UNBACKED_PREFIX if is_unbacked(mark) else RECORD_PREFIX) + mark.hex()
 
 
 def is_unbacked(mark: bytes) -> bool:
-    """Return whether a mark is empty, or has ``IS_UNBACKED``."""
+    """Return whether a mark is empty, as in old records, or has ``IS_UNBACKED``."""
     return not mark or bool(mark[0] & IS_UNBACKED)
 
 

@@ -33,6 +33,7 @@ class NodeInfo:
     away. ``remove_after_us``: how long it may be away, and ``most_away``: how many may be.
     ``is_embedded``: a program has opened the store, so no node connects it to other shards.
     ``has_original``: whether the store was just copied from one that goes on; ``None`` if unknown.
+    ``is_reading_copy``: the store is a temporary copy that keeps its id and never writes.
     """
 
     name: str = ""
@@ -58,3 +59,4 @@ class NodeInfo:
     most_away: int = MOST_AWAY
     is_embedded: bool = False
     has_original: bool | None = None
+    is_reading_copy: bool = False

@@ -7,9 +7,7 @@ records in the system space: the gaps and a ``HistoryRecord``.
 Writes are rare. A node with a whole history and default settings writes nothing, and neither does
 the only member of a cluster. A gap that opens or closes is announced at once, one that only shrinks
 every ten minutes, and the beginning once it has moved by a thirtieth of the retention. The records
-of evicted members are deleted. A question (``history.announcements``) is answered at once. Before
-the cluster is upgraded there are none: a departing member's notice then makes each lasting member
-without a record write one.
+of evicted members are deleted. A question (``history.announcements``) is answered at once.
 """
 
 from __future__ import annotations
@@ -177,18 +175,11 @@ class OwnHistory:
 
     def _watch_questions(self) -> None:
         def announce_soon() -> None:
-            if self._owes_record or not {*questions_to(engine)} <= {*self._answers}:
+            if not {*questions_to(engine)} <= {*self._answers}:
                 self._memory.histories.installed.set()
 
         engine = self._memory.engine
         engine.on_system_change = announce_soon
-
-    @property
-    def _owes_record(self) -> bool:
-        """Whether a departing member waits for the first record of this one."""
-        engine = self._memory.engine
-        has_record = announcement_of(engine, engine.replica_id).record is not None
-        return not has_record and engine.departure.may_inherit
 
     async def _read(self) -> None:
         histories = self._memory.histories
@@ -214,8 +205,7 @@ class OwnHistory:
         ]
         own, announced = self.announcement(), announcement_of(engine, memory.replica_id)
         age_us = elapsed_us() - self._announced_us
-        is_asked = self._owes_record and not self._is_outdated
-        if is_asked or (len(engine.epoch.members) > 1 and is_news(own, announced, age_us)):
+        if len(engine.epoch.members) > 1 and is_news(own, announced, age_us):
             assert own.record is not None
             begins = shortened(engine, VersionVector.from_flat(own.record.begins))
             values = gaps_value(engine, own.gaps), own.record._asdict() | {"begins": begins.flat()}

@@ -46,6 +46,7 @@ from crdtmem.node.access.tokens import find_key
 from crdtmem.node.belonging.copies import notice_clone
 from crdtmem.node.belonging.founding import is_cluster_gone
 from crdtmem.node.belonging.keeper import Belonging
+from crdtmem.node.belonging.previous_upgrade import check_before_migration
 from crdtmem.node.checks import check_start
 from crdtmem.node.gap_record import OwnHistory
 from crdtmem.node.handlers.access import access_verbs
@@ -247,7 +248,7 @@ class Node:
         await copy_source_if_due(settings, found=found)
         belonging = Belonging(settings, separate=separate)
         belonging.require_store(found=found)
-        store = await _open_store_or_stand_by(settings.store)
+        store = await _open_store_or_stand_by(settings)
         # The runtime of a node's own process begins with a full collection.
         with without_collections() if is_own_process() else nullcontext():
             engine, key, found = await _recover_checked(store, settings, belonging, found=found)
@@ -456,12 +457,14 @@ def node_info(settings: Settings) -> NodeInfo:
     )
 
 
-async def _open_store_or_stand_by(url: str) -> Store:
+async def _open_store_or_stand_by(settings: Settings) -> Store:
     """Open the store; while another node holds it on a server, wait to take over (failover)."""
     stands_by = False
     while True:
         try:
-            return open_store(url)
+            if not settings.isolated:
+                check_before_migration(settings.store)
+            return open_store(settings.store)
         except StoreError as error:
             if not stands_by and not error.details.get("may_wait"):
                 raise
@@ -484,6 +487,8 @@ async def _recover_checked(
     try:
         await notice_clone(store, settings)
         engine = _recover(store, settings)
+        if not settings.isolated:
+            engine.membership.require_previous_upgrade()
         belonging.part_from_original(engine)
         key = load_or_create_node_key(settings, store)
         engine.node.identity = "" if key is None else key.public.hex()

@@ -7,8 +7,7 @@ hash covers all earlier ones. So two histories agree up to a sequence if they ha
 start before it.
 
 Starts cost no delta. They are noted as batches are published, and travel in the headers of
-checkpoints and snapshots. Batches are marked only in an upgraded cluster, since the previous
-release refuses the mark.
+checkpoints and snapshots.
 
 Sources: PostgreSQL's timeline history, and Couchbase's failover log.
 """

@@ -123,8 +123,6 @@ class SnapshotSender:
         # The latest sums of each peer, until the comparison that they are for begins.
         self._buckets: dict[PeerSession, ReconcileBuckets] = {}
         self.next_us: int | None = None
-        self.has_sent = False
-        """Whether a transfer has ended, which has left a gap at the peer."""
 
     def __len__(self) -> int:
         return sum(capture.is_running for capture in self._captures.values())
@@ -342,7 +340,7 @@ class SnapshotSender:
     def _end(self, capture: _Capture) -> None:
         """Let the log serve the peer again, from the vector at the end of its transfer on."""
         session, own = capture.session, self._host.replica_id
-        capture.has_ended, session.is_sent_state, self.has_sent = True, False, True
+        capture.has_ended, session.is_sent_state = True, False
         session.own_sent = max(session.own_sent, capture.vector.get(own, 0))
         session.serving.clear()
 

@@ -77,6 +77,7 @@ A state loses writes only together with its id, so other starts need not read th
 """
 
 _EARLIER_MOST: Final = 100
+_INSPECTING_BYTES: Final = 64 << 20
 
 _HIGHEST_IDS: Final = 0xFFF << 51
 """Set in the id of a short-lived replica, which then exceeds all but one in 4,096 other ids.
@@ -176,7 +177,7 @@ def _identified(
             f"the store belongs to shard {shard}, and shards.number is {node.shard}",
             hint="correct the setting; only `crdtmem shards split` gives data to another shard",
         )
-    if former and store.boot.continuous and retired is None:
+    if former and (store.boot.continuous or node.is_reading_copy) and retired is None:
         replica = former
     else:
         replica = id_in_shard(draw_id(), shard)
@@ -402,6 +403,11 @@ class _Replay:
         self._latest[header.replica] = ordinal
 
 
+def pack_in_memory(state: State) -> None:
+    """Bound the unpacked tables of a state that is only inspected; a value for ``packing``."""
+    state.packing.allowance_bytes = _INSPECTING_BYTES
+
+
 def rederive(
     store: Store, packing: Callable[[State], None] | None = None, *, summaries: bool = False
 ) -> State:
@@ -411,9 +417,16 @@ def rederive(
     is that of ``open_engine``. Changes neither store nor engine; raises ``StoreCorrupt`` for a
     damaged store.
     """
-    engine = Engine(Identity(1, ""))
+    return inspect_engine(store, packing, summaries=summaries).state
+
+
+def inspect_engine(
+    store: Store, packing: Callable[[State], None] | None = None, *, summaries: bool = False
+) -> Engine:
+    """Return an engine with the store's id and the state of ``rederive``, to inspect it."""
+    engine = Engine(Identity(stored_replica_id(store.metadata()) or 1, ""))
     if packing is not None:
         packing(engine.state)
     _join(engine, store, summaries=summaries)
     engine.replica.recovered({})
-    return engine.replica.state
+    return engine

@@ -1,13 +1,10 @@
 """Gives a store that an earlier release wrote today's form, so that no other code knows the old.
 
-This version writes two formats. Until its cluster is upgraded, a store has the format of 0.7.0 (4
-on SQLite, 2 on PostgreSQL), so that its node can go back. Then it takes the next number
-(``Store.note_upgraded``), which 0.7.0 refuses, and nothing here is checked again.
-
-Releases from 0.5.0 on refuse a store whose list of features names one that they lack. The list that
-a migration writes names all features of 0.7.0, so only that release accepts it. It also marks the
-store as migrated: 0.7.0 encodes the list anew whenever it opens the store for writing, and the
-bytes then differ from ``_FEATURE_LIST``. Every step can be repeated.
+This version writes two formats. Until its cluster is upgraded, a store has the last format of 0.8.0
+(5 on SQLite, 3 on PostgreSQL), so that its node can go back. Then it takes the next number
+(``Store.note_upgraded``), which 0.8.0 refuses. A store of a lower number is migrated when it is
+first opened for writing. Several releases have written each such number, so each step first looks
+whether it is needed.
 
 The steps run in the transaction that records the opening: after the identity of the store has been
 checked, and before any commit can raise the format. ``clear_old_pages`` and ``migrate_roster``
@@ -19,21 +16,16 @@ Replicated entries cannot be migrated, because digests cover them: see the modul
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
 from crdtmem.crdt.codec import pack, unpack
-from crdtmem.crdt.features import PREVIOUS_FEATURES
 from crdtmem.store.sql.checkpoint import SqlCheckpoints
 from crdtmem.store.sql.database import BOOT, SqlDatabase
 from crdtmem.store.streams.table import INDEX_KEYS
 
 if TYPE_CHECKING:
     from crdtmem.store.postgres.connection import PostgresConnection
-
-_FEATURES: Final = "store.features"
-_FEATURE_LIST: Final = json.dumps({"names": sorted(PREVIOUS_FEATURES), "boot": 0}).encode()
 
 _RENEWED: Final = "store.renewed"
 """Metadata that is there if no free page and no page of a long row holds deleted data."""
@@ -50,21 +42,20 @@ _LONG_ROWS: Final = (
 
 def migrate_sqlite(database: SqlDatabase) -> None:
     """Migrate a store on SQLite, inside the transaction of its opening and before its new boot."""
-    metadata = _unmigrated_metadata(database)
-    if metadata is None:
-        return
-    _migrate_metadata(database, metadata)
-    _index_events_by_key_first(database)
-    is_new = BOOT not in metadata
-    database.put_metadata([(_RENEWED, b"1" if is_new else None)])
-    database.put_format(is_upgraded=False)
+    metadata = database.get_metadata()
+    if database.needs_migration:
+        _migrate_metadata(database, metadata)
+        _index_events_by_key_first(database)
+        database.put_metadata([(_RENEWED, None)])
+        database.put_format(database.FORMAT)
+    if BOOT not in metadata:
+        database.put_metadata([(_RENEWED, b"1")])
 
 
 def migrate_postgres(database: SqlDatabase) -> None:
     """Migrate a store on PostgreSQL, inside the transaction that records its place and format."""
-    metadata = _unmigrated_metadata(database)
-    if metadata is not None:
-        _migrate_metadata(database, metadata)
+    if database.needs_migration:
+        _migrate_metadata(database, database.get_metadata())
 
 
 def migrate_roster(session: PostgresConnection) -> None:
@@ -80,17 +71,10 @@ def migrate_roster(session: PostgresConnection) -> None:
         session.command(f"SET LOCAL lock_timeout = 500; {add}")
 
 
-def _unmigrated_metadata(database: SqlDatabase) -> Mapping[str, bytes] | None:
-    """Return the metadata of a store, or ``None`` if this version has opened it last."""
-    if database.is_upgraded:
-        return None
-    metadata = database.get_metadata()
-    return None if metadata.get(_FEATURES) == _FEATURE_LIST else metadata
-
-
 def _migrate_metadata(database: SqlDatabase, metadata: Mapping[str, bytes]) -> None:
-    # Up to 0.2.0 each commit stored the clock, which batches and checkpoints hold as well.
-    changes: dict[str, bytes | None] = {_FEATURES: _FEATURE_LIST, "clock": None}
+    # Up to 0.2.0 each commit stored the clock, which batches and checkpoints hold as well. The
+    # list of features kept older releases out, which the format now does.
+    changes: dict[str, bytes | None] = {"clock": None, "store.features": None}
     if "history" in metadata:
         changes["history"] = _points_with_orders(metadata["history"])
     if "predecessor" in metadata and "earlier ids" not in metadata:

@@ -41,13 +41,13 @@ def restore(backup: Path, store: Path) -> int:
             hint="name a new file, or restore the store's schema from a dump of pg_dump",
         )
     with translated("restoring", str(store)), new_store(store) as draft:
-        _copy_with_journals(backup.resolve(), draft)
+        copy_with_journals(backup.resolve(), draft)
         records = verify_copy(draft, "the backup", "use another backup")
         mark_as_restored(draft)
         return records
 
 
-def _copy_with_journals(source: Path, draft: Path) -> None:
+def copy_with_journals(source: Path, draft: Path) -> None:
     """Copy a store into one file, with the writes that a killed process has left in its WAL."""
     lock = StoreLock(beside(source, "-lock"), shared=True)
     try:

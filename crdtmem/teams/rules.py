@@ -3,7 +3,7 @@
 If the rule saw only the findings that count, two early agents would outvote any number of later
 ones, one at a time. So it gets the findings that it has overruled, in place of its settlement.
 
-Until the cluster is upgraded, a settlement removes those findings, and they come from the history.
+A settlement by a release up to 0.7.0 has removed those findings, so they come from the history.
 If they are too many, or some are erased or gone, the rule gets the settlement itself.
 """
 

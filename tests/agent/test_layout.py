@@ -137,7 +137,7 @@ def test_turn_with_a_key_to_write_takes_one_request_for_its_message(tmp_path, mo
         async with inside.started(inside.settings_of(tmp_path, "n")) as node, connect(url) as owner:
             key = (await make_key(owner, "write", *SPACE))["key"]
             async with connect(url, key=key) as client:
-                memory = AgentMemory(client, facts_per_user=True, timeout_ms=60_000)
+                memory = AgentMemory(client, timeout_ms=60_000)
                 if spread:
                     await owner.space(*SPACE).spread_facts.of(user="alice").add(BEES)
                     await memory.of("alice").abefore("Hello.")

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import gc
-from contextlib import nullcontext
 from functools import partial
-from unittest.mock import AsyncMock, patch
+from unittest.mock import patch
 
 import pytest
 
 from crdtmem import (
     AgentMemory,
     LimitExceeded,
-    Memory,
     Policy,
     QuotaExceeded,
     Shared,
@@ -338,18 +336,14 @@ def test_hold_of_lower_trust_hides_and_deletes_nothing(shared):
     assert NUTS in stored(shared)
 
 
-@pytest.mark.parametrize("obstacle", ["quota", "older member"])
-def test_forget_deletes_at_once_if_no_hold_can_be_written(shared, one, monkeypatch, obstacle):
+def test_forget_deletes_at_once_if_a_full_space_takes_no_hold(shared, one):
     name = allergy(one)
-    if obstacle == "quota":
-        shared.run(lambda memory: memory.space("memories").set_policy(Policy(quota_keys=1)))
-    else:
-        monkeypatch.setattr(Memory, "_is_upgraded", AsyncMock(return_value=False))
+    shared.run(lambda memory: memory.space("memories").set_policy(Policy(quota_keys=1)))
     with one.of("alice", "may").turn("Forget my allergy.") as turn:
         assert turn.call_tool("forget", name) == "Forgotten."
         assert stored(shared) == []
         turn.reject()
-    with pytest.raises(QuotaExceeded) if obstacle == "quota" else nullcontext():
+    with pytest.raises(QuotaExceeded):
         one.close()  # A full space has no room for the rejection either.
 
 

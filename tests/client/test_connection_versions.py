@@ -7,7 +7,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +16,7 @@ import pytest
 from crdtmem import Policy, ProtocolMismatch, attach_sync, connect, connect_sync
 from crdtmem.api.wire.framing import CONTROL_VERSION, MAGIC, RESULT
 from crdtmem.crdt.features import PREVIOUS_FEATURES
+from crdtmem.node.handlers.memory import _MemoryVerbs
 from crdtmem.node.rpc.connection import ControlService
 from crdtmem.version import PREVIOUS_RELEASE, __version__
 from tests.compatibility.released_node import ReleasedNode, folder, unpacked
@@ -155,6 +156,29 @@ def test_client_refuses_a_node_that_lacks_a_feature(
                 await connect(old.url, timeout_ms=_HOUR_MS)
 
     play(scenario)
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True])
+def test_client_writes_at_the_previous_release_only_if_its_cluster_is_upgraded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_upgraded: bool
+) -> None:
+    greeting, previous, questions = ControlService.greeting, sorted(PREVIOUS_FEATURES), []
+
+    def answer(_: object, request: Any, space: tuple[str, ...]) -> None:
+        questions.append(space)
+        request.set_result(is_upgraded)
+
+    monkeypatch.setattr(
+        ControlService, "greeting", lambda self: greeting(self) | {"features": previous}
+    )
+    monkeypatch.setattr(_MemoryVerbs, "is_upgraded", answer)
+    with attach_sync(tmp_path / "store.db", timeout_ms=_HOUR_MS) as memory:
+        for value in (1, 2):
+            refusal = pytest.raises(ProtocolMismatch, match="has not completed its upgrade")
+            with nullcontext() if is_upgraded else refusal:
+                memory.space("a").put("k", value)
+        assert memory.space("a").get("k") == (2 if is_upgraded else None)
+    assert questions == [("a",)] * (1 if is_upgraded else 2)
 
 
 @pytest.mark.slow

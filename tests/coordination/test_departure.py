@@ -145,7 +145,7 @@ def test_restart_before_the_proposal_withdraws_the_notice() -> None:
     a, b = world.cluster("ab")
     begin(b, lambda _: "its history")
     world.spend(1)
-    assert a.engine.departure.may_inherit
+    assert a.engine.departure._notice_dot(b.id)
     b.kill()
     world.link(b.start(), a)
     b.put("k", "works on")

@@ -8,16 +8,14 @@ from collections.abc import Iterator
 from dataclasses import asdict, replace
 from itertools import permutations
 from typing import Any
-from unittest.mock import patch
 
 import pytest
 
-from crdtmem import InvalidValue, Policy, SyncMemory, UnknownName
+from crdtmem import InvalidValue, Policy, SyncMemory
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import Stamp
-from crdtmem.crdt.policy import OPTIONAL, PLAIN_POLICY, SYSTEM_SPACE, policy_key
-from crdtmem.crdt.policy_choices import as_request, changed, changed_whole, policy_of, value_of
-from crdtmem.replica.derived_state import Policies
+from crdtmem.crdt.policy import OPTIONAL, SYSTEM_SPACE, policy_key
+from crdtmem.crdt.policy_choices import as_request, changed, policy_of, value_of
 from crdtmem.replica.transaction import Operation, Transaction, WriteOptions
 from crdtmem.testing import Regions
 
@@ -120,45 +118,21 @@ def test_siblings_merge_alike_in_every_order() -> None:
     values = [changed(as_request(one, SHOP), None, 5) for one in policies]
     merged = [value_of(siblings(*order)) for order in permutations(values)]
     assert merged == merged[:1] * 6
-    assert policy_of(SHOP, merged[:1], is_upgraded=True) == Policy(quota_keys=2, history_days=3)
+    assert policy_of(SHOP, merged[:1]) == Policy(quota_keys=2, history_days=3)
 
 
 def test_whole_policy_inherits_its_defaults_but_no_limit_of_retention() -> None:
     above = OLD_STORED | {"resolver": "majority", "quota_keys": 5, "events_days": 1}
     values = [OLD_STORED | {"half_life_days": 3}, above]
-    upgraded = policy_of(("a", "b"), values, is_upgraded=True)
-    assert upgraded == Policy("majority", quota_keys=5, half_life_days=3)
-    before = policy_of(("a", "b"), values, is_upgraded=False)
-    assert before == replace(PLAIN_POLICY, half_life_days=3)
+    inherited = policy_of(("a", "b"), values)
+    assert inherited == Policy("majority", quota_keys=5, half_life_days=3)
 
 
 def test_limit_that_the_latest_whole_policy_has_lifted_stays_lifted() -> None:
     assert value_of(siblings(OLD_STORED | {"history_days": 1}, OLD_STORED)) == OLD_STORED
 
 
-def test_write_before_the_upgrade_stores_the_whole_policy_of_the_previous_release() -> None:
-    request = as_request(Policy(quota_keys=5), SHOP)
-    assert {name: request[name] for name in OLD_SENT} == OLD_SENT | {"quota_keys": 5}
-    stored = changed_whole(request, replace(PLAIN_POLICY, history_days=7))
-    assert stored == OLD_STORED | {"quota_keys": 5, "history_days": 7}
-
-
-def test_cluster_that_is_not_upgraded_keeps_the_previous_defaults() -> None:
-    with patch.object(Policies, "note_upgrade"), Regions("eu") as regions:
-        shop = regions.sync("eu").space("shop")
-        assert shop.policy() == PLAIN_POLICY
-        with pytest.raises(UnknownName, match="not upgraded"):
-            shop.set_policy(Policy("edits"))
-        shop.set_policy(Policy(history_days=7))
-        shop.set_policy(Policy(quota_keys=5))
-        stored = regions.sync("eu").read(SYSTEM_SPACE, REGISTER, policy_key(SHOP)).value
-        assert stored == OLD_STORED | {"quota_keys": 5, "history_days": 7}
-        regions.sync("eu").session(trust=5).space("shop").put("limit", 1)
-        shop.put("limit", 2)
-        assert shop.get("limit") == 2
-
-
-def test_client_of_the_previous_release_replaces_the_whole_policy(memory: SyncMemory) -> None:
+def test_request_that_names_every_setting_replaces_the_whole_policy(memory: SyncMemory) -> None:
     memory.space("shop").set_policy(Policy("majority", trust_ordered=True, quota_keys=5))
     write(memory, SHOP, OLD_SENT | {"history_days": 7})
     assert memory.space("shop").policy() == Policy("latest", 1, False, history_days=7)

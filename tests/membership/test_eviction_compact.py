@@ -182,7 +182,7 @@ def test_first_write_becomes_stable_directly_after_another_origin_has_ended():
         assert a.epoch.stable_vector(published) == published
 
 
-def test_compact_records_keep_sponsor_features_public_key_and_cluster_id_for_clients():
+def test_compact_records_keep_sponsor_features_public_key_and_cluster_id():
     (sponsor,) = engines.World(1).cluster("a")
     add_former_members([sponsor], 2)
     last = max(sponsor.engine.epoch.records.values(), key=lambda member: member.order)
@@ -192,7 +192,6 @@ def test_compact_records_keep_sponsor_features_public_key_and_cluster_id_for_cli
     )
     assert "sponsor" not in admission
     assert admission["cluster_id"] == f"{sponsor.id:016x}"
-    assert "import-notes" in admission["features"]
     assert (last.sponsor, last.features, last.identity) == (sponsor.id, FEATURES, key.hex())
 
 

@@ -26,9 +26,9 @@ class Members:
         self.node = KernelNode(1)
         self.view = {"members": {1, 2, 3}, "records": [1, 2, 3, 9], "settled": {9: 5}}
 
-    def look(self, own: int, *gaps: EventGap, is_upgraded: bool = True) -> list[VersionVector]:
+    def look(self, own: int, *gaps: EventGap) -> list[VersionVector]:
         """Let a member look; return where its shrunk gaps begin."""
-        epoch = SimpleNamespace(own=own, is_upgraded=is_upgraded, **self.view)
+        epoch = SimpleNamespace(own=own, **self.view)
         shrunk, record = LostEvents(epoch).look(self.node.replica.state, gaps, 0)
         if record is not None:
             transaction = Transaction()
@@ -73,9 +73,8 @@ def test_records_from_before_a_holder_came_and_went_prove_nothing() -> None:
     assert members.look(1, GAP) == []
 
 
-def test_nothing_is_recorded_of_a_present_member_or_before_the_upgrade() -> None:
+def test_nothing_is_recorded_of_a_present_member() -> None:
     members = Members()
-    members.look(1, GAP, is_upgraded=False)
     members.look(2, replace(GAP, through=VersionVector({3: 5})))
     assert members.writers == set()
 

@@ -10,15 +10,24 @@ from unittest.mock import patch
 
 import pytest
 
-from crdtmem.crdt.features import FEATURES, PREVIOUS_FEATURES
-from crdtmem.errors import ProtocolMismatch
+from crdtmem.crdt.features import FEATURES, PREVIOUS_FEATURES, PREVIOUS_MARK
+from crdtmem.errors import ConfigError, NotCaughtUp, ProtocolMismatch
 from crdtmem.membership.members import announcement_operation, founding_operations
 from crdtmem.replica.effects import Disconnect
+from crdtmem.replica.transaction import Operation
 from crdtmem.runtime.recovery import open_engine
 from tests.support.depth import deep
 from tests.support.engines import EngineNode, World
 
-UNSUPPORTED = PREVIOUS_FEATURES - {"endings"}
+UNSUPPORTED = PREVIOUS_FEATURES - {"runs-0.8"}
+
+
+def without_mark(operation: Operation) -> Operation:
+    """Return an announcement or a founding as in a cluster that has yet to complete an upgrade."""
+    (value,) = operation.arguments
+    is_founding = type(value) is dict
+    names = sorted({*(value["features"] if is_founding else value)} - {PREVIOUS_MARK})
+    return replace(operation, arguments=({**value, "features": names} if is_founding else names,))
 
 
 def start(node: EngineNode, features: frozenset[str] = FEATURES) -> EngineNode:
@@ -34,7 +43,7 @@ def start(node: EngineNode, features: frozenset[str] = FEATURES) -> EngineNode:
             own = membership.epoch.records.get(membership.own)
             if told or not membership._is_member or own is None or own.features == features:
                 return []
-            told.append(announcement_operation(own.replica, features))
+            told.append(without_mark(announcement_operation(own.replica, features)))
             return membership.write(told, now_us)
 
         engine.hello = lambda credit: replace(hello(credit), features=tuple(sorted(features)))
@@ -42,7 +51,8 @@ def start(node: EngineNode, features: frozenset[str] = FEATURES) -> EngineNode:
         return engine
 
     def founding(*arguments, **options):
-        return founding_operations(*arguments, **options | {"features": features})
+        operations = founding_operations(*arguments, **options | {"features": features})
+        return [*map(without_mark, operations)] if features == UNSUPPORTED else operations
 
     def carry_out(effect):
         if isinstance(effect, Disconnect) and isinstance(effect.error, ProtocolMismatch):
@@ -87,7 +97,7 @@ def has_new_format(node: EngineNode) -> bool:
 
 def test_every_name_of_the_previous_release_is_announced():
     _, a, b = cluster(FEATURES, FEATURES)
-    assert len(PREVIOUS_FEATURES) == 30
+    assert len(PREVIOUS_FEATURES) == 31
     assert set(a.engine.hello(0).features) > PREVIOUS_FEATURES
     assert {member.features for member in b.engine.epoch.records.values()} == {FEATURES}
 
@@ -140,7 +150,7 @@ def test_previous_release_joins_a_mixed_cluster_but_no_upgraded_one():
     d = start(world.node("d"), PREVIOUS_FEATURES)
     heal(world)
     assert (upgraded(world), d.engine.state.vector) == ("abc", {})
-    assert "d/d runs crdtmem 0.7.0" in a.refusals[0].message
+    assert "d/d runs crdtmem 0.8.0" in a.refusals[0].message
 
 
 def test_returning_member_hears_of_a_previous_newcomer_before_it_upgrades_the_cluster():
@@ -203,43 +213,77 @@ def test_newcomer_of_the_previous_release_loses_its_connection_before_the_upgrad
     assert (upgraded(world), d.id in c.engine.sync.by_replica) == ("abc", False)
 
 
-def test_unsupported_member_gets_no_write_also_through_the_previous_release():
-    world, a, b, c = cluster(PREVIOUS_FEATURES, PREVIOUS_FEATURES, UNSUPPORTED)
-    start(a).put("new", 1)
-    heal(world)
-    assert (b.get("new"), c.get("new")) == (None, None)
-    said = sorted(str(error) for error in a.refusals)
-    assert all("c/c runs a crdtmem before 0.7.0" in one and "at once" in one for one in said)
-    assert ["b/b would pass it" in one for one in said] == [False, True]
-
-
-@pytest.mark.parametrize("features", [FEATURES, PREVIOUS_FEATURES], ids=["at once", "in steps"])
-def test_unsupported_cluster_upgrades_at_once_or_through_the_previous_release(features):
-    world, a, b, c = cluster(*[UNSUPPORTED] * 3)
-    start(a).put("new", 1)
-    start(b, features), start(c, features)
-    heal(world)
-    heal(world)
-    assert (b.get("new"), c.get("new")) == (1, 1)
-    assert upgraded(world) == ("abc" if features == FEATURES else "")
-
-
-def test_member_that_cannot_announce_yet_does_not_take_itself_for_unsupported():
-    _, a, b = cluster(PREVIOUS_FEATURES, UNSUPPORTED)
-    start(b)
-    epoch = b.engine.epoch
-    assert (epoch.unsupported, [one.node for one in epoch.lacking()]) == (set(), ["a"])
-    assert a.engine.epoch.unsupported == {b.id}
-
-
-def test_connection_to_the_previous_release_ends_once_it_admits_an_unsupported_member():
-    world, a, b = cluster(PREVIOUS_FEATURES, FEATURES)
+def test_unsupported_newcomer_is_refused_with_the_way_out():
+    world, a, _ = cluster(FEATURES, PREVIOUS_FEATURES)
     c = start(world.node("c"), UNSUPPORTED)
     world.link(c, a)
     world.spend(2)
-    b.put("new", 1)
+    assert c.engine.state.vector == {}
+    assert "c/c runs a crdtmem before 0.8.0" in a.refusals[-1].message
+    assert "first run 0.8.0 on all members" in a.refusals[-1].hint
+
+
+def test_member_of_a_cluster_with_an_unsupported_member_may_not_start():
+    world, a, b, _ = cluster(*[UNSUPPORTED] * 3)
+    start(a, PREVIOUS_FEATURES), start(b, PREVIOUS_FEATURES)
     heal(world)
-    assert (a.get("new"), c.get("new")) == (None, None)
+    with pytest.raises(ConfigError, match="an older version is on record for c/c") as refusal:
+        a.engine.membership.require_previous_upgrade()
+    assert refusal.value.details == {"members": ("c/c",)}
+
+
+def test_member_may_not_start_before_the_previous_upgrade_is_on_record():
+    world, a, b = cluster(*[UNSUPPORTED] * 2)
+    start(a, PREVIOUS_FEATURES), start(b, PREVIOUS_FEATURES)
+    heal(world)
+    with pytest.raises(ConfigError, match="has not met another member"):
+        a.engine.membership.require_previous_upgrade()
+    record_previous_upgrade(b)
+    world.settle()
+    a.engine.membership.require_previous_upgrade()
+
+
+def test_member_may_start_once_the_unsupported_members_are_evicted():
+    world, a, b = cluster(*[UNSUPPORTED] * 2)
+    b.kill()
+    start(a, PREVIOUS_FEATURES).evict(b.id, forced=True)
+    world.until(lambda: a.engine.epoch.members == {a.id}, "eviction")
+    a.engine.membership.require_previous_upgrade()
+    start(a)
+    world.until(lambda: upgraded(world) == "a", "upgrade")
+
+
+def record_previous_upgrade(node: EngineNode) -> None:
+    """Write the record by which the previous release has completed its own upgrade."""
+    record = announcement_operation(node.id, PREVIOUS_FEATURES)
+    node.run(node.engine.membership.write([record], node.world.now_us))
+
+
+def test_newcomer_neither_reads_nor_writes_before_the_previous_upgrade_is_on_record():
+    world, a, b = cluster(*[UNSUPPORTED] * 2)
+    start(a, PREVIOUS_FEATURES), start(b, PREVIOUS_FEATURES)
+    newcomer = start(world.node("c", peers=1))
+    heal(world, 15)
+    assert (newcomer.engine.epoch.is_member, newcomer.engine.replica.writable) == (True, False)
+    with pytest.raises(NotCaughtUp):
+        newcomer.engine.membership.state_wait.require_caught_up()
+    newcomer.engine.membership.require_previous_upgrade()  # It may restart, to wait further.
+    record_previous_upgrade(a)
+    world.until(lambda: newcomer.engine.replica.writable, "the newcomer's first write")
+    world.settle()
+    newcomer.engine.membership.state_wait.require_caught_up()
+
+
+def test_upgraded_member_keeps_the_only_record_of_the_previous_upgrade():
+    world, a, b = cluster(*[UNSUPPORTED] * 2)
+    start(a, PREVIOUS_FEATURES), start(b, PREVIOUS_FEATURES)
+    heal(world)
+    record_previous_upgrade(a)
+    world.settle()
+    start(a)
+    heal(world)
+    assert (b.engine.epoch.records[a.id].features, upgraded(world)) == (FEATURES, "")
+    assert b.engine.epoch.has_previous_mark
 
 
 @pytest.mark.parametrize("seed", range(deep(300, usually=8)))

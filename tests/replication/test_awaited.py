@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from itertools import combinations
 
 import pytest
@@ -85,13 +84,6 @@ def test_relay_passes_a_notice_on_only_once():
     assert sent(routes.notice(above, Awaits(2, 7), 0)) == [Awaits(2, 7)]
     for again in Awaits(2, 7), Awaits(2, 6), Awaits(1, 9):
         assert routes.notice(below, again, 100 * SECOND) == []
-
-
-def test_peer_of_the_previous_release_gets_only_a_request_to_hurry():
-    routes, _, above, below = relay()
-    below.hello = replace(below.hello, features=())
-    assert sent(routes.notice(above, Awaits(2, 7), 0)) == [Hurry()]
-    assert Awaits not in map(type, sent(routes.request(SECOND)))
 
 
 def test_relay_merges_reports_that_follow_each_other_and_forgets_an_old_route():

@@ -8,7 +8,6 @@ from dataclasses import replace
 import pytest
 
 from crdtmem import connect
-from crdtmem.crdt.features import PREVIOUS_FEATURES
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import Closed, Forbidden, Overloaded
 from crdtmem.replication.messages import Acknowledge, Hurry, Ping, Pong
@@ -153,10 +152,9 @@ def test_key_needs_only_to_read_the_space(regions):
 class Pair:
     """Two connected replicas without membership, of which ``here`` makes the calls."""
 
-    def __init__(self, features=None, **settings):
+    def __init__(self, **settings):
         self.cluster = Cluster()
         self.here, self.there = self.cluster.node(1, **settings), self.cluster.node(2)
-        self.there.features = features or self.there.features
         self.cluster.mesh()
         self.cluster.pass_s(1)
         self.session = self.here.sync.by_replica[2]
@@ -212,13 +210,3 @@ def test_member_that_becomes_known_during_the_call_counts():
     pair.begin("call")
     pair.here.sync.catch_ups.other_members = lambda: {2, 3}
     assert pair.outcome("call") == [3]
-
-
-def test_peer_of_previous_release_counts_only_once_its_queue_has_arrived():
-    pair = Pair(tuple(sorted(PREVIOUS_FEATURES)))
-    pair.session.queued_since_us = pair.here.now_us
-    pair.begin("call")
-    pair.cluster.pass_s(1)
-    assert "call" not in pair.here.replies
-    pair.session.queued_since_us = None
-    assert pair.outcome("call") == []

@@ -6,7 +6,6 @@ from dataclasses import replace
 
 import pytest
 
-from crdtmem.crdt.features import PREVIOUS_FEATURES
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.replication.framing import FrameReader, encode_frame
 from crdtmem.replication.requests import Requests
@@ -66,13 +65,12 @@ def test_declined_peer_is_refused_and_counts_refusals_until_it_is_connected() ->
     assert not other.sync.link_load(cluster.now_us).refusals
 
 
-@pytest.mark.parametrize("fields", [{"features": tuple(sorted(PREVIOUS_FEATURES))}, {"peers": 1}])
-def test_declined_peer_is_accepted_if_it_would_dial_again_at_once(fields: dict) -> None:
+def test_declined_peer_is_accepted_if_it_would_dial_again_at_once() -> None:
     cluster = Cluster()
     thin, other = cluster.node(1), cluster.node(2)
     thin.sync.declined = frozenset({2})
     thin.sync.connected("in", cluster.now_us, initiator=False)
-    thin.sync.receive("in", encode_frame(replace(other.hello(0), **fields)), cluster.now_us)
+    thin.sync.receive("in", encode_frame(replace(other.hello(0), peers=1)), cluster.now_us)
     assert 2 in thin.sync.by_replica
 
 

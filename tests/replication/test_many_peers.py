@@ -6,7 +6,6 @@ from collections import Counter
 
 import pytest
 
-from crdtmem.crdt.features import FEATURES, PREVIOUS_FEATURES
 from crdtmem.replication.messages import Acknowledge, Batches, Digest, Ping, Request
 from crdtmem.replication.session import DEFAULT_SYNC
 from tests.replication.host import Cluster
@@ -64,7 +63,7 @@ def test_jump_of_the_clock_probes_all_peers_although_acknowledgements_flow() -> 
     assert sum(type(one) is Ping for _, one in first.sent_in_full()[before:]) == 9
 
 
-def late_node_with_two_relays(features=FEATURES):
+def late_node_with_two_relays():
     """Return a cluster with writes of ten origins, and its node that lacks them."""
     cluster = joined(10)
     late = cluster.node(11, config=DEFAULT_SYNC)
@@ -72,8 +71,6 @@ def late_node_with_two_relays(features=FEATURES):
     for node in cluster.nodes[:-1]:
         node.put(key=node.replica_id)
     cluster.pass_s(1)
-    for node in cluster.nodes:
-        node.features = tuple(sorted(features))
     for relay in cluster.nodes[:2]:
         cluster.connect(late, relay)
     return cluster, late
@@ -95,13 +92,6 @@ def test_node_that_lacks_many_origins_requests_also_the_backlog_of_its_peers() -
     requests = [one for _, one in late.sent_in_full() if isinstance(one, Request)]
     assert sorted(origin for one in requests for origin, _, _ in one.ranges) == [*range(1, 11)]
     assert len(batches_sent_to(cluster, late)) == 10
-
-
-def test_backlog_of_a_peer_of_the_previous_release_is_not_requested() -> None:
-    cluster, late = late_node_with_two_relays(PREVIOUS_FEATURES)
-    cluster.settle(limit_s=0.5)
-    requests = [one for _, one in late.sent_in_full() if isinstance(one, Request)]
-    assert sorted(origin for one in requests for origin, _, _ in one.ranges) == [*range(3, 11)]
 
 
 def test_writes_during_a_catch_up_come_through_one_relay_and_then_through_the_other() -> None:

@@ -9,7 +9,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from crdtmem.crdt.features import PREVIOUS_FEATURES
 from crdtmem.replication.framing import encode_frame
 from crdtmem.replication.messages import NamedReplicas, RollAnswer, RollCall, RollStatus
 from crdtmem.replication.replica_names import MOST_NAMES
@@ -28,14 +27,12 @@ PROMPT_US = 100_000
 class Graph(Cluster):
     """Members with some connections. Links in ``silent`` lose everything, and stay open."""
 
-    def __init__(self, links, seed=0, previous=()):
+    def __init__(self, links, seed=0):
         super().__init__(seed)
         self.silent, self._tickets = set(), count()
         self.at = {one: self.node(one) for one in sorted({end for link in links for end in link})}
         for one, node in self.at.items():
             node.sync.catch_ups.other_members = lambda one=one: self.at.keys() - {one}
-            if one in previous:
-                node.features = tuple(sorted(PREVIOUS_FEATURES))
         self.links = {(a, b): self.connect(self.at[a], self.at[b]) for a, b in links}
         self.pass_s(0.6)
 
@@ -240,13 +237,6 @@ def test_relay_that_cannot_join_gives_up_and_frees_its_roll_call():
     graph.write(4)
     assert graph.outcome(graph.begin(within_us=SECOND))[0] == [4]
     graph.run(graph.is_idle, limit_s=LIFETIME_US / SECOND)
-
-
-@pytest.mark.parametrize(("previous", "missed"), [(2, [3, 4]), (3, [4]), (4, [])])
-def test_previous_release_is_asked_but_does_not_relay(previous, missed):
-    graph = Graph(CHAIN, previous=[previous])
-    assert graph.call(missed=missed) < PROMPT_US
-    assert previous not in [to for _, to, _ in graph.messages(RollCall | RollAnswer)]
 
 
 def test_newcomer_does_not_relay():

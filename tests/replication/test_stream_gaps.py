@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from crdtmem.crdt.features import PREVIOUS_FEATURES
 from crdtmem.crdt.streams.event import EventGap, EventPage
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.replica.effects import FillGap
 from crdtmem.replication.messages import EventsPart, EventsRequest
 from crdtmem.replication.session import SyncConfig
 from crdtmem.replication.stream_gaps import EventGaps
-from tests.replication.sessions import SECOND, hello_of, sent, session_to
+from tests.replication.sessions import SECOND, sent, session_to
 
 PLACE = ("notes",), "events", VersionVector({9: 1}), VersionVector({9: 5})
 GAP = EventGap(1, *PLACE)
@@ -73,11 +72,9 @@ def test_gap_shrinks_by_the_writes_that_a_stuck_peer_has_passed():
     assert (gaps.received(peer, part, 0), GAP.after) == ([], {9: 1})
 
 
-def test_previous_release_is_not_told_of_passed_writes():
+def test_peer_is_told_of_passed_writes():
     gaps, page = gaps_with(), EventPage([], VersionVector({9: 3}), ended=False, stuck=True)
-    previous = session_to(3, hello=hello_of(3, features=tuple(PREVIOUS_FEATURES)))
     assert sent(gaps.read(session_to(2), GAP, page))[0].passed == {9: 3}
-    assert sent(gaps.read(previous, GAP, page))[0].body() == (1, (), False, True)
 
 
 def test_at_most_eight_gaps_are_filled_at_a_time():

@@ -17,7 +17,7 @@ from crdtmem.runtime import archive_record
 from crdtmem.runtime.streams import retention
 from crdtmem.store.restore import restore
 from crdtmem.store.streams.archive import open_archive
-from tests.compatibility.released_node import PREVIOUS_RELEASE, ReleasedNode, run_python
+from tests.compatibility.released_node import ReleasedNode, run_python
 from tests.support.capabilities import needs
 from tests.support.inside import cluster, run, settings_of, started
 from tests.support.memories import with_memory
@@ -230,8 +230,8 @@ asyncio.run(main(*sys.argv[1:]))
 
 
 @pytest.mark.deep
-def test_archive_of_the_previous_release_goes_to_the_memory_that_wrote_it(site: Site) -> None:
-    run_python(PREVIOUS_RELEASE, site.home, "-c", _FILL, site.store("production"), site.url)
+def test_archive_of_0_7_0_goes_to_the_memory_that_wrote_it(site: Site) -> None:
+    run_python("0.7.0", site.home, "-c", _FILL, site.store("production"), site.url)
     before = site.objects()
     shutil.copytree(site.home / "production", site.home / "copy")
     for name in ("staging", "copy"):

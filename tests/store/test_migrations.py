@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import sqlite3
 from collections.abc import Mapping
 from contextlib import closing
@@ -19,15 +18,15 @@ from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.replica.group_commit import Flight
 from crdtmem.runtime.executor import write_flight
 from crdtmem.store import LogRecord, Store, migrations
+from crdtmem.store.outdated import formats_behind
 from crdtmem.store.streams.table import EventTable
 from tests.store.streams.event_rows import LIMITS, SPACE, insert
 from tests.support.store_places import NOW_US, A, Place, batch, checkpoint, place_of, put
 
 SQL_ENGINES = ["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)]
-FORMATS = {"sqlite": (4, 5), "postgresql": (2, 3)}
+FORMATS = {"sqlite": (5, 6), "postgresql": (3, 4)}
 
 OF_0_2_0 = {
-    "store.features": None,
     "clock": pack((900, 800)),
     "history": pack([(100, (A, 1)), (200, (A, 2), 250)]),
     "predecessor": pack(5),
@@ -69,12 +68,21 @@ def flight(*, is_upgraded: bool) -> Flight:
 
 
 @pytest.mark.parametrize("engine", SQL_ENGINES)
-def test_new_store_has_the_format_and_all_features_of_0_7_0(engine: str, tmp_path: Path) -> None:
+def test_new_store_has_the_format_of_the_previous_release(engine: str, tmp_path: Path) -> None:
     with closing(used(place_of(engine, tmp_path))) as store:
-        listed = json.loads(store._database.get_metadata()["store.features"])
         assert (format_of(store), store.is_upgraded) == (FORMATS[engine][0], False)
-    assert (len(listed["names"]), listed["boot"]) == (30, 0)
-    assert "packed-ids" in listed["names"]
+
+
+@pytest.mark.parametrize("engine", SQL_ENGINES)
+def test_format_is_read_while_the_store_is_open(engine: str, tmp_path: Path) -> None:
+    place = place_of(engine, tmp_path)
+    assert formats_behind(place.url) == 0
+    leave_as(used(place), FORMATS[engine][0] - 1, {})
+    assert formats_behind(place.url) == 2
+    with closing(place.open()) as store:
+        assert formats_behind(place.url) == 1
+        write_flight(store, flight(is_upgraded=True), NOW_US)
+        assert formats_behind(place.url) == 0
 
 
 def test_upgraded_format_is_durable_with_its_transaction_and_in_backups(place: Place) -> None:
@@ -132,7 +140,7 @@ def test_backup_of_a_higher_format_is_left_unchanged(tmp_path: Path) -> None:
     with closing(used(place)) as store:
         store.backup(place.backup_path)
     with closing(sqlite3.connect(place.backup_path)) as database:
-        database.execute("PRAGMA user_version = 6")
+        database.execute("PRAGMA user_version = 7")
     before = Path(place.backup_path).read_bytes()
     with pytest.raises(StoreVersion):
         place.open_backup()
@@ -154,24 +162,14 @@ def test_old_metadata_is_migrated_by_the_first_writer(engine: str, tmp_path: Pat
 
 
 @pytest.mark.parametrize("engine", SQL_ENGINES)
-def test_migration_runs_again_only_after_0_7_0_has_opened_the_store(
-    engine: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    place, runs = place_of(engine, tmp_path), []
-    listed = json.loads(used(place)._database.get_metadata()["store.features"])
-    migrate = migrations._migrate_metadata
-    monkeypatch.setattr(
-        migrations, "_migrate_metadata", lambda *given: runs.append(migrate(*given))
-    )
-    place.again()
-    assert not runs
-    of_0_7_0 = {"store.features": json.dumps(listed | {"boot": 3, "admits_0_4_0": True}).encode()}
-    leave_as(place.store, FORMATS[engine][0], of_0_7_0 | {"earlier ids": pack([])} | MIGRATED)
-    place.open()
-    assert (place.again().metadata(), len(runs)) == (MIGRATED, 1)
-    leave_as(place.store, FORMATS[engine][1], of_0_7_0)
-    place.open().close()
-    assert len(runs) == 1
+def test_only_a_store_of_an_older_format_is_migrated(engine: str, tmp_path: Path) -> None:
+    place, of_0_7_0 = place_of(engine, tmp_path), {"store.features": b'{"names": [], "boot": 3}'}
+    leave_as(used(place), FORMATS[engine][0], of_0_7_0)
+    assert "store.features" in place.open()._database.get_metadata()
+    leave_as(place.store, FORMATS[engine][0] - 1, MIGRATED)
+    assert "store.features" not in place.open()._database.get_metadata()
+    with closing(place.again()) as store:
+        assert (format_of(store), store.metadata()) == (FORMATS[engine][0], MIGRATED)
 
 
 @pytest.mark.parametrize("engine", SQL_ENGINES)
@@ -199,7 +197,7 @@ def test_index_of_0_3_0_is_rebuilt_to_begin_with_the_key(tmp_path: Path) -> None
     place = place_of("sqlite", tmp_path)
     insert(used(place), EventRow(SPACE, "calls", A, 2, b"rang", key="a"))
     index = "CREATE INDEX event_by_key ON event(stream, key, replica, sequence) WHERE key NOT NULL"
-    leave_as(place.store, 3, {"store.features": None}, "DROP INDEX event_by_key", index)
+    leave_as(place.store, 3, {}, "DROP INDEX event_by_key", index)
     read = partial(EventTable.read, space=SPACE, stream="calls", after={}, key="a", **LIMITS)
     for read_only, first in ((True, "stream"), (False, "key")):
         with closing(place.open(read_only=read_only)) as store:
@@ -221,7 +219,7 @@ def _with_deleted_data_in_pages(place: Place, *, later_rows: int) -> Store:
     for at in range(2, 2 + later_rows):
         put(store, LogRecord.of(A, at, at, b"nothing" * 600))
     # A later release may have scrubbed the store before its node went back to 0.3.0.
-    leave_as(store, 2, {"store.features": None, "store.renewed": b"1"})
+    leave_as(store, 2, {"store.renewed": b"1"})
     return place.open()
 
 

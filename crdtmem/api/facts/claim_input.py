@@ -233,7 +233,7 @@ class CheckedStatement:
         user = self.claim.get("user")
         about = _texts(said.get("about", ()), "about")
         if user and user not in about:
-            # Replicas add the user too, but a node of the previous release does not.
+            # A fact is always marked as the data of its user.
             about.insert(0, user)
         if about:
             metadata[SUBJECTS] = about

@@ -27,7 +27,7 @@ from cachetools import FIFOCache
 
 from crdtmem.api.backend import InternalBackend
 from crdtmem.api.files.editions import Edition, MergedText, editions_in, merge_editions
-from crdtmem.api.files.merging import merge_edits, merge_unrelated
+from crdtmem.api.files.merging import merge_edits, merge_unrelated, with_woven_order
 from crdtmem.api.files.paths import is_below
 from crdtmem.api.files.records import (
     FileRecord,
@@ -424,7 +424,10 @@ class FileReader:
             # The original of a restored import was written in another cluster.
             return None
         # Other programs may have edited the document alone.
-        return merge_edits(base, written) if joined == woven else None
+        if joined != woven:
+            return None
+        merged = merge_edits(base, written)
+        return merged if held.record.editions else with_woven_order(merged, woven)
 
     async def _written_text(self, file: str) -> str:
         """Return the text that a write left: the merge of its records if an undo wrote several."""

@@ -106,10 +106,7 @@ def encode_fact_query(space: SpaceName, query: FactQuery) -> tuple[Any, ...]:
 
 
 def _with_absent_user[Query: (FactQuery, RecallQuery)](query: Query) -> Query:
-    """Return a query whose filter says so if its scopes lack a user.
-
-    A node of an earlier release would match the facts of all users otherwise.
-    """
+    """Return a query whose filter says so if its scopes lack a user, as requests do."""
     if not lacks_user(query.scopes):
         return query
     where = dict(query.where) if query.where.get("user") is None else {"AND": [query.where]}

@@ -40,7 +40,6 @@ def fits_request(step: Step) -> bool:
     lists = *asked, step.resent, step.absent, step.unseen
     spoken = [one for one in (*wanted.messages, *step.resent) if one.role in (USER, ASSISTANT)]
     return (
-        # A node of an earlier release would build a prompt without a user from all users' facts.
         bool(step.scopes and "user" in wanted.scopes)
         and wanted.is_for_node
         and type(wanted.budget_tokens) is int

@@ -451,8 +451,8 @@ _DECLARED: Final = (
          "or nil, [greatest id], [id, record, persons, pending writes or nil, a map of pieces] or "
          "nil], context] of a LangGraph thread", no_route="it only saves a client round trips"),
     Verb("is_upgraded", Access.ANY, Routing.SPACE, _SPACE,
-         answer="whether all members that hold the space run 0.8.0",
-         no_route="only policies and the turns of agents in Python need it"),
+         answer="whether the cluster has completed its upgrade to 0.8.0, which is always true",
+         no_route="only clients in Python need it"),
     Verb("founding", Access.ANY, Routing.SPACE, _SPACE,
          answer="[replica id of the cluster's founder, the time of the founding, the node's date], "
          "or nil before the founding", no_route="only outbound bridges need it"),

@@ -69,7 +69,7 @@ def settings_of(fields: Fields) -> dict[str, Any]:
 
 
 def with_change_times(fields: Fields, settings: Mapping[str, Any], now_us: int) -> dict[str, Any]:
-    """Return the attribute that stores new settings in an upgraded cluster."""
+    """Return the attribute that stores new settings, each with the time of its change."""
     former, times = _merged_settings(fields)
     for name in former.keys() | settings.keys():
         if former.get(name) != settings.get(name):

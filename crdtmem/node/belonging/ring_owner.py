@@ -1,7 +1,7 @@
 """Records in a key ring's file which cluster uses it, so that the record outlasts a lost store.
 
-A ring gets the record once its cluster is upgraded: 0.7.0 cannot read such a file. Clusters with
-different names, and shards, may share a ring. The record then concerns only the first of them.
+Clusters with different names, and shards, may share a ring. The record then concerns only the first
+of them.
 
 The only member of a cluster also records its store, since no other node could bring the memory
 back. Such a record gives way to any other: lone nodes never meet, so they may share a ring.

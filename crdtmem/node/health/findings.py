@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.common.wall_clock import elapsed_us, now_us
 from crdtmem.crdt.text.counted import span_text
-from crdtmem.membership.upgrade import UPGRADE_PATHS
+from crdtmem.membership.upgrade import THROUGH_PREVIOUS_RELEASE, is_unsupported
 from crdtmem.node.handlers.cluster import members_of
 from crdtmem.node.health.alarms import CRITICAL, WARNING, Finding
 from crdtmem.node.health.budgets import budget_findings
@@ -29,6 +29,7 @@ from crdtmem.node.health.shards import catch_up_findings, shard_findings
 from crdtmem.node.health.subjects import erasure_findings
 from crdtmem.node.peers.keyring import node_key_path
 from crdtmem.node.peers.liveness import CONNECTION, PROBES
+from crdtmem.version import PREVIOUS_RELEASE
 from gossip.messages import State
 
 if TYPE_CHECKING:
@@ -327,10 +328,10 @@ def _duplicate_name_findings(rows: list[dict[str, Any]]) -> Iterator[Finding]:
 def _version_findings(node: NodeParts) -> Iterator[Finding]:
     engine = node.memory.engine
     for member in engine.epoch.lacking():
-        name = f"{member.region}/{member.node}" if member.node else f"{member.replica:016x}"
-        if member.replica in engine.membership.releases.unsupported:
-            words = f"{name} is too old: this node replicates only with those of its own version"
-            yield Finding("member_older", CRITICAL, words, UPGRADE_PATHS, name)
+        name = member.name
+        if is_unsupported(member):
+            words = f"{name} runs a version before {PREVIOUS_RELEASE}, which this node refuses"
+            yield Finding("member_older", CRITICAL, words, THROUGH_PREVIOUS_RELEASE, name)
         elif engine.epoch.is_upgraded:
             words = f"{name} is refused: it runs an older version than the upgraded cluster"
             yield Finding("member_older", CRITICAL, words, "upgrade it; its writes are kept", name)

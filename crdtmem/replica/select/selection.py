@@ -80,7 +80,7 @@ _DIMENSIONS_AT_MOST: Final = 16_384
 
 
 class Question(NamedTuple):
-    """The ``near`` of a store's search by meaning, which only an upgraded cluster takes."""
+    """The ``near`` of a store's search by meaning, as a text."""
 
     text: str
 

@@ -2,7 +2,7 @@
 
 Such a write begins with the step ``REQUIRE_RUN`` on the thread's leaves (see
 ``api.langgraph.leaves``), which stages nothing. It sees the staged state, so no write of the run
-lands behind the marker of a deletion. Only an upgraded cluster knows the step.
+lands behind the marker of a deletion.
 """
 
 from __future__ import annotations

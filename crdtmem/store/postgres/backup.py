@@ -33,7 +33,10 @@ _PAGE_ROWS: Final = 64
 
 
 def copy_tables(source: PostgresDatabase, path: Path, progress: Progress) -> None:
-    """Copy all rows, as of now, into the empty file ``path``."""
+    """Copy all rows, as of now, into the empty file ``path``.
+
+    The formats of both engines have risen together, so the copy gets that of the same release.
+    """
     with source.snapshot() as held, closing(SqliteDatabase(path, read_only=False)) as copy:
         tables = dict(_TABLES)
         if held.value("SELECT 1 FROM stream LIMIT 1"):
@@ -54,7 +57,7 @@ def copy_tables(source: PostgresDatabase, path: Path, progress: Progress) -> Non
                 done += len(page)
                 progress(done, total)
         with copy.transaction(durable=False):
-            copy.put_format(is_upgraded=held.is_upgraded)
+            copy.put_format(held.format + copy.FORMAT - held.FORMAT)
         progress(total, total)
 
 

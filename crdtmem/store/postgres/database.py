@@ -21,7 +21,7 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from copy import copy
 from dataclasses import dataclass
 from typing import Final
@@ -29,16 +29,14 @@ from typing import Final
 from psycopg.types.numeric import Int8
 
 from crdtmem.crdt.streams.event import EventRow
-from crdtmem.errors import StoreFailed, StoreLocked, StoreVersion
+from crdtmem.errors import StoreFailed, StoreLocked
 from crdtmem.store.base import LogRecord
-from crdtmem.store.error_translation import ServerError
-from crdtmem.store.postgres.address import StoreAddress
+from crdtmem.store.error_translation import ServerError, translated
+from crdtmem.store.postgres.address import StoreAddress, parse_store
 from crdtmem.store.postgres.connection import PostgresConnection
 from crdtmem.store.sql.database import INSERT, RECORD_COLUMNS, SqlDatabase
 from crdtmem.store.streams.table import EventTable
 
-FORMAT: Final = 2
-UPGRADED_FORMAT: Final = 3
 """The two values of ``place.version``, which ``store.migrations`` explains."""
 
 UNSAMPLED: Final = (
@@ -141,6 +139,8 @@ _HAS_TARGET: Final = """SELECT concat(current_setting('recovery_target'),
     current_setting('recovery_target_lsn'), current_setting('recovery_target_name'),
     current_setting('recovery_target_time'), current_setting('recovery_target_xid')) <> ''"""
 _MOST_VARIANTS: Final = 1_000
+_FORMAT: Final = "SELECT max(version) FROM place"
+
 _FALLBACK_IDENTITY: Final = """SELECT 'table ' || 'place'::regclass::oid,
     'started ' || extract(epoch FROM pg_postmaster_start_time()), pg_is_in_recovery()"""
 
@@ -199,9 +199,23 @@ class PostgresEvents(EventTable):
             _, after = self.walk(after)
 
 
+def format_at(url: str) -> int:
+    """Return the format of a store without locking it; 0 if the schema holds no store."""
+    address = parse_store(url)
+    with (
+        translated("opening", address.shown),
+        closing(PostgresConnection(address, read_only=True)) as session,
+    ):
+        session.command(f"SET search_path TO {quoted(address.schema)}")
+        if session.run("SELECT to_regclass('place') IS NULL", ()).fetchall()[0][0]:
+            return 0
+        return int(session.run(_FORMAT, ()).fetchall()[0][0] or 0)
+
+
 class PostgresDatabase(SqlDatabase):
     """The locked tables of one schema. Raises ``ServerError`` and ``StoreError``s."""
 
+    FORMAT = 3
     needs_settling = False
     events: PostgresEvents
 
@@ -293,15 +307,8 @@ class PostgresDatabase(SqlDatabase):
                 self.connection.command(_TABLES)
                 for table, column in UNSAMPLED:
                     self.connection.command(f"ALTER TABLE {table} ALTER {column} SET STATISTICS 0")
-        version = self.value("SELECT max(version) FROM place") or 0
-        if version > UPGRADED_FORMAT:
-            raise StoreVersion(
-                f"{self.where} has version {version}; this program reads up to {UPGRADED_FORMAT}",
-                hint="run the newer crdtmem that wrote it; formats do not go back",
-                found=version,
-                supported=UPGRADED_FORMAT,
-            )
-        self.is_upgraded = version == UPGRADED_FORMAT
+        self.format = self.value(_FORMAT) or 0
+        self._require_known_format()
         if self.read_only:
             self.connection.command("SET default_transaction_read_only = on")
 
@@ -319,7 +326,7 @@ class PostgresDatabase(SqlDatabase):
         try:
             held._set_search_path()
             held.connection.command("BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY")
-            held.is_upgraded = held.value("SELECT max(version) FROM place") == UPGRADED_FORMAT
+            held.format = held.value(_FORMAT)
             yield held
         finally:
             held.connection.close()
@@ -356,7 +363,7 @@ class PostgresDatabase(SqlDatabase):
 
     def record_place(self, token: bytes, secret: bytes) -> None:
         """Record the present server and timeline with the writer's token, inside a transaction."""
-        version = UPGRADED_FORMAT if self.is_upgraded else FORMAT
+        version = max(self.format, self.FORMAT)
         self.connection.command("DELETE FROM place")
         self.connection.execute(
             "INSERT INTO place(version, server, timeline, written_by, token, secret) "
@@ -364,12 +371,11 @@ class PostgresDatabase(SqlDatabase):
             (version, self._server or self._table_id, self._timeline_or_start(), token, secret),
         )
 
-    def put_format(self, *, is_upgraded: bool) -> None:
+    def put_format(self, number: int) -> None:
         """Set the version in ``place``, inside a transaction."""
         # With an outdated ``written_by``, the row would look like one from a dump.
         self.connection.execute(
-            "UPDATE place SET version = ?, written_by = pg_current_xact_id()",
-            (UPGRADED_FORMAT if is_upgraded else FORMAT,),
+            "UPDATE place SET version = ?, written_by = pg_current_xact_id()", (number,)
         )
 
     @contextmanager

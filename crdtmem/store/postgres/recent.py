@@ -51,15 +51,15 @@ _FIELDS: Final = attrgetter(*LogRecord.__slots__)
 class Tail:
     """The ``records`` of a log that follow its record ``anchor``, and what was stored with them.
 
-    ``lineage`` is a digest of the store's secret, ``owner`` its stored replica id, and ``boot`` and
-    ``revision`` are those of the last commit. The anchor has no data.
+    ``lineage`` is a digest of the store's secret, ``owner`` its stored replica id, and ``boot``,
+    ``revision`` and ``format`` are those of the last commit. The anchor has no data.
     """
 
     lineage: bytes
     owner: bytes
     boot: int
     revision: int
-    is_upgraded: bool
+    format: int
     metadata: dict[str, bytes | None]
     variants: Iterable[tuple[int, int, int]]
     """The replica, sequence and variant of each event that has a variant."""
@@ -68,16 +68,16 @@ class Tail:
 
     def as_value(self) -> tuple[Any, ...]:
         """Return the tail for ``pack``."""
-        head = self.lineage, self.owner, self.boot, self.revision, self.is_upgraded, self.metadata
+        head = self.lineage, self.owner, self.boot, self.revision, self.format, self.metadata
         records = [] if self.anchor is None else [self.anchor, *self.records]
         return *head, list(self.variants), [*map(_FIELDS, records)]
 
     @classmethod
     def from_value(cls, value: Any) -> Tail:
         """Return the tail of ``as_value``. Raises ``TypeError`` and ``ValueError``."""
-        lineage, owner, boot, revision, is_upgraded, metadata, variants, listed = value
+        lineage, owner, boot, revision, store_format, metadata, variants, listed = value
         anchor, *records = [LogRecord(*one) for one in listed] or [None]  # type: ignore[list-item]
-        head = lineage, owner, boot, revision, is_upgraded, metadata
+        head = lineage, owner, boot, revision, store_format, metadata
         return cls(*head, variants, anchor, records)
 
     def is_anchored(self, heads: Mapping[int, int], held: Iterable[LogRecord]) -> bool:
@@ -92,7 +92,7 @@ class RecentCommits:
     """The last records of one store's log. The first one is only an anchor."""
 
     def __init__(self) -> None:
-        self.known = Tail(b"", b"", 0, 0, False, {}, [], None, [])
+        self.known = Tail(b"", b"", 0, 0, 0, {}, [], None, [])
         """All that a tail has besides its records. The store keeps it up to date."""
         self._records: deque[LogRecord] = deque()
         self._size_bytes = 0
@@ -216,5 +216,5 @@ def put_back(tail: Tail, database: PostgresDatabase, log: SqlLog, revision: int)
                 # No peer joins a redacted batch.
                 log.put_floors(one.replica, (one.last_sequence + 1, history.get(one.replica, 1)))
     database.put_metadata(metadata.items())
-    if tail.is_upgraded and not database.is_upgraded:
-        database.put_format(is_upgraded=True)
+    if tail.format > database.format:
+        database.put_format(tail.format)

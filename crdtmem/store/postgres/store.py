@@ -246,7 +246,7 @@ class PostgresStore(SqlStore):
         database, revision = self._database, max(self._position.revision, tail.revision)
         with database.transaction():
             put_back(tail, database, self._log, revision)
-        database.is_upgraded |= tail.is_upgraded
+        database.format = max(database.format, tail.format)
         self._log.load_floors()
         self._state = replace(self._state, boot=max(self._state.boot, tail.boot))
         self._position = StorePosition(self._log.last_ordinal(), revision)
@@ -268,7 +268,7 @@ class PostgresStore(SqlStore):
             metadata.get(_OWNER, b""),
             self._state.boot,
             self._position.revision,
-            database.is_upgraded,
+            database.format,
             {name: metadata.get(name) for name in known.metadata},
             database.events.variants,
             None,
@@ -332,6 +332,7 @@ class PostgresStore(SqlStore):
             self._log.raise_ordinal_floor(self._acknowledged.ordinal)
             self._database.put_metadata([(BOOT, self._state.encode()), (_CLOSED, None)])
             self._database.record_place(token, place.secret or os.urandom(SECRET_BYTES))
+        self._database.format = max(self._database.format, self._database.FORMAT)
         self._checkpoints.discard_leftovers()
         self._position = replace(self._position, ordinal=self._log.last_ordinal())
         self._acknowledged = self._position
@@ -350,7 +351,7 @@ class PostgresStore(SqlStore):
         records, metadata, is_new = pending.records, pending.metadata, pending.claims_identity
         super().sync()
         known = recent.known
-        known.revision, known.is_upgraded = self._position.revision, self._database.is_upgraded
+        known.revision, known.format = self._position.revision, self._database.format
         if metadata:
             known.owner = metadata.get(_OWNER) or known.owner
             # Other metadata describes work on the log, such as a redaction, that is not put back.

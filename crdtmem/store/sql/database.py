@@ -10,9 +10,9 @@ import zlib
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
-from typing import Any
+from typing import Any, ClassVar
 
-from crdtmem.errors import StoreCorrupt
+from crdtmem.errors import StoreCorrupt, StoreVersion
 from crdtmem.store.base import LogRecord
 from crdtmem.store.columns import signed, unsigned
 from crdtmem.store.open_transaction import seal_of
@@ -69,10 +69,33 @@ class SqlDatabase(ABC):
 
     connection: Any
     events: EventTable
-    is_upgraded: bool
-    """Whether the database has the upgraded format, as of the last commit."""
+    FORMAT: ClassVar[int]
+    """The format that a store has until its cluster is upgraded; afterwards it has the next."""
+    format: int
+    """The format as of the last commit; 0 for a store that was never opened."""
     read_only: bool
     where: str
+
+    @property
+    def is_upgraded(self) -> bool:
+        """Whether the database has the format that the previous release refuses."""
+        return self.format > self.FORMAT
+
+    @property
+    def needs_migration(self) -> bool:
+        """Whether the format is older than both that this version writes: see ``migrations``."""
+        return self.format < self.FORMAT
+
+    def _require_known_format(self) -> None:
+        """Raise ``StoreVersion`` if a later release has written the store."""
+        newest = self.FORMAT + 1
+        if self.format > newest:
+            raise StoreVersion(
+                f"{self.where} has store format {self.format}; this program reads up to {newest}",
+                hint="run the newer crdtmem that wrote it; formats do not go back",
+                found=self.format,
+                supported=newest,
+            )
 
     @property
     @abstractmethod
@@ -101,10 +124,10 @@ class SqlDatabase(ABC):
         """Insert one record into the log, durably."""
 
     @abstractmethod
-    def put_format(self, *, is_upgraded: bool) -> None:
-        """Store the number of one of the two formats, inside a transaction: see ``migrations``.
+    def put_format(self, number: int) -> None:
+        """Store the number of a format, inside a transaction: see ``migrations``.
 
-        The caller sets the attribute ``is_upgraded`` after the commit.
+        The caller sets the attribute ``format`` after the commit.
         """
 
     @abstractmethod

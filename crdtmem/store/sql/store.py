@@ -91,10 +91,11 @@ class SqlStore(StoreEngine):
             for change in pending.events:
                 change(database.events)
             if pending.upgrades:
-                database.put_format(is_upgraded=True)
+                database.put_format(database.FORMAT + 1)
         self._position = StorePosition(pending.last_ordinal, revision)
         self._state = state
-        database.is_upgraded |= pending.upgrades
+        if pending.upgrades:
+            database.format = database.FORMAT + 1
         if pending.floors:
             self._log.load_floors()
 

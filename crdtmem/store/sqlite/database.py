@@ -23,7 +23,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from crdtmem.errors import StoreCorrupt, StoreFailed, StoreVersion
+from crdtmem.errors import StoreCorrupt, StoreFailed
 from crdtmem.store.base import LogRecord
 from crdtmem.store.files import file_uri
 from crdtmem.store.sql.database import INSERT, SqlDatabase
@@ -33,9 +33,6 @@ from crdtmem.store.streams.table import EventTable
 from crdtmem.system.files import keep_wal_private
 
 APPLICATION_ID = 0x6372646D  # "crdm", so that `file` and other programs recognise a store
-
-FORMAT = 4
-UPGRADED_FORMAT = 5
 
 # `STRICT` refuses to store a value of the wrong type. The index is partial and
 # covering: heads, floors and gaps are found without reading a batch.
@@ -88,6 +85,19 @@ _SWEPT_PER_SLICE = 2_048  # pages
 _COMMIT_OVERHEAD_BYTES = 12 << 10  # three pages: the leaf, the index leaf, a page partly filled
 
 
+def format_in(path: Path) -> int:
+    """Return the format in a store's main file, without locking or changing it.
+
+    Returns 0 for a file that is absent or unreadable, so that its opening names the problem.
+    """
+    uri = f"{file_uri(path.resolve())}?mode=ro&immutable=1"
+    try:
+        with contextlib.closing(sqlite3.connect(uri, uri=True)) as file:
+            return int(file.execute("PRAGMA user_version").fetchone()[0])
+    except sqlite3.Error:
+        return 0
+
+
 def wal_path(database: Path) -> Path:
     """Return the path of SQLite's write-ahead log of ``database``."""
     return database.with_name(database.name + "-wal")
@@ -95,6 +105,8 @@ def wal_path(database: Path) -> Path:
 
 class SqliteDatabase(SqlDatabase):
     """A configured connection. Methods raise ``sqlite3.Error`` untranslated."""
+
+    FORMAT = 5
 
     def __init__(self, path: Path, *, read_only: bool) -> None:
         """Open the existing file ``path`` (maybe empty) and create its tables if it has none.
@@ -117,12 +129,11 @@ class SqliteDatabase(SqlDatabase):
         )
         try:
             self._configure()
-            version = self._checked_format()
-            self.is_upgraded = version == UPGRADED_FORMAT
+            self._read_format()
             self._page_bytes: int = self.value("PRAGMA page_size")
             if not read_only:
                 self._configure_writing()
-                if not version:
+                if not self.format:
                     self._create_tables()
             self.events = EventTable(self.connection)
             if not read_only:
@@ -167,8 +178,8 @@ class SqliteDatabase(SqlDatabase):
         run("PRAGMA secure_delete = ON")
         run(f"PRAGMA journal_size_limit = {_WAL_LIMIT_BYTES}")
 
-    def _checked_format(self) -> int:
-        """Return the format, 0 for an empty file; raises for a file that must not be changed."""
+    def _read_format(self) -> None:
+        """Set ``format``, 0 for an empty file; raises for a file that must not be changed."""
         (application,) = self.connection.execute("PRAGMA application_id").fetchone()
         (objects,) = self.connection.execute("SELECT count(*) FROM sqlite_schema").fetchone()
         if application != APPLICATION_ID and objects:
@@ -176,32 +187,27 @@ class SqliteDatabase(SqlDatabase):
                 f"{self.path} is an SQLite database, but not a crdtmem store",
                 hint="give another path; this file was not changed",
             )
-        version: int = self.value("PRAGMA user_version")
-        if version > UPGRADED_FORMAT:
-            raise StoreVersion(
-                f"{self.path} has store format {version}; this program reads up to "
-                f"{UPGRADED_FORMAT}",
-                hint="run the newer crdtmem that wrote it; formats do not go back",
-                found=version,
-                supported=UPGRADED_FORMAT,
-            )
-        if self.read_only and not version:
+        self.format = self.value("PRAGMA user_version")
+        self._require_known_format()
+        if self.read_only and not self.format:
             raise StoreFailed(
                 f"{self.path} is empty: it holds no store", hint="check the path, or its copy"
             )
-        return version
 
     def _create_tables(self) -> None:
         with self.transaction():
             for statement in _CREATE:
                 self.connection.execute(statement)
             self.connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
-            self.put_format(is_upgraded=False)
+            self.put_format(self.FORMAT)
+        self.format = self.FORMAT
 
-    def put_format(self, *, is_upgraded: bool) -> None:
+    def put_format(self, number: int) -> None:
         """Set ``user_version``, inside a transaction."""
-        version = UPGRADED_FORMAT if is_upgraded else FORMAT
-        self.connection.execute(f"PRAGMA user_version = {version}")
+        self.connection.execute(f"PRAGMA user_version = {number}")
+        if number > self.FORMAT:
+            # The commit is then moved into the main file, which is all that ``format_in`` reads.
+            self.unsettled_bytes += _SETTLE_AFTER_BYTES
 
     def commit_record(self, record: LogRecord) -> None:
         """Insert one record into the log, durably: the statement is a transaction by itself."""

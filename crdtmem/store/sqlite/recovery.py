@@ -161,6 +161,7 @@ def boot_writer(
         if mark.position.ordinal > log.last_ordinal():
             log.raise_ordinal_floor(mark.position.ordinal)
         database.put_metadata([(BOOT, state.encode())])
+    database.format = max(database.format, database.FORMAT)
     checkpoints.discard_leftovers()
     database.settle()
     position = StorePosition(log.last_ordinal(), found.position.revision)

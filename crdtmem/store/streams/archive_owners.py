@@ -104,7 +104,7 @@ class Owners(NamedTuple):
                 later = self.listed[self.listed.index(found) + 1 :]
                 return self._without([one for one in later if one.has_place_of(own)])
         self._require_room(who, writers())
-        # An ancestor that still runs the previous release finds its place later.
+        # An ancestor that has not claimed the archive yet finds its place later.
         ancestors = [Owner(one, own.memory) for one in reversed(who.lineage[1:])]
         adopted = self._replace(listed=(*self.listed, *ancestors))
         return adopted._with_heir(own, who if writers() else who._replace(is_original_gone=True))

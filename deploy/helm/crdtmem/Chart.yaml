@@ -2,5 +2,5 @@ apiVersion: v2
 name: crdtmem
 description: The nodes of one region of a crdtmem cluster
 type: application
-version: 0.8.0
-appVersion: "0.8.0"
+version: 0.9.0
+appVersion: "0.9.0"

@@ -92,14 +92,6 @@ def test_undo_restores_the_groups_and_no_other_space(play: Callable[[Scene], Non
     play(undo_restores_groups)
 
 
-def test_undo_covers_the_groups_before_the_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def never(*_: object) -> bool:
-        return False
-
-    monkeypatch.setattr(Memory, "_is_upgraded", never)
-    with_memory(fresh_url(), undo_restores_groups)
-
-
 def test_undo_covers_the_groups_without_the_index(monkeypatch: pytest.MonkeyPatch) -> None:
     async def unknown(*_: object) -> tuple[list[Any], None]:
         return [], None

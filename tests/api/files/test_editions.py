@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from itertools import permutations
 from typing import Any
 from unittest.mock import AsyncMock
 
@@ -24,6 +25,7 @@ from crdtmem.errors import HistoryGap
 from crdtmem.testing import Regions
 from tests.api.files.diverging import agreed, diverge, files_in
 from tests.api.transfer.importing.event_files import write_lines
+from tests.support.old_files import without_editions
 
 ANN, BOB = "## Ann\n- likes tea\n", "## Bob\n- drinks beer\n"
 CARE = "# Rex\nGive 5 mg each day.\nWalk at noon.\n"
@@ -87,11 +89,31 @@ def test_regions_merge_alike_without_history(regions, no_history, case):
 
 
 @each_case
-def test_edits_before_the_upgrade_merge_from_history(regions, monkeypatch, case):
-    monkeypatch.setattr(Memory, "_is_upgraded", AsyncMock(return_value=False))
-    diverge(regions, *case[:3])
+def test_edits_without_editions_merge_from_history(regions, case):
+    with without_editions():
+        diverge(regions, *case[:3])
     check(regions, case)
     assert regions.sync("eu").space("notes").keys("multi_value") == []
+
+
+@each_case
+def test_reading_edits_without_editions_leaves_the_file_as_it_is(regions, case):
+    with without_editions():
+        diverge(regions, *case[:3])
+    files = files_in(regions, "eu")
+    before = files.history("a.md")
+    files.read("a.md"), files.view("a.md"), files.list()
+    assert files.history("a.md") == before
+
+
+def test_lines_that_three_regions_added_without_editions_keep_the_order_of_the_document(regions):
+    texts = [f"{CARE}{line}\n" for line in ("Bring the dog.", "Call Ann.", "Water the roses.")]
+    for number, order in enumerate(permutations(texts)):
+        with without_editions():
+            diverge(regions, f"Day {number}\n{CARE}", *[f"Day {number}\n{text}" for text in order])
+        space = regions.sync("eu").space("notes")
+        (file,) = space.keys("document")
+        assert space.files.read("a.md") == space.document(file).get()["text"]
 
 
 @each_case
@@ -173,9 +195,8 @@ def test_json_files_created_apart_stay_whole(regions):
     assert (json.loads(text), copies) == ({"port": 2}, [texts[0]])
 
 
-def test_first_editions_of_an_older_file_merge(regions, monkeypatch, no_history):
-    with monkeypatch.context() as patch:
-        patch.setattr(Memory, "_is_upgraded", AsyncMock(return_value=False))
+def test_first_editions_of_an_older_file_merge(regions, no_history):
+    with without_editions():
         files_in(regions, "eu").write("a.md", "draft\n")
         files_in(regions, "eu").write("a.md", CARE)
     regions.converge()
@@ -183,12 +204,11 @@ def test_first_editions_of_an_older_file_merge(regions, monkeypatch, no_history)
     check(regions, CASES["lines"])
 
 
-def test_edit_without_edition_is_not_lost_beside_one(regions, monkeypatch):
+def test_edit_without_edition_is_not_lost_beside_one(regions):
     base, earlier, later, *_ = CASES["lines"]
     diverge(regions, "draft\n", base)
     regions.cut("eu")
-    with monkeypatch.context() as patch:
-        patch.setattr(Memory, "_is_upgraded", AsyncMock(return_value=False))
+    with without_editions():
         files_in(regions, "eu").write("a.md", earlier)
     files_in(regions, "us").write("a.md", later)
     regions.heal()

@@ -121,7 +121,7 @@ def test_each_method_that_reads_a_space_is_guarded() -> None:
     check_themselves = {"export", "mentions"}
     use_others = {"undo", "_register_value"}
     write = {"_commit_put", "_commit_puts", "_commit_register_values"}
-    tell_of_the_replica = {"_catch_up", "_founding", "_is_upgraded", "_member_ids", "_node_time"}
+    tell_of_the_replica = {"_catch_up", "_founding", "_member_ids", "_node_time"}
     are_for_nodes = {
         "_read_thread", "_send_briefing", "_send_review", "_send_step", "_shard_clients",
     }  # fmt: skip

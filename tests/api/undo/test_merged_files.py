@@ -12,6 +12,7 @@ from crdtmem import Memory
 from crdtmem.errors import HistoryGap
 from crdtmem.testing import Regions
 from tests.api.files.diverging import agreed, contents, diverge, files_in
+from tests.support.old_files import without_editions
 
 BASE = "# Care\nDose is 2 mg.\nWalk at noon.\n\nEnd\n"
 LOSER, WINNER = BASE.replace("2", "3"), BASE.replace("2", "5")
@@ -55,10 +56,10 @@ def test_undo_after_a_clash_keeps_winner_and_copy(regions, monkeypatch, action):
     assert agreed(regions) == (WINNER, [LOSER])
 
 
-def test_undo_after_a_clash_without_editions_keeps_winner_and_copy(regions, monkeypatch):
-    monkeypatch.setattr(Memory, "_is_upgraded", AsyncMock(return_value=False))
-    diverge(regions, BASE, LOSER, WINNER)
-    ACTIONS["edit"](files_of_bad(regions))
+def test_undo_after_a_clash_without_editions_keeps_winner_and_copy(regions):
+    with without_editions():
+        diverge(regions, BASE, LOSER, WINNER)
+        ACTIONS["edit"](files_of_bad(regions))
     undo(regions)
     assert agreed(regions) == (WINNER, [LOSER])
 

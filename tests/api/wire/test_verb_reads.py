@@ -44,6 +44,6 @@ def test_reads_by_verbs_equal_embedded_reads(tmp_path: Path) -> None:
             assert await client.erasures_digest() == await memory.erasures_digest()
             assert await client._member_ids(("a",)) == {memory.replica_id}
             assert await client._catch_up(("a",), 60_000) == []
-            assert await client._is_upgraded(("a",))
+            assert await client.call("is_upgraded", (("a",),)) is True
 
     run(tmp_path, scene)

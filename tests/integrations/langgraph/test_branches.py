@@ -13,7 +13,6 @@ from langgraph.checkpoint.base import id as checkpoint_ids
 from langgraph.graph import START, MessagesState, StateGraph
 from langgraph.types import Command, interrupt
 
-from crdtmem import Client
 from crdtmem.api.langgraph import lineage
 from crdtmem.api.langgraph.threads import Threads
 from crdtmem.errors import ConditionFailed, NotCovered
@@ -342,19 +341,6 @@ def test_erasure_of_one_branchs_user_takes_the_joined_checkpoints(regions):
     regions.sync("us").erase("ada", reason="asked")
     regions.converge()
     assert (shown(us), list(regions.sync("eu").mentions("secret"))) == ([*"ac"], [])
-
-
-def test_cluster_that_is_not_upgraded_gets_no_leaves(regions, monkeypatch):
-    async def never(*_):
-        return False
-
-    with monkeypatch.context() as patch:
-        patch.setattr(Client, "_is_upgraded", never)
-        eu, us = begun(regions)
-    assert regions.sync("eu").space("checkpoints", "channels", "t", "-").get("/leaves") is None
-    with apart(regions):
-        say(eu, "b"), say(us, "c")
-    assert shown(eu) == [*"abc"]
 
 
 # ------------------------------------------------------------------ clocks

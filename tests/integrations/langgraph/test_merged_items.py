@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 
 from crdtmem import Policy
-from crdtmem.integrations.langgraph import CrdtStore, batch
+from crdtmem.integrations.langgraph import CrdtStore
 from crdtmem.integrations.langgraph.conformance import letters
+from crdtmem.replica.read_results import Reading
 from crdtmem.testing import Regions
 from tests.integrations.langgraph.scenes import graph_of
 
@@ -171,21 +172,20 @@ def test_versions_too_large_to_merge_stay_listed(regions: Regions) -> None:
 
 
 @pytest.mark.parametrize("old", [None, {"a": 0, "b": 0}])
-def test_versions_from_before_the_upgrade_merge_by_name(
-    regions: Regions, monkeypatch: pytest.MonkeyPatch, old: dict[str, int] | None
+def test_versions_that_0_7_0_stored_merge_by_name(
+    regions: Regions, old: dict[str, int] | None
 ) -> None:
-    async def never(*_: Any) -> bool:
-        return False
+    def put_as_0_7_0(region: str, value: dict[str, int], before: dict[str, int] | None) -> None:
+        base = Reading(before, (), contested=False, resolver="merge", exists=before is not None)
+        register = regions.sync(region).space("store", *_ANN).register("k")
+        register.set(value, base=base, metadata={"ttl_ms": 0})
 
     eu, us = stores_of(regions)
-    with monkeypatch.context() as patched:
-        patched.setattr(batch, "are_upgraded", never)
-        if old is not None:
-            eu.put(_ANN, "k", old)
-        with apart(regions):
-            eu.put(_ANN, "k", {**(old or {}), "a": 1})
-            us.put(_ANN, "k", {**(old or {}), "b": 1})
-        assert value_of(eu) == {"a": 1, "b": 1}
+    if old is not None:
+        put_as_0_7_0("eu", old, None)
+    with apart(regions):
+        put_as_0_7_0("eu", {**(old or {}), "a": 1}, old)
+        put_as_0_7_0("us", {**(old or {}), "b": 1}, old)
     assert value_of(eu) == us.search(_ANN)[0].value == {"a": 1, "b": 1}
     graph_of(lambda: eu.put(_ANN, "k", {**value_of(eu), "c": 1})).invoke({})
     assert value_of(eu) == {"a": 1, "b": 1, "c": 1}

@@ -13,7 +13,6 @@ from copy import copy, deepcopy
 from operator import methodcaller
 from pathlib import Path
 from typing import Annotated, Any, TypedDict
-from unittest.mock import AsyncMock
 
 import pytest
 from langchain_core.messages import AnyMessage, HumanMessage, RemoveMessage
@@ -26,8 +25,8 @@ from crdtmem import Memory, Shared
 from crdtmem.api.transfer.export import to_json
 from crdtmem.api.transfer.importing.formats import read_events
 from crdtmem.api.transfer.importing.writing import import_events
-from crdtmem.api.wire.verb_reads import VerbReads
 from crdtmem.integrations.langgraph import CrdtSaver
+from crdtmem.integrations.langgraph.line import Line
 from tests.api.transfer.importing.event_files import write_lines
 from tests.integrations.langgraph.chats import appended
 from tests.integrations.langgraph.chats import chat_graph as quiet_graph
@@ -194,9 +193,9 @@ class Play:
 def test_regions_that_fork_prune_and_delete_agree_with_langgraphs_saver(
     tmp_path: Path, once: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # LangGraph's saver joins no branches, like this one before an upgrade. ``test_random_turns``
-    # prunes and deletes those that are joined.
-    monkeypatch.setattr(VerbReads, "_is_upgraded", AsyncMock(return_value=False))
+    # LangGraph's saver joins no branches, and neither does this one in a thread that has no leaves,
+    # as releases up to 0.7.0 stored it. ``test_random_turns`` prunes and deletes joined branches.
+    monkeypatch.setattr(Line, "entries", lambda *_: ([], set()))
 
     async def scene(pair: Any, here: Shared, there: Shared) -> None:
         plays = [Play(seed, [here, there], once=once) for seed in range(deep(10, usually=4))]

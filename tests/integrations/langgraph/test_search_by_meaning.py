@@ -13,11 +13,10 @@ import pytest
 from langgraph.store.base import PutOp
 
 from crdtmem import InvalidValue, Memory, Shared, connect
-from crdtmem.integrations.langgraph import CrdtStore, batch
+from crdtmem.integrations.langgraph import CrdtStore
 from crdtmem.integrations.langgraph.conformance import letters
 from crdtmem.replica.select import meanings, vectors
 from crdtmem.testing import Regions
-from crdtmem.version import PREVIOUS_RELEASE
 from tests.compatibility.released_node import unpacked
 from tests.support import inside
 from tests.support.capabilities import needs
@@ -219,7 +218,7 @@ def test_node_gives_the_scores_of_an_embedded_memory(tmp_path: Path, store: Crdt
 
 
 @pytest.mark.slow
-def test_items_that_the_previous_release_stored_are_found(tmp_path: Path) -> None:
+def test_items_that_0_7_0_stored_are_found(tmp_path: Path) -> None:
     needs("releases")
     url = f"sqlite:///{tmp_path}/items.db"
     program = f"""
@@ -231,7 +230,7 @@ with CrdtStore({url!r}) as store:
         store.put({_ANN!r}, key, {{"content": text}})
     store.put({_ANN!r}, "file", {{"content": {_FILLER!r} * 24_000}})
 """
-    environment = unpacked(PREVIOUS_RELEASE, tmp_path / "released")
+    environment = unpacked("0.7.0", tmp_path / "released")
     subprocess.run([sys.executable, "-c", program], env=environment, cwd=tmp_path, check=True)
     with CrdtStore(url) as store:
         assert (best(store, "dog"), best(store, "tax income")) == ("pet", "file")
@@ -249,13 +248,3 @@ def test_search_ranks_the_items_of_several_shards() -> None:
                 assert (await store.asearch((), query=asked))[0].key == key
 
     inside.run(scenario)
-
-
-def test_question_is_not_sent_beside_a_node_of_the_previous_release(
-    store: CrdtStore, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def never(*_: Any) -> bool:
-        return False
-
-    monkeypatch.setattr(batch, "are_upgraded", never)
-    assert scores(store, "dog") == dict.fromkeys(_TEXTS)

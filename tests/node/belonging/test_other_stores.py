@@ -70,7 +70,6 @@ def test_stores_and_rings_of_the_previous_release_are_adopted(tmp_path: Path) ->
             await cluster.start("moved")
         await cluster.joined(await cluster.start("moved", region="us"))
         await cluster.stop("moved")
-        assert not load_ring(cluster.ring("moved")).owner, "the previous release can read it"
 
     async def upgrade_eu() -> None:
         eu = await cluster.start("eu")

@@ -691,9 +691,6 @@ class HttpMemory(MemoryBase):
     async def _held_spaces(self, names: Sequence[SpaceName]) -> NoReturn:
         raise AssertionError("only a turn asks, which needs a client")
 
-    async def _is_upgraded(self, space: SpaceName) -> NoReturn:
-        raise AssertionError("only a turn asks, which needs a client")
-
     async def _founding(self, space: SpaceName) -> NoReturn:
         raise AssertionError("only a bridge asks, which needs a client")
 

@@ -39,7 +39,6 @@ def test_released_member_reads_records_and_commits_and_is_a_writer(tmp_path: Pat
                 {"a": 2, "b": 1},
             ]
             assert (await stream.read(after=cursor)).events == []
-            # Offsets get an owner only once no member is left that would drop it.
             member = await client.join("h")
             generation = {"generation_id_or_member_epoch": member["generation_id"]}
             assert await client.commit(
@@ -51,7 +50,7 @@ def test_released_member_reads_records_and_commits_and_is_a_writer(tmp_path: Pat
 
             await eventually_answered(has_group, "commit of a member")
             stored = (await old.read("team", "stream", "calls")).value["attributes"]["offsets h"]
-            assert stored[-1][0] == "holds"
+            assert "owner" in [part[0] for part in stored[-2:]]
 
     with (
         ReleasedNode(folder(tmp_path, "old"), "--region=old", version=PREVIOUS_RELEASE) as old,

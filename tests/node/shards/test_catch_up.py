@@ -22,6 +22,7 @@ from crdtmem.node.shards import catch_up
 from crdtmem.node.shards.comparison import POLICY, Holdings
 from crdtmem.node.shards.shard_file import ShardFile, write_shard_file
 from crdtmem.replica.transaction import Operation
+from crdtmem.runtime.subjects import copied_erasures
 from crdtmem.runtime.subjects.receipts import faults_of
 from crdtmem.version import PREVIOUS_RELEASE
 from tests.compatibility.released_node import unpacked
@@ -297,16 +298,13 @@ def test_copied_erasure_finds_the_unmarked_items_of_a_person_by_the_hash() -> No
 
 
 @pytest.mark.parametrize("kind", ["entry", "event"])
-def test_erasure_is_not_taken_while_a_member_could_not_spare_new_data(
+def test_erasure_is_not_taken_while_too_much_new_data_would_have_to_be_spared(
     kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def play() -> None:
         async with fleet_of(TWO) as fleet:
             await _erase_without(fleet, 1, "ada")
-            epoch = type(fleet.nodes[1, "eu"].memory.engine.epoch)
-            monkeypatch.setattr(
-                epoch, "is_upgraded", property(lambda _: False, lambda *_: None), raising=False
-            )
+            monkeypatch.setattr(copied_erasures, "DOT_BYTES", 1 << 30)
             admin = await fleet.client()
             space = admin.session(about="ada").space(*fleet.tenant_on(1))
             await (space.put("k", 1) if kind == "entry" else space.stream("s").publish(1))

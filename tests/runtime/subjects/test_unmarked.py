@@ -18,7 +18,6 @@ from crdtmem.crdt.pack_tables import pack_table
 from crdtmem.replica.transaction import Operation, Options, Transaction
 from crdtmem.runtime.subjects.export import export_subject
 from crdtmem.runtime.subjects.receipts import faults_of
-from crdtmem.version import PREVIOUS_RELEASE
 from tests.api.erasures import is_erasure_complete, words_left
 from tests.compatibility.released_node import unpacked
 from tests.support.away import send_batches, two_memories
@@ -106,10 +105,10 @@ with SyncMemory.open(sys.argv[1]) as memory:
 
 
 @pytest.mark.slow
-def test_erasure_takes_such_facts_from_a_store_of_the_previous_release(tmp_path: Path) -> None:
+def test_erasure_takes_such_facts_from_a_store_of_0_7_0(tmp_path: Path) -> None:
     needs("releases")
     (home := tmp_path / "home").mkdir()
-    url, environment = f"sqlite:///{home}/a.db", unpacked(PREVIOUS_RELEASE, tmp_path / "program")
+    url, environment = f"sqlite:///{home}/a.db", unpacked("0.7.0", tmp_path / "program")
     subprocess.run([sys.executable, "-P", "-c", _OLD_PROGRAM, url], env=environment, check=True)
 
     async def scene() -> None:
