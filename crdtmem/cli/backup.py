@@ -10,11 +10,12 @@ from typing import Any
 import click
 
 from crdtmem.api.shards.one_store import one_shard_note
-from crdtmem.cli.base import ask, json_option, node_options
+from crdtmem.cli.base import ask, given_key, json_option, named_store, node_options
 from crdtmem.cli.exit_codes import print_result
 from crdtmem.cli.progress import Watching, call_with_progress
 from crdtmem.client.client import Client
 from crdtmem.crdt.text.counted import counted, size_text
+from crdtmem.errors import StoreLocked
 
 
 @click.command("backup")
@@ -36,11 +37,26 @@ def backup_command(path: Path, as_json: bool, **where: Any) -> None:
     def backup(client: Client) -> Awaitable[Any]:
         return call_with_progress(client, "backup", target, title="copying", quiet=as_json)
 
-    report = ask(backup, **where)
+    report = _back_up_outdated(where["node_url"], Path(target)) or ask(backup, **where)
     text = f"{report['path']}: {size_text(report['bytes'])}"
     if note := one_shard_note("this backup", report):
         text += f"\n{note}: back up a node of each shard"
+    if report.get("recorded") is False:
+        text += "\nthe store of an earlier release is unchanged, so receipts omit this backup"
     print_result(report, text, as_json=as_json)
+
+
+def _back_up_outdated(node_url: str | None, path: Path) -> dict[str, Any] | None:
+    """Back up the store of an earlier release; ``None`` for any other, or one that is open."""
+    if (url := named_store(node_url)) is None or given_key() is not None:
+        return None
+    from crdtmem.node.handlers.store import back_up_outdated
+    from crdtmem.store.outdated import formats_behind
+
+    try:
+        return back_up_outdated(url, path) if formats_behind(url) else None
+    except StoreLocked:
+        return None
 
 
 @click.command("restore")

@@ -373,21 +373,31 @@ async def _ask_store[T](
     work: Callable[[Client], Awaitable[T]], url: str, timeout_ms: int | None
 ) -> T:
     """Run ``work`` with the memory of a store. Raises ``ConfigError`` if there is none."""
-    from crdtmem.hosting.attach import attach
-    from crdtmem.store import file_of, require_psycopg
+    from crdtmem.cli.reading_commands import awaits_writes, only_reads
+    from crdtmem.hosting.attach import attach, attach_to_read
+    from crdtmem.store import file_of, require_psycopg, shown_store
 
+    # A command that only reads would leave an empty store where its name is mistyped.
     if (file := file_of(url)) is None:
         require_psycopg()
-        from crdtmem.hosting.postgres.roster import require_store
+        from crdtmem.store.postgres.database import format_at
 
-        require_store(url)
+        if not format_at(url):
+            raise ConfigError(
+                f"there is no store {shown_store(url)}",
+                hint="check database and schema; programs and 'crdtmem node' create stores",
+            )
     elif not file.exists():
-        # A command that only reads would leave an empty store where a path is mistyped.
         raise ConfigError(
             f"there is no store {file}",
             hint="check the path; programs and 'crdtmem node' create stores",
         )
-    async with attach(url, timeout_ms=timeout_ms, key=given_key()) as memory:
+    context, key = click.get_current_context(silent=True), given_key()
+    if context is not None and key is None and only_reads(context):
+        opening = attach_to_read(url, timeout_ms=timeout_ms, follows=awaits_writes(context))
+    else:
+        opening = attach(url, timeout_ms=timeout_ms, key=key)
+    async with opening as memory:
         return await work(memory)
 
 

@@ -9,16 +9,17 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from crdtmem.api.files import Files
 from crdtmem.cli.base import ask, find_space, node_options, parse_space, write_options
 from crdtmem.cli.exit_codes import print_json
 from crdtmem.cli.operation_ids import counts_once
+from crdtmem.cli.reading_commands import only_reads
 from crdtmem.cli.tables import print_table
 from crdtmem.cli.terminal import one_line, visible
 from crdtmem.cli.times import find_moment, local_time, moment_field
 from crdtmem.client.client import Client
 
 if TYPE_CHECKING:
-    from crdtmem.api.files import Files
     from crdtmem.api.files.files import FileHistory
 
 
@@ -47,6 +48,9 @@ def _ask_files[T](
         files = client.space(await find_space(client, space, to_read=as_of is None)).files
         if as_of is not None:
             files = files.as_of(await find_moment(client, files._space, as_of))
+        elif only_reads(click.get_current_context()):
+            # A session that can write would store conflict copies while it reads.
+            files = Files(files._backend, files._space, None)
         return await work(files)
 
     return ask(run, **where)

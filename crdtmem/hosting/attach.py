@@ -25,8 +25,9 @@ from crdtmem.errors import ConfigError, CrdtmemError, StoreLocked, StoreReadOnly
 from crdtmem.hosting.candidate import CANDIDATES, Candidate, FileCandidate
 from crdtmem.hosting.reading_copy import ReadingCopy
 from crdtmem.recall.embedders.choice import ModelChoice
-from crdtmem.store import file_of, require_psycopg
+from crdtmem.store import file_of, require_psycopg, shown_store
 from crdtmem.store.backup_file import is_backup, require_no_backup
+from crdtmem.store.outdated import formats_behind
 from crdtmem.system.sockets import is_socket
 
 
@@ -72,6 +73,36 @@ def attach(
         )
         await require_model(memory, chosen)
         return memory
+
+    return Opening(opened())
+
+
+def attach_to_read(url: str, *, timeout_ms: int | None, follows: bool) -> Opening[Client]:
+    """Attach to a store for reading, and leave it as it is if an earlier release can still open it.
+
+    Such a store is read at the process that has it open, or else from a temporary copy. A caller
+    that ``follows`` later writes would wait for good at a copy, so it gets ``StoreReadOnly``.
+    """
+    options: dict[str, Any] = {"timeout_ms": timeout_ms, "retry": True, "seen": None}
+    wait_ms = SILENCE_MS if timeout_ms is None else timeout_ms
+    store = url if is_postgres(url) else _file(url)
+
+    async def opened() -> Client:
+        if not formats_behind(url) or (isinstance(store, Path) and is_backup(store)):
+            return await attach(url, timeout_ms=timeout_ms)
+        refusal = StoreReadOnly(
+            f"{shown_store(url)} has an earlier release's format, and nothing writes to it now",
+            hint="start its program or node first; a command that only reads does not upgrade it",
+        )
+        try:
+            copy = await asyncio.to_thread(ReadingCopy, store)
+        except StoreLocked as locked:
+            candidate = _join(store, timeout_ms=wait_ms, locked=locked)
+            return await _opened(candidate, wait_ms, **options)
+        if follows:
+            copy.delete()
+            raise refusal
+        return await _opened_copy(copy, refusal, None, wait_ms, **options)
 
     return Opening(opened())
 
@@ -123,25 +154,41 @@ async def _attached(
     options: dict[str, Any] = {"timeout_ms": timeout_ms, "retry": retry, "seen": seen}
     wait_ms = SILENCE_MS if timeout_ms is None else timeout_ms
     if is_postgres(url := stores[0]):
-        require_psycopg()
-        from crdtmem.hosting.postgres.candidate import PostgresCandidate
-
-        candidate = CANDIDATES.join(url, PostgresCandidate, timeout_ms=wait_ms, model=model)
-        return await _opened(candidate, wait_ms, **options)
+        return await _opened(_join(str(url), timeout_ms=wait_ms, model=model), wait_ms, **options)
     file = _file(url)
     try:
         # A candidate creates files beside the store before it opens it.
         require_no_backup(file)
-        candidate = CANDIDATES.join(file, timeout_ms=wait_ms, model=model)
-        return await _opened(candidate, wait_ms, **options)
+        return await _opened(_join(file, timeout_ms=wait_ms, model=model), wait_ms, **options)
     except StoreReadOnly as error:
         if not file.is_file():
             raise
         words = f"the store {file} can only be read here: {error.message}"
         refusal = error if is_backup(file) else StoreReadOnly(words, hint=error.hint)
     copy = await asyncio.to_thread(ReadingCopy, file)
+    return await _opened_copy(copy, refusal, model, wait_ms, **options)
+
+
+def _join(store: Path | str, **options: Any) -> Candidate:
+    """Return this process's candidate for a file, or for the store at a URL of PostgreSQL."""
+    if isinstance(store, Path):
+        return CANDIDATES.join(store, **options)
+    require_psycopg()
+    from crdtmem.hosting.postgres.candidate import PostgresCandidate
+
+    return CANDIDATES.join(store, PostgresCandidate, **options)
+
+
+async def _opened_copy(
+    copy: ReadingCopy,
+    refusal: CrdtmemError,
+    model: ModelChoice | None,
+    wait_ms: int,
+    **options: Any,
+) -> Client:
+    """Return an open client of a copy, whose writes raise ``refusal``; delete it on failure."""
     try:
-        candidate = CANDIDATES.join(copy.store, timeout_ms=wait_ms, refusal=refusal, model=model)
+        candidate = _join(copy.store, timeout_ms=wait_ms, refusal=refusal, model=model)
         return await _opened(candidate, wait_ms, copy=copy, **options)
     except BaseException:
         copy.delete()

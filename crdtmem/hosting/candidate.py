@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.client.address import Address, parse_address
-from crdtmem.client.connection import NodeConnection
+from crdtmem.client.connection import NodeConnection, copy_error
 from crdtmem.client.serving_process import FoundSocket
 from crdtmem.client.transport import open_connection
 from crdtmem.common.backoff import Backoff
@@ -75,15 +75,23 @@ class Candidate(ABC):
     """Connects to the host of a store, or becomes it, until ``close``."""
 
     def __init__(
-        self, shown: str, address: Address, *, timeout_ms: int, model: ModelChoice | None = None
+        self,
+        shown: str,
+        address: Address,
+        *,
+        timeout_ms: int,
+        model: ModelChoice | None = None,
+        locked: StoreLocked | None = None,
     ) -> None:
         """Start the thread. ``shown`` names the store in messages, and ``address`` its host.
 
-        ``model`` is the embedding model with which this process would host the store.
+        ``model`` is the embedding model with which this process would host the store. With
+        ``locked`` it never does: it follows the holder of that lock, or else raises the error.
         """
         self.shown = shown
         self.address = address
         self._model = model
+        self._locked = locked
         self.members = 0
         """The number of memories that use this candidate."""
         self.settled: Future[None] = Future()
@@ -305,6 +313,8 @@ class FileCandidate(Candidate):
     async def _attempt(self) -> bool:
         if await self._follow():
             return True
+        if self._locked is not None:
+            raise copy_error(self._locked)
         if self._may_host:
             await self._host()
         return False

@@ -47,7 +47,7 @@ from crdtmem.runtime.memory_pressure import Pressure
 from crdtmem.runtime.process_tuning import is_own_process
 from crdtmem.runtime.recovery import open_engine
 from crdtmem.store import Store
-from crdtmem.store.streams.archive import Archive, open_archive
+from crdtmem.store.streams.archive import open_archive
 
 _CONNECTIONS: Final = 512
 """Most connections of a host. Each attached process has one, and another per memory."""
@@ -204,7 +204,7 @@ class Host:
         try:
             if path is not None:
                 await _claim(path)
-            memory, model = _recovered(store, model, isolated=refusal is not None)
+            memory, model = _recovered(store, model, is_reading_copy=refusal is not None)
         except BaseException:
             if path is not None:
                 path.release()
@@ -270,26 +270,21 @@ async def _claim(path: SocketPath) -> None:
 
 
 def _recovered(
-    store: Store, model: ModelChoice | None, *, isolated: bool
+    store: Store, model: ModelChoice | None, *, is_reading_copy: bool
 ) -> tuple[Memory, ModelChoice]:
     """Recover the replica of an open store, and run it on this event loop; also return its model.
 
     The archive comes from ``CRDTMEM_ARCHIVE``, since any of the attached processes may be the host.
     """
     archive = open_archive(os.environ.get("CRDTMEM_ARCHIVE", ""))
-    node, packing = NodeInfo(isolated=isolated, is_embedded=True), packing_for(store)
+    node = NodeInfo(isolated=is_reading_copy, is_embedded=True, is_reading_copy=is_reading_copy)
+    packing = packing_for(store)
     engine = open_engine(
         store, region="local", node=node, limits=DEFAULT_LIMITS, packing=packing, defers=True
     )
-    if isolated:
-        # A reading copy always gets a new replica id, so an alarm would only confuse.
-        engine.recovery_alarms = [
-            alarm for alarm in engine.recovery_alarms if alarm.name != "new identity"
-        ]
     # ``attach`` has no argument ``tune_gc``, so it never tunes another program's collector.
     runtime = Runtime(engine, store, tune_gc=is_own_process())
-    # A reading copy must not write slices into the archive of the original store.
-    runtime.archive = Archive() if isolated else archive
+    runtime.archive = archive
     runtime.checkpointer = Checkpointer(runtime)
     memory = Memory(runtime)
     model = use_model(memory.recall_indexer, model)

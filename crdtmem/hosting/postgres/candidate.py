@@ -8,6 +8,7 @@ import socket
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.client.address import Address
+from crdtmem.client.connection import copy_error
 from crdtmem.common.event_loops import cancel_and_wait
 from crdtmem.errors import StoreError
 from crdtmem.hosting.candidate import STORE_FIELD, Candidate
@@ -59,6 +60,8 @@ class PostgresCandidate(Candidate):
             await term.begin()
             if term.relay.is_guest:
                 return await self._offer_and_follow(term)
+            if self._locked is not None:
+                raise copy_error(self._locked)
             try:
                 await self._host(term)
             except StoreError:

@@ -19,15 +19,13 @@ from __future__ import annotations
 import logging
 import secrets
 from collections.abc import Iterable
-from contextlib import closing
 from typing import Final, NamedTuple
 
 from psycopg.types.numeric import Int8
 
-from crdtmem.errors import ConfigError, ProtocolMismatch, StoreReadOnly
-from crdtmem.store.error_translation import ServerError, translated
+from crdtmem.errors import ProtocolMismatch, StoreReadOnly
+from crdtmem.store.error_translation import ServerError
 from crdtmem.store.migrations import migrate_roster
-from crdtmem.store.postgres.address import parse_store
 from crdtmem.store.postgres.connection import PostgresConnection
 from crdtmem.store.postgres.database import STORE_LOCK, quoted
 
@@ -71,20 +69,6 @@ class Process(NamedTuple):
     public_key: bytes
     is_host: bool
     is_overdue: bool
-
-
-def require_store(url: str) -> None:
-    """Raise ``ConfigError`` unless the schema of a URL holds a store, or ``StoreError``s."""
-    address = parse_store(url)
-    with (
-        translated("opening", address.shown),
-        closing(PostgresConnection(address, read_only=True)) as session,
-    ):
-        if not session.run(_HAS_TABLE, (address.schema, "place")).rowcount:
-            raise ConfigError(
-                f"there is no store {address.shown}",
-                hint="check database and schema; programs and 'crdtmem node' create stores",
-            )
 
 
 class Roster:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Generator, Mapping
+from contextlib import closing
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
@@ -31,22 +32,20 @@ from crdtmem.replica.read_results import Conflict
 from crdtmem.replica.staging.quotas import usage_of
 from crdtmem.runtime.allowance import packing_status
 from crdtmem.runtime.checkpoints import shelve_all
-from crdtmem.runtime.recovery import rederive
+from crdtmem.runtime.recovery import inspect_engine, pack_in_memory, rederive
 from crdtmem.runtime.stranded_rights import list_stranded, reclaim
 from crdtmem.runtime.subjects.requests import note_backup
-from crdtmem.store import Progress, Store, VerifyReport
+from crdtmem.store import Progress, Store, VerifyReport, open_store
+from crdtmem.store.outdated import back_up_unchanged
 from crdtmem.store.restore import verify_copy
 
 if TYPE_CHECKING:
-    from crdtmem.crdt.table import State
     from crdtmem.memory.memory import Memory
     from crdtmem.replica.replica import Replica
     from crdtmem.runtime.asyncio_runtime import Runtime
 
 _EVENTS_SHOWN: Final = 20
 _QUOTAS_SHOWN: Final = 100
-_VERIFYING_BYTES: Final = 64 << 20
-"""The allowance of the state that is derived from a store without a node."""
 
 _PROGRESS_PAUSE_S: Final = 0.1
 _WRITES_PER_EVENT: Final = 100
@@ -162,6 +161,18 @@ class _StoreVerbs:
         return report
 
 
+def back_up_outdated(url: str, path: Path) -> dict[str, Any]:
+    """Return the answer to ``backup`` for the store of an earlier release, which is not changed.
+
+    Raises ``StoreLocked`` if a process has the store open.
+    """
+    back_up_unchanged(url, path)
+    verify_copy(path, f"the backup {path}", "run `crdtmem verify` on the store")
+    with closing(open_store(path, read_only=True)) as copy:
+        shard = one_shard_fields(inspect_engine(copy, pack_in_memory).replica.shard)
+    return {"path": str(path), "bytes": path.stat().st_size, "recorded": False, **shard}
+
+
 def verify_closed(store: Store, *, deep: bool, progress: Progress) -> dict[str, Any]:
     """Return the answer to ``verify`` for a store that was opened read-only, without a memory.
 
@@ -172,20 +183,16 @@ def verify_closed(store: Store, *, deep: bool, progress: Progress) -> dict[str, 
         differences.append(f"{store.boot.cut_records} records are missing: {store.boot.reason}")
     if deep:
         try:
-            digest = rederive(store, _pack_in_memory).digest()
+            digest = rederive(store, pack_in_memory).digest()
             checkpoint = store.checkpoint()
             if checkpoint is not None and next(checkpoint.summaries(), None) is not None:
-                if rederive(store, _pack_in_memory, summaries=True).digest() != digest:
+                if rederive(store, pack_in_memory, summaries=True).digest() != digest:
                     differences.append("the summaries of the checkpoint differ from its chunks")
         except (StoreCorrupt, MalformedFrame) as error:
             differences.append(f"the store leads to no state: {error.message}")
     # Runs last, so that it detects a writer that came during any of the checks.
     report = store.verify(previous_of=previous_hash_of, progress=progress)
     return _verify_answer(report, differences, deep=deep)
-
-
-def _pack_in_memory(state: State) -> None:
-    state.packing.allowance_bytes = _VERIFYING_BYTES
 
 
 def _verify_answer(report: VerifyReport, differences: list[str], *, deep: bool) -> dict[str, Any]:
