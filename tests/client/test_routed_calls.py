@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from crdtmem import WrongShard
-from crdtmem.api.wire.values import decode_context, encode_context
-from crdtmem.api.wire.verbs import SPACE, SPACE_OR_ALL, VERBS, Access, Merge, Routing, Verb
+from crdtmem.api.wire.values import SPACE, decode_context, encode_context
+from crdtmem.api.wire.verbs import SPACE_OR_ALL, VERBS, Access, Merge, Routing, Verb
 from crdtmem.client.cluster_client import ClusterClient
 from tests.support.inside import run
 from tests.support.shard_fleet import fleet_of

@@ -8,6 +8,7 @@ import pytest
 
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.version_vector import VersionVector
+from crdtmem.errors import MalformedFrame
 from crdtmem.replication import messages as m
 from crdtmem.replication.framing import HEADER_BYTES, MESSAGES, decode_payload, encode_frame
 
@@ -117,7 +118,7 @@ def test_message_with_an_unchecked_field_cannot_be_declared():
 
 @pytest.mark.parametrize("parts", [(1,), (1, 2, 3)])
 def test_message_with_too_few_or_too_many_fields_is_refused(parts):
-    with pytest.raises(ValueError, match="2 fields"):
+    with pytest.raises(MalformedFrame, match="2 fields"):
         m.Gap.parse(parts)
 
 

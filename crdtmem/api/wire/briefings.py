@@ -25,9 +25,10 @@ from crdtmem.api.wire.steps import (
     encode_scopes,
     encode_text,
 )
-from crdtmem.api.wire.values import checked, require
+from crdtmem.api.wire.values import TEXT, TEXT_OR_NIL, checked, require
 from crdtmem.common.thawed import thawed
 from crdtmem.crdt.codec import pack, unpack
+from crdtmem.crdt.wire_forms import Form, record_codec
 
 FIELDS: Final = (
     "text", "subject", "predicate", "object", "valid_at_us", "invalid_at_us", "user", "agent",
@@ -57,33 +58,22 @@ def fits_review(wanted: ReviewRequest) -> bool:
     return len(wanted.texts) <= MOST_TEXTS and max(len(wanted.ids), len(wanted.shown)) <= MOST_ITEMS
 
 
-def encode_briefing_request(wanted: BriefingRequest) -> tuple[Any, ...]:
-    """Return the request for a briefing as plain values."""
-    return encode_scopes(wanted.owner), wanted.turn_id, tuple(wanted.later_ids), wanted.claim
-
-
 @checked
-def decode_briefing_request(body: Any) -> BriefingRequest:
-    """Rebuild the request for a briefing. Raises ``MalformedFrame``."""
-    owner, turn_id, later_ids, claim = body
-    require(type(turn_id) is type(claim) is str, "the turn and the claim of a briefing")
-    return BriefingRequest(decode_scopes(owner), turn_id, decode_texts(later_ids), claim)
-
-
-def encode_review_request(wanted: ReviewRequest) -> tuple[Any, ...]:
-    """Return the request for a review as plain values."""
-    texts = tuple(map(encode_text, wanted.texts))
-    return encode_scopes(wanted.owner), wanted.user, texts, tuple(wanted.ids), tuple(wanted.shown)
-
-
-@checked
-def decode_review_request(body: Any) -> ReviewRequest:
-    """Rebuild the request for a review. Raises ``MalformedFrame``."""
-    owner, user, texts, ids, shown = body
-    require(user is None or type(user) is str, "the user of a review")
+def _decode_searches(texts: Any) -> list[str]:
     require(type(texts) is tuple and len(texts) <= MOST_TEXTS, f"up to {MOST_TEXTS} texts")
-    lists = [*map(decode_text, texts)], decode_texts(ids), decode_texts(shown)
-    return ReviewRequest(decode_scopes(owner), user, *lists)
+    return [*map(decode_text, texts)]
+
+
+_OWNER: Final = Form(checked(decode_scopes), encode_scopes)
+_IDS: Final = Form(decode_texts, tuple)
+_SEARCHES: Final = Form(_decode_searches, lambda texts: tuple(map(encode_text, texts)))
+
+decode_briefing_request, encode_briefing_request = record_codec(
+    BriefingRequest, owner=_OWNER, turn_id=TEXT, later_ids=_IDS, claim=TEXT
+)
+decode_review_request, encode_review_request = record_codec(
+    ReviewRequest, owner=_OWNER, user=TEXT_OR_NIL, texts=_SEARCHES, ids=_IDS, shown=_IDS
+)
 
 
 def encode_briefing(briefing: Briefing) -> Answer:

@@ -8,22 +8,26 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from crdtmem.api.wire.values import checked, decode_context, decode_space, items_of, require
+from crdtmem.api.wire.values import (
+    FLAG,
+    NUMBER,
+    SPACE,
+    TEXT,
+    checked,
+    decode_context,
+    items_of,
+    require,
+)
+from crdtmem.crdt.wire_forms import record_codec
 from crdtmem.replica.changes import Change, Lagging, Part
 
 _LAGGING: Final = "lagging"
 
 
-def encode_change(change: Change) -> list[Any]:
-    """Return a change as plain values."""
-    return [getattr(change, name) for name in Change.__slots__]
-
-
-@checked
-def decode_change(body: Any) -> Change:
-    """Rebuild a change. Raises ``MalformedFrame``."""
-    space, *rest = items_of(body, "a change", tuple, str, str, str, bool, str, str, int)
-    return Change(decode_space(space), *rest)
+decode_change, encode_change = record_codec(
+    Change, space=SPACE, datatype=TEXT, key=TEXT, dot=TEXT, removed=FLAG, author=TEXT, region=TEXT,
+    time_us=NUMBER,
+)  # fmt: skip
 
 
 def encode_part(part: Part | Lagging) -> list[Any]:

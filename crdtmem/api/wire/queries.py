@@ -14,7 +14,12 @@ from typing import Any, Final, NamedTuple, get_args, get_origin, get_type_hints
 from crdtmem.api.facts.search_query import RecallHit, RecallPage, RecallQuery
 from crdtmem.api.versions import KeyHistory, Version
 from crdtmem.api.wire.values import (
+    ARRAY,
     MAYBE_TEXT,
+    NUMBER,
+    SPACE,
+    TEXT,
+    VALUE,
     decode_context,
     decode_space,
     encode_context,
@@ -28,6 +33,7 @@ from crdtmem.crdt.entries import SEQUENCE_MASK, pack_dot, unpack_dot
 from crdtmem.crdt.facts.verdicts import REPLACES, VERDICTS
 from crdtmem.crdt.scopes import lacks_user
 from crdtmem.crdt.version_vector import Context
+from crdtmem.crdt.wire_forms import record_codec
 from crdtmem.errors import ConditionFailed
 from crdtmem.replica.facts.index import FactQuery, check_scopes
 from crdtmem.replica.facts.views import Position
@@ -36,7 +42,6 @@ from crdtmem.replica.subjects.mentions import Mention
 _MAYBE_DICT: Final = (dict, NoneType)
 _NAMES: Final = tuple(field.name for field in fields(Version) if field.compare)
 _METADATA: Final = _NAMES.index("metadata")
-_OF_MENTION: Final = tuple(field.name for field in fields(Mention))
 _TEXTS: Final = ("author", "region", "dot")
 _NUMBERS: Final = ("physical_us", "order", "trust")
 _POSITIONAL: Final = 8
@@ -82,19 +87,11 @@ def _version(row: Any) -> Version:
     return Version(**given, superseded=superseded, _marks=marks)
 
 
-def encode_mention(mention: Mention) -> tuple[Any, ...]:
-    """Return the fields of a mention as a tuple.
-
-    The HTTP server passes it to a handler directly, so it has the form of a decoded array.
-    """
-    return tuple([getattr(mention, name) for name in _OF_MENTION])
-
-
-def decode_mention(row: Any) -> Mention:
-    """Rebuild a mention. Raises ``MalformedFrame``."""
-    kinds = tuple, str, str, object, str, str, str, int, str, tuple, tuple
-    space, datatype, key, field, *rest = items_of(row, "a mention", *kinds)
-    return Mention(decode_space(space), datatype, key, thaw(field), *rest)
+decode_mention, encode_mention = record_codec(
+    Mention, space=SPACE, datatype=TEXT, key=TEXT, field=VALUE, text=TEXT, author=TEXT, region=TEXT,
+    time_us=NUMBER, dot=TEXT, about=ARRAY, matched=ARRAY,
+)  # fmt: skip
+"""The HTTP server passes an encoded mention to a handler directly, so its arrays are tuples."""
 
 
 def encode_fact_query(space: SpaceName, query: FactQuery) -> tuple[Any, ...]:

@@ -10,45 +10,41 @@ from crdtmem.api.select import Item, Selected
 from crdtmem.api.wire.framing import encode_array, encode_body
 from crdtmem.api.wire.long_answers import pack_reading
 from crdtmem.api.wire.values import (
+    DATATYPE,
     MAYBE_TEXT,
+    PLAIN,
+    TEXT,
+    TEXT_OR_NIL,
     decode_reading,
     decode_space,
     encode_context,
     encode_reading,
     items_of,
     require,
+    typed_form,
 )
 from crdtmem.crdt.codec import is_long
-from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.slices import SLICE, sliced
 from crdtmem.crdt.version_vector import Context
+from crdtmem.crdt.wire_forms import Form, record_codec
 from crdtmem.replica.select import selection as select
 
 _ITEMS_PER_SLICE: Final = 100
 
 
-def encode_query(query: select.Query) -> tuple[Any, ...]:
-    """Return a query as plain values, in the order of the request ``select``."""
-    return (
-        query.prefix,
-        query.datatype,
-        dict(query.where),
-        query.after,
-        query.limit,
-        query.newest,
-        query.near,
-        query.metric,
-        query.resolver,
-    )
-
-
-def decode_query(body: Any) -> select.Query:
-    """Rebuild a query. Raises ``MalformedFrame``, or the errors of ``Query``."""
-    near = bytes, str, NoneType
-    kinds = tuple, int, dict, MAYBE_TEXT, object, object, near, object, str
-    prefix, datatype, *rest = items_of(body, "the body of select", *kinds)
-    require(datatype in DATATYPES_BY_CODE, "a datatype's code")
-    return select.Query(() if prefix == () else decode_space(prefix), datatype, *rest)
+decode_query, encode_query = record_codec(
+    select.Query,
+    prefix=Form(lambda labels: () if labels == () else decode_space(labels)),
+    datatype=DATATYPE,
+    where=Form(typed_form("a filter", dict).decode, dict),
+    after=TEXT_OR_NIL,
+    limit=PLAIN,
+    newest=PLAIN,
+    near=typed_form("a vector or a text", bytes, str, NoneType),
+    metric=PLAIN,
+    resolver=TEXT,
+)
+"""The body of ``select`` and ``count``. ``Query`` checks the plain fields, with its own errors."""
 
 
 def encode_page(page: select.Page, context: Context) -> list[Any]:

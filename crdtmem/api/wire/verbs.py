@@ -37,11 +37,18 @@ verb's ``lengths``, so that nodes of the previous release understand requests wi
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.wire.values import (
+    DATATYPE,
+    FLAG,
+    NUMBER,
+    PLAIN,
+    SPACE,
+    TEXT,
+    TEXT_OR_NIL,
     decode_conflict,
     decode_context,
     decode_log_page,
@@ -51,10 +58,11 @@ from crdtmem.api.wire.values import (
     encode_log_page,
     encode_reading,
     require,
+    typed_form,
 )
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.version_vector import Context
+from crdtmem.crdt.wire_forms import Form
 
 MOST_NAMES: Final = 100_000
 _MOST_KEYS: Final = 1_000_000
@@ -154,29 +162,7 @@ class Merge(Enum):
     """The sorted keys of all shards, up to the limit."""
 
 
-class Form(NamedTuple):
-    """The form of a value on the wire: ``decode`` checks it, and raises ``MalformedFrame``."""
-
-    decode: Callable[[Any], Any]
-    encode: Callable[[Any], Any] | None = None
-
-
 # ------------------------------------------------------------------ forms
-
-
-def _itself(value: Any) -> Any:
-    return value
-
-
-def _type_checked_form(what: str, *kinds: type) -> Form:
-    """Return a ``Form`` whose decoder only checks that a value has one of the types ``kinds``."""
-
-    def decode(value: Any) -> Any:
-        if type(value) not in kinds:
-            require(False, what)
-        return value
-
-    return Form(decode)
 
 
 def _number(what: str, least: int, most: int) -> Form:
@@ -186,11 +172,6 @@ def _number(what: str, least: int, most: int) -> Form:
         return int(value)
 
     return Form(decode)
-
-
-def _datatype(code: Any) -> int:
-    require(type(code) is int and code in DATATYPES_BY_CODE, "a datatype's code")
-    return int(code)
 
 
 def _space_or_all(labels: Any) -> SpaceName | None:
@@ -262,7 +243,7 @@ def _decode_mention(row: Any) -> Any:
 
 def _decode_key(row: Any) -> Any:
     require(type(row) is tuple and len(row) == 3 and type(row[1]) is str, "a key with its space")
-    return decode_space(row[0]), row[1], _datatype(row[2])
+    return decode_space(row[0]), row[1], DATATYPE.decode(row[2])
 
 
 def _decode_fact(row: Any) -> Any:
@@ -271,28 +252,21 @@ def _decode_fact(row: Any) -> Any:
     return decode_fact(row)
 
 
-PLAIN: Final = Form(_itself)
 NAMES: Final = Form(_names)
-SPACE: Final = Form(decode_space)
 SPACE_OR_ALL: Final = Form(_space_or_all)
-DATATYPE: Final = Form(_datatype)
-TEXT: Final = _type_checked_form("a text", str)
-TEXT_OR_NIL: Final = _type_checked_form("a text", str, type(None))
-FLAG: Final = _type_checked_form("a flag", bool)
-NUMBER: Final = _type_checked_form("a number", int)
-NUMBER_OR_NIL: Final = _type_checked_form("a number", int, type(None))
+NUMBER_OR_NIL: Final = typed_form("a number", int, type(None))
 CONTEXT: Final = Form(decode_context, encode_context)
 AWAITED: Final = Form(decode_context, encode_context)
 """A context, or nil, that the node has to join before it answers."""
 TIMEOUT: Final = _number("a timeout in milliseconds", 0, _LONGEST_WAIT_MS)
 """How long the node may wait for that, or for other nodes."""
-PATH: Final = _type_checked_form("a path", str)
+PATH: Final = typed_form("a path", str)
 DOTS: Final = Form(_dots)
 ADDRESSES: Final = Form(_addresses)
 LIFETIME: Final = _number("a lifetime in milliseconds", 1_000, _LONGEST_WAIT_MS)
 REPLICA: Final = _number("a replica id", 1, (1 << 64) - 1)
 REPLICA_OR_NIL: Final = Form(lambda one: None if one is None else REPLICA.decode(one))
-SPENT: Final = _type_checked_form("an amount", int, type(None))
+SPENT: Final = typed_form("an amount", int, type(None))
 JOINED: Final = Form(_joined, encode_context)
 """The context of an answer."""
 READING: Final = Form(decode_reading, encode_reading)
@@ -437,7 +411,7 @@ _DECLARED: Final = (
     Verb("bucket_events", Access.SPACE, Routing.SPACE, _SPACE, Arg("stream", TEXT),
          Arg("after", CONTEXT), Arg("limit", _number("the limit of a page", 1, 1_000)), _TIMEOUT,
          Arg("key", TEXT), Arg("order", TEXT),
-         Arg("buckets", _type_checked_form("a list of buckets", tuple)),
+         Arg("buckets", typed_form("a list of buckets", tuple)),
          form=Form(_decode_events, _encode_events), answer="as `events`, of these buckets",
          no_route="only consumer groups in Python need it"),
     Verb("member_ids", Access.SPACE, Routing.SPACE, _SPACE,

@@ -15,23 +15,21 @@ from typing import Annotated, Any, Final
 from aiohttp import web
 from pydantic import Field, create_model
 
+from crdtmem.api.wire.values import FLAG, SPACE, TEXT
 from crdtmem.api.wire.verbs import (
     ADDRESSES,
     DOTS,
-    FLAG,
     LIFETIME,
     PATH,
     REPLICA,
     REPLICA_OR_NIL,
-    SPACE,
     SPACE_OR_ALL,
     SPENT,
-    TEXT,
     TIMEOUT,
     VERBS,
-    Form,
     Verb,
 )
+from crdtmem.crdt.wire_forms import Form
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.node.http.keyed_requests import answering, refusing
 from crdtmem.node.http.models.requests import Body, DotText, Labels, QueryModel, ReplicaText
