@@ -214,7 +214,8 @@ def test_newcomer_of_the_previous_release_loses_its_connection_before_the_upgrad
 
 
 def test_unsupported_newcomer_is_refused_with_the_way_out():
-    world, a, _ = cluster(FEATURES, PREVIOUS_FEATURES)
+    world, a, _ = cluster(PREVIOUS_FEATURES, PREVIOUS_FEATURES)
+    start(a)
     c = start(world.node("c"), UNSUPPORTED)
     world.link(c, a)
     world.spend(2)
@@ -257,6 +258,7 @@ def record_previous_upgrade(node: EngineNode) -> None:
     """Write the record by which the previous release has completed its own upgrade."""
     record = announcement_operation(node.id, PREVIOUS_FEATURES)
     node.run(node.engine.membership.write([record], node.world.now_us))
+    node.world.spend(1)
 
 
 def test_newcomer_neither_reads_nor_writes_before_the_previous_upgrade_is_on_record():

@@ -112,7 +112,7 @@ def test_lines_that_three_regions_added_without_editions_keep_the_order_of_the_d
         with without_editions():
             diverge(regions, f"Day {number}\n{CARE}", *[f"Day {number}\n{text}" for text in order])
         space = regions.sync("eu").space("notes")
-        (file,) = space.keys("document")
+        (file,) = space.keys("register")
         assert space.files.read("a.md") == space.document(file).get()["text"]
 
 
