@@ -1,4 +1,6 @@
-"""Lists what crdtmem offers to users: Python names, commands, routes, settings, metrics, errors.
+"""Lists what crdtmem offers to users: Python names, error codes, settings and metrics.
+
+``interfaces`` describes the commands, the HTTP routes and the MCP tools.
 
 The previous release has its list beside this file, and ``test_released_names`` compares the present
 program with it. A line names one thing, with its parameters in parentheses or its parts after a
@@ -21,13 +23,11 @@ import subprocess
 import sys
 import tempfile
 import urllib.request
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
-
-import click
 
 from crdtmem.version import PREVIOUS_RELEASE
 
@@ -77,17 +77,6 @@ RELEASED = {
 """The names that the previous release documents."""
 
 ADDED = named("""
-Policy: chosen
-simulations.stage.Stage: correct_clock stores
-Space SyncSpace: update
-Memories: keeps_thinking
-crdtmem.testing.laws: check_laws LawBroken NothingChecked
-crdtmem.testing: ProgramFailed Request.replica asgi_client load
-Turn: aabandon apause areject pause
-crdtmem.integrations.adk: CrdtSessionService
-crdtmem.integrations.adk.CrdtMemory: before_run_callback on_model_error_callback
-crdtmem.integrations.adk.CrdtMemory: on_run_error_callback on_tool_error_callback
-crdtmem.integrations.pydantic_ai.CrdtMemory: on_model_request_error on_run_error wrap_model_request
 """)
 """The Python names that this version documents too. Its list takes their place."""
 
@@ -302,33 +291,7 @@ def written_parameters(function: ast.FunctionDef | ast.AsyncFunctionDef) -> str:
     return f"({ast.unparse(taken)})"
 
 
-# ------------------------------------------------------------------ commands and errors
-
-
-def commands() -> Iterator[str]:
-    """Yield each command with its options."""
-    from crdtmem.cli import COMMANDS
-    from simulations.__main__ import main as simulator
-
-    for name, entry in COMMANDS.items():
-        command = getattr(importlib.import_module(entry.module), f"{name}_command")
-        yield from with_options(f"crdtmem {name}", command)
-    yield from with_options("python -m simulations", simulator)
-
-
-def with_options(name: str, command: click.Command) -> Iterator[str]:
-    """Yield a command with its options, or the commands of a group."""
-    for below, subcommand in getattr(command, "commands", {}).items():
-        yield from with_options(f"{name} {below}", subcommand)
-    yield line(
-        name,
-        (
-            flag
-            for one in command.params
-            for flag in (*one.opts, *one.secondary_opts)
-            if flag[0] == "-"
-        ),
-    )
+# ------------------------------------------------------------------ errors
 
 
 def error_codes() -> Iterator[str]:
@@ -339,18 +302,15 @@ def error_codes() -> Iterator[str]:
     while waiting:
         error = waiting.pop()
         waiting += [one for one in error.__subclasses__() if not one.__name__.startswith("_")]
-        yield line(f"error {error.code}", [one.__name__ for one in error.__mro__[:-3]])
-
-
-def line(name: str, parts: Iterable[str]) -> str:
-    return f"{name}: {' '.join(sorted(set(parts)))}"
+        classes = sorted({base.__name__ for base in error.__mro__[:-3]})
+        yield f"error {error.code}: {' '.join(classes)}"
 
 
 # ------------------------------------------------------------------ a running node
 
 
 def served() -> Iterator[str]:
-    """Yield the settings, routes and metrics of a node."""
+    """Yield the settings and metrics of a node."""
     # ``-P`` keeps Python from importing the crdtmem of the current folder.
     program = [sys.executable, "-P", "-m", "crdtmem"]
     shown = subprocess.run([*program, "config", "--json"], stdout=subprocess.PIPE, check=True)
@@ -363,8 +323,6 @@ def served() -> Iterator[str]:
             f"--store=sqlite:///{folder}/store.db", f"--control-socket={folder}/node.sock",
             "--listen=127.0.0.1:0", "--http=127.0.0.1:0", "--set=mesh.plain_text=true", *probes,
         ]  # fmt: skip
-        # This also runs with the previous release, which knows no owner's token.
-        arguments += ["--set=http.allow_keyless=true"] * ("http.allow_keyless" in settings)
         with subprocess.Popen(
             [*program, "node", "--json", *arguments],
             stdout=subprocess.PIPE,
@@ -374,7 +332,6 @@ def served() -> Iterator[str]:
             try:
                 assert node.stdout is not None
                 ready = json.loads(node.stdout.readline())
-                yield from routes(json.loads(fetched(f"{ready['http']}/openapi.json")))
                 copying = ["backup", f"{folder}/copy", "--node", ready["control"], "--json"]
                 subprocess.run([*program, *copying], stdout=subprocess.PIPE, check=True)
                 text = fetched(f"{ready['probes']}/metrics")
@@ -389,35 +346,11 @@ def fetched(url: str) -> str:
         return text
 
 
-def routes(description: dict[str, Any]) -> Iterator[str]:
-    """Yield each route with its parameters, and the fields of its request."""
-    schemas = description["components"]["schemas"]
-
-    def fields(schema: Any) -> Iterator[str]:
-        if isinstance(schema, list):
-            for one in schema:
-                yield from fields(one)
-        elif "$ref" in schema:
-            yield from fields(schemas[schema["$ref"].rpartition("/")[2]])
-        else:
-            yield from schema.get("properties", ())
-            for combined in ("oneOf", "anyOf", "allOf"):
-                yield from fields(schema.get(combined, []))
-
-    for path, methods in description["paths"].items():
-        for method, route in methods.items():
-            taken = [one["name"] for one in route.get("parameters", ())]
-            for content in route.get("requestBody", {}).get("content", {}).values():
-                taken += fields(content.get("schema", {}))
-            yield line(f"{method.upper()} {path}", taken)
-
-
 def offered() -> list[str]:
     """Return the whole list."""
     return [
         *sorted(python_names(is_shown)),
         *(row for row in documented_names() if is_shown(row.partition("(")[0])),
-        *commands(),
         *sorted(error_codes()),
         *served(),
     ]

@@ -1,4 +1,4 @@
-"""What the previous release documents still exists: names, parameters, commands and more."""
+"""What the previous release documents still exists: names, parameters, settings and more."""
 
 from __future__ import annotations
 
@@ -23,13 +23,7 @@ from tests.compatibility.offered import (
 from tests.compatibility.stores import since
 from tests.support.capabilities import RELEASES, ROOT
 
-ANNOUNCED = {
-    "Team takes by_record=True for by_record=False": "pass `Team(by_record=False)`",
-    "crdtmem.integrations.langgraph.CrdtSaver takes store_once=True for store_once=False": (
-        "still read a thread, pass `store_once=False`"
-    ),
-    "crdtmem.testing.Schedule.play is gone": "call `schedule.run(regions, handle)`",
-}
+ANNOUNCED = {"AgentMemory takes no facts_per_user": "has no argument `facts_per_user`"}
 """The intended breaks, each with the words of its upgrade step in the changelog."""
 
 
@@ -131,7 +125,7 @@ def test_previous_release_is_the_last_one_and_this_version_is_above_it() -> None
     [
         ("(a, *, b=1)", "(a, c=None, *, b=1)", []),
         ("(a, *, b=1)", "(a, *, c)", ["takes no b", "requires c"]),
-        (": --json --node", ": --json --wait", ["lacks --node"]),
+        (": CrdtmemError StoreError", ": CrdtmemError LocalError", ["lacks StoreError"]),
         ("(a, b=1)", "(b=1, a=2)", ["takes a in another place", "takes b in another place"]),
     ],
 )
