@@ -26,7 +26,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
-from crdtmem import Policy, connect_sync
+from crdtmem import connect_sync
 from crdtmem.node.peers.keyring import create_ring
 from crdtmem.version import PREVIOUS_RELEASE, __version__
 from tests.compatibility.released_node import ReleasedNode, joining, node_of, unpacked
@@ -194,9 +194,6 @@ def upgrade(folder: Path, write: Callable[[str], object]) -> Upgrade:
         for region in _REGIONS:
             cluster.start(region, PREVIOUS_RELEASE)
         urls = [node.url for node in cluster.nodes.values()]
-        with connect_sync(*urls) as memory:
-            # Data of a late feature gives the stores the highest format of the previous release.
-            memory.session(durability="all").space("users").set_policy(Policy(facts_per_user=True))
         unpacked(PREVIOUS_RELEASE, program := folder / "program")
         # Each begins at another node.
         writers = [

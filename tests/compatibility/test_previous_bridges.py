@@ -35,7 +35,7 @@ def test_copy_and_take_are_adopted_with_their_keys(tmp_path: Path) -> None:
         subprocess.run([sys.executable, "-c", make], env=previous, cwd=tmp_path, check=True)
         assert run(*bridge, *TAKE, env=previous) == 0
         assert run(*bridge, "--space", "support", "--type", "register", env=previous) == 0
-        assert rows(tables, "SELECT max(version) FROM crdtmem.crdtmem_versions") == [5]
+        assert rows(tables, "SELECT max(version) FROM crdtmem.crdtmem_versions") == [6]
 
         SyncMemory.open(f"sqlite:///{tmp_path}/b.db").close()
         copy = *bridge, "--space", "support", "--type", "register"

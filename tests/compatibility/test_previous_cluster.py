@@ -7,19 +7,17 @@ import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack
 from functools import partial
-from itertools import permutations
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from crdtmem import Forbidden, InvalidValue, Observed, Policy, SyncMemory, connect_sync
 from crdtmem.api.transfer.export import to_json
 from crdtmem.node.peers.keyring import create_ring, load_ring
-from crdtmem.version import PREVIOUS_RELEASE
 from crdtmem.version import PREVIOUS_RELEASE as OLD
 from crdtmem.version import __version__ as NEW  # noqa: N812
 from tests.api.transfer.importing.event_files import write_lines
+from tests.compatibility.mixed_cluster import Cluster
 from tests.compatibility.released_node import BOTH_WAYS, joining, node_of, run_python
 from tests.compatibility.snapshot_joins import wait_for_equal_digests
 from tests.compatibility.stores.writing import write_all
@@ -32,36 +30,6 @@ from tests.support.waiting import wait_until
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("releases")]
 
 either_way = pytest.mark.parametrize(("first", "second"), BOTH_WAYS)
-
-
-class Cluster(ExitStack):
-    """A node of each version, with a client of this version at each."""
-
-    def __init__(self, folder: Path) -> None:
-        super().__init__()
-        self._folder = folder
-        self.nodes: dict[str, Any] = {}
-        self.clients: dict[str, Any] = {}
-
-    def add(self, name: str, version: str, *flags: str) -> Any:
-        """Start a node that joins the first one, and wait until it is a member."""
-        joins = [*map(joining, self.nodes.values())][:1]
-        node = node_of(
-            version, self._folder / name, f"--node-name=n{len(self.nodes)}", *joins, *flags
-        )
-        self.nodes[name] = self.enter_context(node)
-        self.clients[name] = self.enter_context(connect_sync(node.url, timeout_ms=PATIENCE_MS))
-        wait_until(lambda: said(node, "status")["member"], "the admission")
-        return node
-
-    def catch_up(self, *names: str) -> None:
-        for one, other in permutations(names or self.clients, 2):
-            self.clients[one].wait_for(self.clients[other].joined(), timeout_ms=PATIENCE_MS)
-
-    def wait_for_members(self, count: int) -> None:
-        for name in (OLD, NEW):
-            node = self.nodes[name]
-            wait_until(lambda n=node: len(said(n, "status")["members"]) == count, "the members")
 
 
 @pytest.fixture
@@ -81,7 +49,7 @@ from tests.compatibility.stores.contents import check_past, check_present
 version, release, url, notes = sys.argv[1:]
 assert crdtmem.__version__ == version
 with crdtmem.connect_sync(url, timeout_ms=60_000) as memory:
-    check_present(memory, release, is_import=False, is_mixed=True)
+    check_present(memory, release, is_import=False)
     check_past(memory, release, json.loads(notes))
 """
 
@@ -102,25 +70,6 @@ def test_each_version_reads_all_that_a_program_writes_at_a_node_of_the_other(
         for reader in (OLD, NEW):
             for url in (old.url, new.url):
                 run_python(reader, tmp_path, "-c", _CHECKING, reader, OLD, url, json.dumps(notes))
-
-
-@either_way
-def test_concurrent_edits_read_alike_and_stay_listed_until_the_upgrade(
-    cluster: Cluster, first: str, second: str
-) -> None:
-    earlier, later = (cluster.clients[name].space("crm") for name in (first, second))
-    card = {"city": "Rome", "diet": "none"}
-    earlier.put("ada", card)
-    cluster.catch_up()
-    observed = later.register("ada").read().observed
-    earlier.put("ada", {**card, "diet": "vegan"})
-    cluster.catch_up()
-    later.register("ada").set({**card, "city": "Oslo"}, observed=observed)
-    cluster.catch_up()
-    for space in (earlier, later):
-        assert space.get("ada") == {**card, "city": "Oslo"}
-        assert [one.metadata for one in space.register("ada").read().siblings] == [{}, {}]
-        assert [one.key for one in space.conflicts()] == ["ada"]
 
 
 _SETTING = """
@@ -149,7 +98,7 @@ def test_policy_keeps_its_reach_and_its_trust_wherever_it_is_set(
             space.register("dose").set(dose, observed=Observed())
         writer.session(trust=9).space(program, "trusted").bounded_counter("doses").mint(1)
         cluster.catch_up()
-        by_trust = Policy("latest", 2, trust_ordered=True, tasks_hours=3)
+        by_trust = Policy(resolver_version=2, trust_ordered=True, tasks_hours=3)
         for memory in cluster.clients.values():
             assert memory.space(program, "trusted").policy() == by_trust
             assert memory.space(program, "trusted", "ward").get("dose") == "5 mg"
@@ -279,16 +228,15 @@ subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
 with crdtmem.SyncMemory.open("sqlite:///old.db") as memory:
     print(memory.space("notes").files.read("f"), end="")
 """
-    assert run_python(PREVIOUS_RELEASE, tmp_path, "-c", program) == "one\nthree\n"
+    assert run_python(OLD, tmp_path, "-c", program) == "one\nthree\n"
 
 
-def test_node_catches_up_with_previous_release_which_itself_asks_nobody(cluster: Cluster) -> None:
-    def catch_up(name: str) -> list[str]:
-        client = cluster.clients[name]
-        return client._loop.run(lambda: client._inner._catch_up(("trip",), PATIENCE_MS))
-
+@either_way
+def test_node_catches_up_with_a_node_of_the_other_version(
+    cluster: Cluster, first: str, second: str
+) -> None:
+    writer, reader = cluster.clients[first], cluster.clients[second]
     for number in range(20):
-        cluster.clients[OLD].space("trip").put("day", number)
-        assert catch_up(NEW) == []
-        assert cluster.clients[NEW].space("trip").get("day") == number
-    assert catch_up(OLD) == []
+        writer.space("trip").put("day", number)
+        assert reader._loop.run(lambda: reader._inner._catch_up(("trip",), PATIENCE_MS)) == []
+        assert reader.space("trip").get("day") == number

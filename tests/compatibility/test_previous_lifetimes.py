@@ -6,8 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from crdtmem.version import PREVIOUS_RELEASE, __version__
-from tests.compatibility.released_node import node_of, run_python
+from tests.compatibility.released_node import BOTH_WAYS, node_of, run_python
 from tests.support.capabilities import needs
 
 pytestmark = pytest.mark.slow
@@ -27,16 +26,16 @@ with crdtmem.connect_sync(sys.argv[1], timeout_ms=60_000) as memory:
     assert hours(space.register("cart")) == {2}
     session = space.map("session")
     session.set("user", "ann", ttl_ms=HOUR_MS)
-    assert len(session.set("page", 1, ttl_ms=3 * HOUR_MS).results) == 1
-    assert hours(session) == {3}
+    session.set("page", 1, ttl_ms=3 * HOUR_MS)
+    assert hours(session) == {1, 3}
+    space.update("cart", lambda cart: {**cart, "milk": 1})
+    assert hours(space.register("cart")) == {2}
     assert space.facts.get(space.facts.add("Ann likes tea", ttl_ms=HOUR_MS).id).expires_at_us
     assert round((space.tasks.add(1, delay_ms=HOUR_MS).due_us / 1e6 - time.time()) / 3_600) == 1
 """
 
 
-@pytest.mark.parametrize(
-    ("client", "server"), [(__version__, PREVIOUS_RELEASE), (PREVIOUS_RELEASE, __version__)]
-)
+@pytest.mark.parametrize(("client", "server"), BOTH_WAYS)
 def test_lifetimes_mean_what_they_did(client: str, server: str, tmp_path: Path) -> None:
     needs("releases")
     with node_of(server, tmp_path / "node") as node:

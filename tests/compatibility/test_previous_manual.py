@@ -22,13 +22,6 @@ pytestmark = pytest.mark.slow
 
 _NEED_AN_EXTRA = {*ENVIRONMENT_FOLDERS, "frameworks", "kafka-bridge", "tutorial", "typescript"}
 
-_SEND_NO_TOKEN = {
-    "docs/http.md": "curl reads and writes values, facts and a counter",
-    "docs/mem0.md": 'mem0\'s client has api_key="none"',
-    "docs/streams.md": "curl writes a durable stream",
-}
-"""The pages that need the changelog's upgrade step for ports on loopback, with their clients."""
-
 
 def pages() -> list[str]:
     """Return the release's pages that run in this environment."""
@@ -43,15 +36,10 @@ def pages() -> list[str]:
 
 
 @pytest.mark.parametrize("page", pages())
-def test_examples_of_a_page_run(
-    page: str, short_folder: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_examples_of_a_page_run(page: str, short_folder: Path) -> None:
     needs("releases", "crdtmem", "curl", "openssl")
     path, _, heading = page.partition("#")
-    if path in _SEND_NO_TOKEN:
-        monkeypatch.setenv("CRDTMEM_HTTP__ALLOW_KEYLESS", "true")
-    # The changelog names the new default, which a reading shows.
-    text = text_of(path).replace('"resolver":"latest@1"', '"resolver":"edits@1"')
+    text = text_of(path)
     if heading:
         text = text.split(f"\n## {heading}\n")[1].partition("\n## ")[0]
     run_page(text, short_folder)

@@ -1,4 +1,4 @@
-"""Ids count once beside a node of the previous release, which also joins the record of an id."""
+"""An operation id counts once, also if its retry reaches a node of the other version."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from crdtmem import connect_sync
+from crdtmem import InvalidValue
 from crdtmem.version import PREVIOUS_RELEASE, __version__
-from tests.compatibility.released_node import joining, node_of
-from tests.compatibility.snapshot_joins import wait_for_equal_digests
+from tests.compatibility.mixed_cluster import Cluster
+from tests.compatibility.released_node import BOTH_WAYS
 from tests.support.capabilities import needs
 
 pytestmark = pytest.mark.slow
@@ -24,16 +24,19 @@ def clear_and_pay(memory: Any) -> list[bool]:
     return [clear.committed.repeated, pay.committed.repeated]
 
 
-def test_previous_node_knows_the_id_of_a_write_that_changed_nothing(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("first", "second"), BOTH_WAYS)
+def test_node_knows_the_ids_that_a_node_of_the_other_version_has_taken(
+    first: str, second: str, tmp_path: Path
+) -> None:
     needs("releases")
-    with (
-        node_of(PREVIOUS_RELEASE, tmp_path / "old", "--region=old") as old,
-        node_of(__version__, tmp_path / "new", "--region=new", joining(old)) as new,
-        connect_sync(new.url, timeout_ms=60_000) as here,
-        connect_sync(old.url, timeout_ms=60_000) as there,
-    ):
+    with Cluster(tmp_path) as cluster:
+        for version in (PREVIOUS_RELEASE, __version__):
+            cluster.add(version, version)
+        here, there = cluster.clients[first], cluster.clients[second]
         assert clear_and_pay(here) == [False, False]
         here.space("shop").put("cart", "tea")
-        wait_for_equal_digests(old, new)
+        cluster.catch_up()
         assert clear_and_pay(there) == [True, True]
         assert (there.space("shop").get("cart"), there.spaces()) == ("tea", [("shop",)])
+        with pytest.raises(InvalidValue), there.transaction(operation_id="pay") as other:
+            other.space("shop").counter("paid").increment(41)

@@ -21,5 +21,5 @@ def test_no_acknowledged_write_is_lost_while_nodes_are_upgraded(tmp_path: Path) 
         # No write was applied twice when its client tried it again at another node.
         assert outcome.counted == outcome.found == [outcome.acknowledged] * 3
     # A node can go back until all run this version.
-    assert formats == [[4, 4, 4]] * 4 + [[5, 5, 5]]
+    assert formats == [[5, 5, 5]] * 4 + [[6, 6, 6]]
     assert refusals == ["store_version"] * 3

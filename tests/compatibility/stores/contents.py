@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from dataclasses import replace
-from functools import partial
 from typing import Any
 
 import pytest
@@ -42,34 +41,25 @@ def check_datatypes(memory: SyncMemory, release: str) -> None:
     assert space.document("plan").get() == {"text": "Take the night train."}
 
 
-def policy_with_defaults(resolver: str = "", *, is_mixed: bool, **named: Any) -> Policy:
-    """A cluster with a node of the previous release keeps that release's defaults."""
-    defaults = {"resolver": "latest", "trust_ordered": False} if is_mixed else {}
-    return Policy(**defaults | named | ({"resolver": resolver} if resolver else {}))
-
-
-def check_policies(memory: SyncMemory, release: str, *, is_mixed: bool) -> None:
-    policy = partial(policy_with_defaults, is_mixed=is_mixed)
+def check_policies(memory: SyncMemory, release: str) -> None:
     below = since(release, "0.3.0")
-    kept = policy("keep_all", quota_keys=50, below=below)
-    # The defaults of this release apply once the store is upgraded, just after the start.
-    wait_until(lambda: memory.space("kept").policy() == kept, "the upgrade")
+    assert memory.space("kept").policy() == Policy("keep_all", quota_keys=50, below=below)
     assert memory.space("kept", "ward").get("bed") == ([1] if below else 1)
     trusted = memory.space("trusted")
-    by_trust = policy(resolver_version=2, trust_ordered=True, below=below)
+    by_trust = Policy(resolver_version=2, trust_ordered=True, below=below)
     assert trusted.policy() == by_trust
     price = trusted.register("price").read()
     assert (price.value, len(price.siblings)) == ("checked", 2)
     if since(release, "0.2.0"):
-        assert memory.space("merged").policy() == policy("merge", history_days=90, below=below)
+        assert memory.space("merged").policy() == Policy("merge", history_days=90, below=below)
     if below:
-        assert memory.space("alone").policy() == policy("keep_all", below=False)
+        assert memory.space("alone").policy() == Policy("keep_all", below=False)
         assert memory.space("alone", "ward").get("bed") == 2
     if since(release, "0.5.0"):
-        assert memory.space("work").policy() == policy(task_handover=True, tasks_hours=720)
+        assert memory.space("work").policy() == Policy(task_handover=True, tasks_hours=720)
 
 
-def check_facts(memory: SyncMemory, release: str, *, is_mixed: bool) -> None:
+def check_facts(memory: SyncMemory, release: str) -> None:
     facts = memory.space("facts").facts
     home, tea = sorted(facts.of(user="alice").get_all(), key=lambda fact: bool(fact.text))
     assert (home.subject, home.predicate, home.object) == ("alice", "lives_in", "Turin")
@@ -79,7 +69,7 @@ def check_facts(memory: SyncMemory, release: str, *, is_mixed: bool) -> None:
         bob = {"Bob drives a van.": True, "Bob has sold his van.": False}
         assert texts(facts.of(user="bob")) == bob
         for space in map(memory.space, ("users", "moved")):
-            assert space.policy() == policy_with_defaults(facts_per_user=True, is_mixed=is_mixed)
+            assert space.policy() == Policy(facts_per_user=True)
             alice = {"Alice cannot eat nuts.": False, "Alice speaks Welsh.": False}
             assert texts(space.facts.of(user="alice")) == alice
             assert texts(space.facts.of(user="bob")) == {"Bob plays chess.": False}
@@ -215,15 +205,13 @@ def check_missed_erasure(memory: SyncMemory, erasure_id: str) -> None:
     assert memory.mentions("noor-secret") == []
 
 
-def check_present(
-    memory: SyncMemory, release: str, *, is_import: bool, is_mixed: bool = False
-) -> None:
+def check_present(memory: SyncMemory, release: str, *, is_import: bool) -> None:
     """Check all that a store, a backup and an export have in common."""
     check_datatypes(memory, release)
     # An export of 0.1.0 has no policies.
     if since(release, "0.2.0") or not is_import:
-        check_policies(memory, release, is_mixed=is_mixed)
-    check_facts(memory, release, is_mixed=is_mixed)
+        check_policies(memory, release)
+    check_facts(memory, release)
     if since(release, "0.3.0"):
         check_work(memory, release)
     if since(release, "0.5.0"):
