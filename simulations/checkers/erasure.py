@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -21,8 +21,9 @@ from crdtmem.crdt.entries import (
     unpack_dot,
 )
 from crdtmem.crdt.policy import ERASURES_SPACE, HIDDEN_SPACES
-from crdtmem.crdt.subjects import erasure_of
+from crdtmem.crdt.subjects import ERASURE, erasure_of
 from crdtmem.crdt.version_vector import VersionVector
+from crdtmem.runtime.subjects.receipts import erasures_of
 from crdtmem.store.base import KIND_BATCH
 from simulations.checkers.base import Checker, NewItems, may_be_rotten
 from simulations.checkers.operations import covers
@@ -71,6 +72,9 @@ class ErasureChecker(Checker):
     * No disk holds a text that only such erased entries contained: neither its log nor its
       checkpoints, quarantine, events and shelf.
 
+    The disks are also searched when a node first calls an erasure complete, as long as no disk was
+    harmed: those of the members that it has waited for, and for the texts that these have written.
+
     A client's removal may name a private text as its field. A log that begins with a snapshot lacks
     the removed entry, and so cannot tell whose text that is: such texts are not searched for there.
 
@@ -88,14 +92,29 @@ class ErasureChecker(Checker):
         self._calls: dict[bytes, list[Call]] = {}
         self._erased: dict[str, _Erased] = {}
         self._known: dict[str, list[_ShownErasures]] = {}
+        self._completed: set[str] = set()
 
     def started(self, machine: Machine) -> None:
         """Note which erasures the node shows."""
         self._note(machine)
 
     def published(self, machine: Machine) -> None:
-        """Note which erasures the node shows."""
+        """Note which erasures the node shows, and check those that it calls complete."""
         self._note(machine)
+        erased, members = machine.engine.replica.erased, machine.engine.epoch.present
+        unchecked = () if self.history.harms else erased.done.keys() - self._completed
+        if any(all(erased.is_done(name, member) for member in members) for name in unchecked):
+            for listed in erasures_of(machine.engine):
+                if listed["complete"] and listed["id"] not in self._completed:
+                    self._completed.add(listed["id"])
+                    self._check_completed(machine, self._erased[ERASURE + listed["id"]])
+
+    def _check_completed(self, issuer: Machine, erased: _Erased) -> None:
+        members = issuer.engine.epoch.present
+        gone, kept = self._private_texts(issuer.engine.state.vector, erased, members)
+        for machine in self.world.up():
+            if machine.engine.replica_id in members:
+                self._check_disk(machine, gone - kept)
 
     def _note(self, machine: Machine) -> None:
         self._update()
@@ -137,9 +156,7 @@ class ErasureChecker(Checker):
         gone, kept = self._private_texts(machine.engine.state.vector)
         for machine in self.world.up():
             self._check_state(machine)
-            if not may_be_rotten(self.history, machine):
-                named = self._texts_in_removals() if _has_snapshot(machine) else set()
-                self._check_disk(machine, gone - kept - named)
+            self._check_disk(machine, gone - kept)
 
     def _erasures_affecting(
         self, stamp: Stamp, vector: Mapping[int, int], *, author: bool = False
@@ -155,7 +172,9 @@ class ErasureChecker(Checker):
         self, dot: int, stamp: Stamp, vector: Mapping[int, int], *, author: bool = False
     ) -> bool:
         """Return whether the writer of an entry had not joined an erasure that concerns it."""
-        concerning = self._erasures_affecting(stamp, vector, author=author)
+        return self._precedes(dot, stamp, self._erasures_affecting(stamp, vector, author=author))
+
+    def _precedes(self, dot: int, stamp: Stamp, concerning: list[_Erased]) -> bool:
         if not concerning:
             return False
         origin = parse_dot(stamp.metadata.get("o")) or dot
@@ -223,8 +242,13 @@ class ErasureChecker(Checker):
 
     # ------------------------------------------------------------------ disks
 
-    def _private_texts(self, vector: Mapping[int, int]) -> tuple[set[bytes], set[bytes]]:
-        """Return the private marker texts in the log: those that must be erased, and the others."""
+    def _private_texts(
+        self, vector: Mapping[int, int], only: _Erased | None = None, writers: Container[int] = ()
+    ) -> tuple[set[bytes], set[bytes]]:
+        """Return the private marker texts in the log: those that must be erased, and the others.
+
+        With ``only``, just the texts of ``writers`` that this erasure takes must be erased.
+        """
         gone: set[bytes] = set()
         kept: set[bytes] = set()
         for batch in self.history.log:
@@ -234,7 +258,11 @@ class ErasureChecker(Checker):
                 for dot, _, name, value, _ in segment.deltas():
                     if value is not REMOVED:
                         texts = _PRIVATE.findall(repr((name, value)).encode())
-                        is_gone = self._is_gone(dot, segment.stamp, vector)
+                        concerning = self._erasures_affecting(segment.stamp, vector)
+                        if only is not None:
+                            is_due = only in concerning and batch.header.replica in writers
+                            concerning = [only] if is_due else []
+                        is_gone = self._precedes(dot, segment.stamp, concerning)
                         (gone if is_gone else kept).update(texts)
         return gone, kept
 
@@ -248,9 +276,12 @@ class ErasureChecker(Checker):
             for text in _PRIVATE.findall(repr(segment.fields).encode())
         }
 
-    def _check_disk(self, machine: Machine, gone: Iterable[bytes]) -> None:
+    def _check_disk(self, machine: Machine, gone: set[bytes]) -> None:
+        if may_be_rotten(self.history, machine):
+            return
+        gone = gone - self._texts_in_removals() if _has_snapshot(machine) else gone
         for what, data in content_of(machine):
-            left = sorted(set(_PRIVATE.findall(data)) & set(gone))
+            left = sorted(set(_PRIVATE.findall(data)) & gone)
             if left:
                 named = b" ".join(left[:3]).decode()
                 raise self.fail(f"{what} still holds {named} of an erased subject", machine)

@@ -174,6 +174,7 @@ _ALL: Final = (
     _plant(subjects.erasures_are_never_met, "persons", "erasure", seed=1),
     _plant(subjects.erasures_take_only_what_their_node_held, "persons", "erasure", seed=1),
     _plant(subjects.late_removals_keep_their_places, "persons", "erasure", seed=22, seeds=50),
+    _plant(subjects.reports_count_although_erased_data_came_later, "persons", "erasure", seed=2),
     _plant(subjects.erased_bytes_stay_in_stored_snapshots, "absent_persons", "erasure", seed=3),
     _plant(subjects.erased_bytes_stay_in_the_quarantine, "evicted_persons", "erasure", seed=1),
 )

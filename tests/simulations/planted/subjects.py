@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from crdtmem.replica.subjects import reports
 from crdtmem.replica.subjects.erased import ErasedSubjects
 from crdtmem.replica.transaction import Transaction
 from crdtmem.runtime.subjects.log_survey import LogSurvey
@@ -35,6 +36,11 @@ def erased_bytes_stay_in_stored_snapshots(patches: Patches) -> None:
             examine(self, record)
 
     examine = patches.replace(LogSurvey, "_feed", feed)
+
+
+def reports_count_although_erased_data_came_later(patches: Patches) -> None:
+    """A report is never outdated, so an erasure is complete before the pass for late data."""
+    patches.replace(reports, "_vector", lambda report, name: None)
 
 
 def erased_bytes_stay_in_the_quarantine(patches: Patches) -> None:
