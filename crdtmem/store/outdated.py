@@ -17,7 +17,8 @@ def formats_behind(url: str) -> int:
     """Return how many formats are newer than that of a store; 0 if there is no store.
 
     With 1 the previous release can open the store, and with more it has yet to be migrated. No lock
-    is taken, so this also works while another process has the store open.
+    is taken, so this also works while another process has the store open. The answer may be too
+    high for an SQLite store whose WAL still holds an earlier release's change of the format.
     """
     if is_postgres(url):
         require_psycopg()

@@ -26,8 +26,9 @@ from tests.support.postgres_server import published_database
 from tests.support.store_places import shared_server
 
 READS = [
-    "budgets", "changes", "conflicts", "doctor", "drift facts", "erase alice --reason=x --dry-run",
-    "export", "facts count facts --everybody", "facts list facts --user=alice", "get values city",
+    "budgets", "changes", "conflicts", "doctor", "drift facts --everybody",
+    "erase alice --reason=x --dry-run", "export", "facts count facts --everybody",
+    "facts list facts --user=alice", "get values city", "files list values",
     "history values city", "index status", "list", "list values", "policy kept", "receipt",
     "recall facts tea --user=alice", "rescue", "select values", "stream groups chat orders",
     "stream replay chat answers", "subject alice", "tasks list work", "usage values",
@@ -153,11 +154,12 @@ def test_old_store_is_read_at_its_host_and_after_that_was_killed(
         assert json.loads(run("get", "s", "k", f"--node={url}").out) == "hosted"
         assert "recorded" not in run("backup", "live", f"--node={url}", "--json").json
         host.kill()
-    before = files_in(tmp_path)
+    before = files_in(tmp_path), formats_behind(url)
     assert json.loads(run("get", "s", "k", f"--node={url}").out) == "hosted"
     assert run("backup", "later", f"--node={url}").code == 0
     assert json.loads(run("get", "s", "k", "--node=later").out) == "hosted"
-    assert (files_in(tmp_path), formats_behind(url)) == (before, 1)
+    assert (files_in(tmp_path), formats_behind(url)) == before
+    assert before[1] > 0
 
 
 @pytest.mark.slow

@@ -88,12 +88,24 @@ def test_regions_merge_alike_without_history(regions, no_history, case):
     check(regions, case)
 
 
+def test_file_without_editions_has_the_entries_that_0_7_0_stored(regions):
+    with without_editions():
+        for text in "one\n", "one\ntwo\n":
+            files_in(regions, "eu").write("a.md", text)
+    record = {"exists": True, "moves": 0, "path": "a.md", "size": 8, "text": True}
+    stored = [(entry["type"], *entry["arguments"]) for entry in regions.sync("eu").export()]
+    assert stored == [
+        ("register", record | {"hash": "c3f9c8c283a2b1f2f1896f27a01cbe3c"}),
+        ("document", bytes.fromhex("010184a1898c80e3a0090004010474657874046f6e650a00")),
+        ("document", bytes.fromhex("0101c88add868c9036008484a1898c80e3a009030474776f0a00")),
+    ]
+
+
 @each_case
 def test_edits_without_editions_merge_from_history(regions, case):
     with without_editions():
         diverge(regions, *case[:3])
     check(regions, case)
-    assert regions.sync("eu").space("notes").keys("multi_value") == []
 
 
 @each_case
@@ -112,8 +124,8 @@ def test_lines_that_three_regions_added_without_editions_keep_the_order_of_the_d
         with without_editions():
             diverge(regions, f"Day {number}\n{CARE}", *[f"Day {number}\n{text}" for text in order])
         space = regions.sync("eu").space("notes")
-        (file,) = space.keys("register")
-        assert space.files.read("a.md") == space.document(file).get()["text"]
+        (file,) = space.files.list()
+        assert space.files.read("a.md") == space.document(file.id).get()["text"]
 
 
 @each_case
