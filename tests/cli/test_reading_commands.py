@@ -32,7 +32,7 @@ READS = [
     "history values city", "index status", "list", "list values", "policy kept", "receipt",
     "recall facts tea --user=alice", "rescue", "select values", "stream groups chat orders",
     "stream replay chat answers", "subject alice", "tasks list work", "usage values",
-    "undo --author=ada --since=10y --dry-run",
+    "undo --author=ada --since=1d --dry-run",
 ]  # fmt: skip
 
 WRITING = {
