@@ -281,7 +281,7 @@ def test_malformed_answer_fails_every_pending_call(tmp_path: Path, answer: Any) 
     """Whatever comes instead of an answer, no call is left waiting."""
     path = tmp_path / "odd.sock"
     limits = {name: getattr(DEFAULT_LIMITS, name) for name in Limits.__slots__}
-    greeting = {"limits": limits, "region": "odd", "replica": 1, "folds": [0]}
+    greeting = {"limits": limits, "region": "odd", "replica": 1, "folds": [0], "time": [1, 1]}
     greeting |= {"features": sorted(FEATURES), "credits": {"requests": 100, "bytes": 1 << 20}}
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

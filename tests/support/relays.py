@@ -129,11 +129,10 @@ def service_of(
     """Return a node's service over a memory; ``verbs`` replace the usual ones."""
     replaced = verbs or {}
     limits = {name: getattr(DEFAULT_LIMITS, name) for name in Limits.__slots__}
+    fields = {"region": memory.region, "replica": memory.replica_id, "limits": limits}
     return ControlService(
         {**memory_verbs(memory), **replaced},
-        greeting=lambda: greeting(
-            {"region": memory.region, "replica": memory.replica_id, "limits": limits}
-        ),
+        greeting=lambda: greeting({**fields, "time": [*memory._times()]}),
         frame_bytes=limits["frame_bytes"],
         quick={k: quick for k, quick in quick_verbs(memory).items() if k not in replaced},
     )
