@@ -252,7 +252,8 @@ class Checkpointer:
         if began_us < self._retry_scrub_at_us:
             return
         try:
-            yield from self._scrub.run()
+            if not (yield from self._scrub.run()):
+                return
         except CrdtmemError as error:
             ended_us = executor.elapsed_us()
             self._retry_scrub_at_us = ended_us + min(9 * (ended_us - began_us), _LONGEST_RETRY_US)

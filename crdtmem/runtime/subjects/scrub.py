@@ -117,14 +117,14 @@ class SubjectScrub:
             replica.identity.replica
         )
 
-    def run(self) -> Procedure[None]:
-        """Make a pass if one is wanted, once the entries have left the state.
+    def run(self) -> Procedure[bool]:
+        """Make a pass if one is wanted; return ``False`` if entries have yet to leave the state.
 
         Raises ``StoreError``s.
         """
         executor = self._executor
         if not self.is_wanted or executor.engine.eraser.has_work:
-            return
+            return not self.is_wanted
         store, began_us = executor.store, executor.elapsed_us()
         hold = yield Quiet()
         try:
@@ -132,7 +132,7 @@ class SubjectScrub:
             # The flight that was out may have brought an erasure. Checkpoints must not get its
             # entries, and the log has to hold their removals, which name the erased keys.
             if engine.eraser.has_work or engine.replica.has_queued_removals:
-                return
+                return False
             held, late = engine.replica.erased, engine.replica.erased.late_arrivals
             erased, joined = copy(engine.replica.erased), engine.state.vector.copy()
             known = {identity: reports.found for identity, reports in held.reports.items()}
@@ -182,18 +182,9 @@ class SubjectScrub:
         self._last_pass = served, through, owner
         if held.late_arrivals == late:
             yield InStore(partial(_clear_late_flag, store))
-        # A record that has arrived during the pass may name other places.
-        same = [name for name, one in erased.erasures.items() if held.erasures[name] == one]
-        due = [name for name in same if name in survey.found or not held.is_done(name, owner[0])]
-        coverage: dict[str, Coverage] = {}
-        for identity in sorted(due):
-            found = _found_for(engine, identity, survey, is_resumed=is_resumed)
-            # Former members are many, so they are listed only if erased deltas are theirs.
-            covered = VersionVector({one: joined[one] for one in engine.epoch.present & {*joined}})
-            for part in found, known.get(identity, {}):
-                covered.join(part)
-            coverage[identity] = Coverage(covered, found)
+        coverage = dict(_due_reports(engine, erased, survey, joined, known, is_resumed=is_resumed))
         yield from self._report(engine, coverage)
+        return True
 
     def _report(self, engine: Engine, coverage: Mapping[str, Coverage]) -> Procedure[None]:
         """Write the reports, and wait for them: until then the same pass would be wanted again."""
@@ -255,6 +246,35 @@ def _forget_in_memory(engine: Engine, erased: ErasedSubjects, survey: LogSurvey)
     for _ in engine.forget_traces(survey.loses_digest) if erased.erasures else ():
         yield Pause(0)
     engine.replica.views.forget()
+
+
+def _due_reports(
+    engine: Engine,
+    erased: ErasedSubjects,
+    survey: LogSurvey,
+    joined: VersionVector,
+    known: Mapping[str, VersionVector],
+    *,
+    is_resumed: bool,
+) -> Iterator[tuple[str, Coverage]]:
+    """Yield the erasures to report after a pass, each with the vectors of its report.
+
+    ``erased``, ``joined`` and ``known`` are from the beginning of the pass; ``known`` has by
+    erasure what all reports had found.
+    """
+    held = engine.replica.erased
+    for identity, erasure in sorted(erased.erasures.items()):
+        # A record that has arrived during the pass may name other places.
+        if held.erasures[identity] != erasure:
+            continue
+        if identity in survey.found or not held.is_done(identity, engine.replica_id):
+            found = _found_for(engine, identity, survey, is_resumed=is_resumed)
+            # Former members are many, so they are listed only if erased deltas are theirs.
+            present = sorted(engine.epoch.present & joined.keys())
+            searched = VersionVector({member: joined[member] for member in present})
+            searched.join(found)
+            searched.join(known.get(identity, {}))
+            yield identity, Coverage(searched, found)
 
 
 def _found_for(
