@@ -99,12 +99,11 @@ class KnownLayout:
         backend, layout = session._backend, self._layout
         now_us = backend.now_us()
         is_plain = not (self._spread or layout.has_groups)
-        is_old = not _is_recent(self._looked_us, now_us)
         if look is Look.BY_STEP and is_plain and not await is_divided(backend, self._space):
             guessed = self.likely(user)
             learner = None if self._learns else guessed.learns
-            return guessed._replace(assumed=Assumed(True, learner, is_guess=is_old))
-        if is_old or (look is Look.FRESH and not layout.has_groups):
+            return guessed._replace(assumed=Assumed(True, learner))
+        if not _is_recent(self._looked_us, now_us) or (look is Look.FRESH and not layout.has_groups):
             await self.look(session)
         if (places := self._known_spaces(user)) is None:
             facts = session.space(self._space).facts

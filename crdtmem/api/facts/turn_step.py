@@ -72,8 +72,6 @@ class Assumed(NamedTuple):
     """Whether the step relies on the space having no groups."""
     has_learner: bool | None
     """``None`` if the step does not depend on it."""
-    is_guess: bool = False
-    """Whether the step must not be taken unchecked. A node does not get this field."""
 
 
 class Step(NamedTuple):

@@ -58,7 +58,7 @@ def encode_step(step: Step) -> tuple[Any, ...]:
         reranked = (tuple(wanted.reranked),) if wanted.reranked else ()
         prompt = encode_scopes(wanted.scopes), *said, wanted.budget_tokens, kept, *reranked
     conditions = _encode_messages(step.resent), tuple(step.absent), tuple(step.unseen)
-    assumed = () if step.assumed is None else (step.assumed[:2],)
+    assumed = () if step.assumed is None else (tuple(step.assumed),)
     return encode_scopes(step.scopes), prompt, step.begins, *conditions, *assumed
 
 
