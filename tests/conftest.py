@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import logging
 import os
+import random
 import signal
 import sys
 import tempfile
@@ -173,6 +174,28 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     config.pluginmanager.get_plugin("mark").pytest_collection_modifyitems(items, config)
 
 
+@pytest.hookimpl(specname="pytest_make_collect_report", wrapper=True)
+def pytest_collect_in_own_order(
+    collector: pytest.Collector,
+) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    """Let each worker visit a folder's entries in another order, so that they share bytecode.
+
+    In a new clone, compiling the tests takes a minute. Workers that kept step would each do it all.
+    """
+    report = yield
+    worker = getattr(collector.config, "workerinput", None)
+    if worker and isinstance(collector, pytest.Directory):
+        random.Random(worker["workerid"]).shuffle(report.result)
+    return report
+
+
+@pytest.hookimpl(specname="pytest_collection_modifyitems", tryfirst=True)
+def pytest_restore_order(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Sort a worker's tests by file, since xdist requires the same order in all workers."""
+    if hasattr(config, "workerinput"):
+        items.sort(key=lambda item: item.path.parts)
+
+
 @pytest.hookimpl(specname="pytest_collection_modifyitems", trylast=True)
 def pytest_start_longest_first(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Put each of the longest tests at the start of a worker's share, as ``worksteal`` cuts it."""
@@ -189,6 +212,22 @@ def pytest_collection_finish() -> None:
     """Let the garbage collector run less often: by default it takes a tenth of the tests' time."""
     gc.set_threshold(10_000, 10, 10)
     gc.enable()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _frozen_heap() -> Iterator[None]:
+    """Hide the objects of earlier files from the collector, since walking them takes a second.
+
+    A file's garbage is collected at its end, so a socket that it leaves open fails that file.
+    """
+    gc.freeze()
+    yield
+    gc.collect()
+
+
+def pytest_sessionfinish() -> None:
+    """Show all objects to pytest's last collection, which reports the resources left open."""
+    gc.unfreeze()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

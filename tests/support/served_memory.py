@@ -39,13 +39,7 @@ async def served(
 
 def play(scenario: Callable[[], Awaitable[None]]) -> None:
     """Play a scenario; nothing is left behind that would be warned of."""
-
-    # The collection then walks only the scenario's objects, and not all tests of this process.
-    gc.freeze()
-    try:
-        with warnings.catch_warnings():
-            warnings.simplefilter("error")
-            run(scenario)
-            gc.collect()
-    finally:
-        gc.unfreeze()
+    with warnings.catch_warnings():
+        warnings.simplefilter("error")
+        run(scenario)
+        gc.collect()
