@@ -18,7 +18,7 @@ from hypothesis import HealthCheck, settings
 
 from tests.integrations.environments import ENVIRONMENT_FOLDERS
 from tests.support.capabilities import ROOT, SHARED_DATA, in_ci, is_legitimate_skip, needs
-from tests.support.depth import THOROUGH, deep
+from tests.support.depth import THOROUGH, deep, interfaces, mark_further_cases_slow
 from tests.support.waiting import PATIENCE_S, Scenario
 
 # Container images often switch bytecode off. Nodes and commands are started by the thousand here,
@@ -69,15 +69,15 @@ _SIMULATED_TIMEOUT_S = 1_800
 _CONTAINERS_TIMEOUT_S = 2_400
 
 
-# The frameworks' suites, and those that hold the simulator, the history and the description of the
-# API to account. All their tests are ``deep``, but for those marked ``smoke``.
+# The suites that check the simulator, the history and the description of the API. All their tests
+# are ``deep``, but for those marked ``smoke``.
 _DEEP_SUITES = tuple(
     str(ROOT / "tests" / name)
-    for name in (
-        "history/test_time_travel.py", "node/http/test_schema_fuzz.py", "simulations",
-        *ENVIRONMENT_FOLDERS.values(),
-    )
-)  # fmt: skip
+    for name in ("history/test_time_travel.py", "node/http/test_schema_fuzz.py", "simulations")
+)
+
+# Any test of an integration may be the first to import a framework, or to start a server.
+_INTEGRATIONS = tuple(f"{folder}{os.sep}" for folder in ENVIRONMENT_FOLDERS.values())
 
 # This folder runs in virtual time, but for the files that start processes or wait for the clock.
 _SIMULATED = ROOT / "tests" / "simulations"
@@ -158,7 +158,7 @@ def _mark(item: pytest.Item) -> None:
         item.add_marker(pytest.mark.slow)
     if getattr(getattr(item, "obj", None), "is_hypothesis_test", False):
         item.add_marker(pytest.mark.property)
-    slow = item.get_closest_marker("slow") or THOROUGH
+    slow = item.get_closest_marker("slow") or THOROUGH or str(item.path).startswith(_INTEGRATIONS)
     if slow and not item.get_closest_marker("timeout"):
         item.add_marker(pytest.mark.timeout(_SLOW_TIMEOUT_S))
 
@@ -169,6 +169,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     The plugin of hypothesis parses all imported modules if it still finds a property test. That
     takes seconds in each worker.
     """
+    mark_further_cases_slow(items)
     for item in items:
         _mark(item)
     config.pluginmanager.get_plugin("mark").pytest_collection_modifyitems(items, config)
@@ -308,7 +309,7 @@ def embedded_sync(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Regions, "sync", lambda self, name: SyncMemory(self._driver, self[name]))
 
 
-@pytest.fixture(params=["embedded", "client"])
+@pytest.fixture(params=interfaces("embedded", "client"))
 def either_sync(request: pytest.FixtureRequest) -> None:
     """Run a test with ``embedded_sync``, and with the client that ``Regions.sync`` returns."""
     if request.param == "embedded":

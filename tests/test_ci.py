@@ -64,15 +64,15 @@ def test_every_test_of_an_integration_has_an_environment() -> None:
 
 def test_every_commit_runs_the_default_environments() -> None:
     script = (ROOT / ".ci" / "run").read_text(encoding="utf-8")
-    run = re.findall(r"(?m)^\.venv/bin/tox .*?-e (\S+)", script)
+    run = re.findall(r'(?m)^"\$tox" .*?-e (\S+)', script)
     assert ",".join(run).split(",") == TOX["env_list"]
 
 
-def test_no_check_leaves_out_tests_of_an_integration() -> None:
-    """They are all ``deep``, so nothing else notices when a change elsewhere breaks one."""
+def test_commit_leaves_out_only_slow_tests_of_adapters_and_a_release_none() -> None:
+    """Only these environments collect them, so nothing else notices when a change breaks one."""
     assert _words("integrations") == ["python", "-m", "tests.integrations", "--previous"]
     options = [word for word in _words("adapters")[3:] if word not in names()]
-    assert options == ["-n=0"]
+    assert options == ["--shared", "-n=0", "-m=not slow"]
 
 
 def test_constraints_pin_an_allowed_version_of_each_dependency_of_the_checks() -> None:

@@ -32,7 +32,7 @@ class Plan:
 
 def run(plan: Plan) -> tuple[list[Row], dict[str, Any]]:
     """Run the suite; return its rows, and the versions of the clients."""
-    pythons = {system: install(system, fresh=False) for system in plan.only.split(",")}
+    pythons = {system: install([system], fresh=False) for system in plan.only.split(",")}
     rows: list[Row] = []
     for system, python in pythons.items():
         show_progress(f"a bridge to {system}")

@@ -5,6 +5,9 @@ need beyond its extra, such as the framework's own conformance suite. The enviro
 ``.integrations/`` and are kept; ``--fresh`` makes them anew. Its page of the manual is run there
 too. Ends with a table of what ran, with versions; the status is 1 if anything failed. Other
 options go to pytest.
+
+``--shared`` installs and compiles the libraries once for all named integrations. It needs versions
+that agree, and does not notice if an extra lacks a library that another extra brings.
 """
 
 from __future__ import annotations
@@ -64,23 +67,28 @@ def uv() -> str:
     return found
 
 
-def install(name: str, *, fresh: bool, oldest: bool = False) -> Path:
-    """Make the environment of an integration, unless it is there; return its interpreter."""
-    home = ENVIRONMENTS / (f"{name}-oldest" if oldest else name)
+def install(served: list[str], *, fresh: bool, oldest: bool = False) -> Path:
+    """Make one environment for some integrations, unless it is there; return its interpreter."""
+    folder = served[0] if len(served) == 1 else "shared"
+    home = ENVIRONMENTS / (f"{folder}-oldest" if oldest else folder)
     python = home / "bin" / "python"
-    requirements = ENVIRONMENT_FOLDERS[name] / "requirements.txt"
-    files = (ROOT / "pyproject.toml").read_text(), requirements.read_text()
-    wanted = "\n".join([*files, *_TEST_TOOLS, os.environ.get("UV_EXCLUDE_NEWER", "")])
+    requirements = [ENVIRONMENT_FOLDERS[name] / "requirements.txt" for name in served]
+    files = [path.read_text() for path in (ROOT / "pyproject.toml", *requirements)]
+    wanted = "\n".join([*served, *files, *_TEST_TOOLS, os.environ.get("UV_EXCLUDE_NEWER", "")])
     note = home / "installed.txt"
     if not fresh and note.exists() and note.read_text() == wanted:
         return python
     shutil.rmtree(home, ignore_errors=True)
     venv.create(home)
-    extra = f"[{name}]" if extra_of(name) else ""
-    command = [uv(), "pip", "install", "-q", "--python", str(python), "-e", f"{ROOT}{extra}"]
+    extras = ",".join(filter(extra_of, served))
+    project = f"{ROOT}[{extras}]" if extras else str(ROOT)
+    command = [uv(), "pip", "install", "-q", "--python", str(python), "-e", project, *_TEST_TOOLS]
+    command += [f"--requirements={path}" for path in requirements]
     if oldest:
-        command += [needed.replace(">=", "==") for needed in _requirements_of(name)]
-    subprocess.run([*command, *_TEST_TOOLS, "-r", str(requirements)], check=True)
+        command += [
+            needed.replace(">=", "==") for name in served for needed in _requirements_of(name)
+        ]
+    subprocess.run(command, check=True)
     note.write_text(wanted)
     return python
 
@@ -113,7 +121,9 @@ def test(name: str, python: Path, options: list[str], *, previous: bool) -> tupl
     }  # fmt: skip
     paths = [ENVIRONMENT_FOLDERS[name], *([_PREVIOUS_MANUAL] if previous and name in PAGES else [])]
     command = [str(python), "-m", "pytest", *map(str, paths), "-q", "-m", ""]
-    command += ["-n", "2", *options, "-o", f"cache_dir={python.parents[1] / 'cache'}"]
+    command += ["-n", "2", *options, "-o", f"cache_dir={python.parents[1] / 'cache' / name}"]
+    # No test uses this plugin, which would import LangSmith.
+    command += ["-pno:langsmith_plugin"]
     done = subprocess.run(
         command,
         cwd=ROOT,
@@ -132,6 +142,7 @@ def main() -> int:
     parser.add_argument("names", nargs="*", help=f"any of {', '.join(names())}; default: all")
     parser.add_argument("--fresh", action="store_true", help="install everything anew")
     parser.add_argument("--oldest", action="store_true", help="use the lower bounds of the extras")
+    parser.add_argument("--shared", action="store_true", help="install all into one environment")
     parser.add_argument("--install-only", action="store_true", help="run no tests")
     parser.add_argument("--smoke", action="store_true", help="only the tests with that marker")
     parser.add_argument("--previous", action="store_true", help="add the previous release's pages")
@@ -142,10 +153,11 @@ def main() -> int:
     wanted = sorted(chosen.names or names(), key=lambda name: name not in _LONGEST)
     if chosen.smoke:
         wanted = [name for name in wanted if has_smoke_tests(name)]
-        options = ["-m=not deep", "-n=0", *options]
-    environments = {
-        name: install(name, fresh=chosen.fresh, oldest=chosen.oldest) for name in wanted
-    }
+        options = ["-m=smoke and not deep", "-n=0", *options]
+    environments: dict[str, Path] = {}
+    for served in [wanted] if chosen.shared else [[name] for name in wanted]:
+        python = install(served, fresh=chosen.fresh, oldest=chosen.oldest)
+        environments |= dict.fromkeys(served, python)
     if chosen.install_only:
         return 0
     rows: list[str] = []

@@ -3,7 +3,8 @@
 ``quick_first`` leaves further seeds and sizes of a test to the deep run. ``examples`` limits
 property tests: the deep run draws all examples, under the hypothesis profile ``ci``, and other runs
 a part. ``deep`` limits the random trials of slow tests: ``CRDTMEM_DEEP=1`` runs more than CI does,
-and ``CRDTMEM_DEEP=20 pytest -m slow -k collection`` multiplies them.
+and ``CRDTMEM_DEEP=20 pytest -m slow -k collection`` multiplies them. The marker ``sampled`` and
+``interfaces`` leave further cases of a test to the slow tests, which run before every release.
 """
 
 from __future__ import annotations
@@ -42,3 +43,26 @@ def quick_first(values: Iterable[Any], quick: int = 1) -> list[Any]:
     given = list(values)
     rest = [value if isinstance(value, tuple) else (value,) for value in given[quick:]]
     return given[:quick] + [pytest.param(*value, marks=pytest.mark.deep) for value in rest]
+
+
+def interfaces(first: Any, *others: Any) -> list[Any]:
+    """Return parameters that select an interface, such as the embedded memory or a client.
+
+    The default tests send all inputs of a test through the first interface, and only the first
+    input through each other one. The remaining combinations are slow.
+    """
+    return [first, *[pytest.param(other, marks=pytest.mark.sampled(other)) for other in others]]
+
+
+def mark_further_cases_slow(cases: Iterable[pytest.Item]) -> None:
+    """Mark all but the first of a test's default cases that have equal markers ``sampled``."""
+    sampled = set()
+    for case in cases:
+        if any(marker.name in ("slow", "deep") for marker in case.iter_markers()):
+            continue
+        test = case.nodeid.partition("[")[0]
+        samples = {(test, marker.args) for marker in case.iter_markers("sampled")}
+        if samples & sampled:
+            case.add_marker(pytest.mark.slow)
+        else:
+            sampled |= samples

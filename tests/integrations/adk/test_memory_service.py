@@ -267,6 +267,7 @@ def test_agent_and_extractor_share_gemini_whose_client_keeps_connections(shared,
     assert len(server.asked) == 4
 
 
+@pytest.mark.slow
 def test_page_runs(tmp_path):
     assert run_page(section("frameworks.md", "Google ADK"), tmp_path) > 0
 

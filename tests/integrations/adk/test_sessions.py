@@ -95,6 +95,7 @@ async def play(service, seed):
     return results
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(4))
 async def test_drawn_calls_give_the_results_of_adks_services(sessions, tmp_path, seed):
     found = await play(sessions, seed)

@@ -317,6 +317,7 @@ def test_unreplicated_turn_stops_only_its_session():
         regions.run(main())
 
 
+@pytest.mark.slow
 @settings(deadline=None, derandomize=True, max_examples=25, phases=[Phase.generate])
 @given(schedules("eu", "us", actions=sampled_from(["may", "may", "may", "june", "delete"])))
 def test_every_acknowledged_message_is_in_its_session_once(schedule):

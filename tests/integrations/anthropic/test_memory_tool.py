@@ -52,6 +52,7 @@ def _answer(tool: Any, command: dict[str, Any]) -> str | None:
     return re.sub(r"(?m)^[\d.]+[BKMG]\t", "", answer)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(3))
 def test_answers_equal_those_of_tool_for_local_files(tmp_path: Path, seed: int) -> None:
     random = Random(seed)
@@ -166,6 +167,7 @@ def test_anything_but_files_is_refused_at_once() -> None:
             AsyncMemoryTool(memory.space("ada").files)  # type: ignore[arg-type]
 
 
+@pytest.mark.slow
 @pytest.mark.smoke
 def test_page_runs(tmp_path: Path) -> None:
     assert run_page(section("claude.md", "Memory tool"), tmp_path)

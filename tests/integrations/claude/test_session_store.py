@@ -110,6 +110,7 @@ def test_session_is_resumed_in_another_region(
     asyncio.run(run())
 
 
+@pytest.mark.slow
 @pytest.mark.smoke
 def test_page_runs(tmp_path: Path) -> None:
     assert run_page(section("claude.md", "Agent SDK"), tmp_path) > 0

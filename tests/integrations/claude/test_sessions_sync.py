@@ -32,6 +32,7 @@ def sync(machine: Machine, node: NodeProcess, *options: str) -> list[dict[str, A
     return [json.loads(line) for line in done.stdout.splitlines()]
 
 
+@pytest.mark.slow
 def test_sdk_lists_and_reads_a_session_that_went_on_elsewhere(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

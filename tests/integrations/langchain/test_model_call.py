@@ -62,17 +62,20 @@ MODELS = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", MODELS)
 def test_history_is_cached_by_the_models_own_settings(name):
     assert_history_is_cached(partial(chat, MODELS[name]), is_claude=name == "claude")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", MODELS)
 def test_memories_triple_the_bill_without_a_breakpoint(name, monkeypatch):
     monkeypatch.setattr(model_call, "with_breakpoints", lambda messages, *_, **__: messages)
     assert cost_ratio(partial(chat, MODELS[name])) > 3
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "model",
     [

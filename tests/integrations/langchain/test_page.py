@@ -19,21 +19,25 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.smoke
 
 
+@pytest.mark.slow
 def test_page_runs(tmp_path: Path) -> None:
     assert run_page(section("frameworks.md", "LangChain"), tmp_path) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(120)
 def test_deepagents_reads_the_chat_and_the_file_of_both_regions(tmp_path: Path) -> None:
     page = (ROOT / "docs" / "two-regions.md").read_text(encoding="utf-8")
     assert run_page(page.replace(" extra=langchain", ""), tmp_path) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(240)
 def test_tutorial_runs(short_folder: Path) -> None:
     assert run_page((ROOT / "docs" / "tutorial.md").read_text(encoding="utf-8"), short_folder) > 10
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(240)
 def test_planner_of_the_fleet_gets_both_findings_after_a_partition(short_folder: Path) -> None:
     page = [*blocks((ROOT / "docs" / "datatypes.md").read_text(encoding="utf-8"))]

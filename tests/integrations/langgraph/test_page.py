@@ -48,6 +48,7 @@ Grand, Oslo
 """
 
 
+@pytest.mark.slow
 @pytest.mark.smoke
 @pytest.mark.timeout(300)  # It starts two nodes and eight programs.
 def test_page_runs_and_killed_graph_resumes_in_other_region(tmp_path: Path) -> None:

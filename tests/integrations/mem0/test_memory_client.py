@@ -352,6 +352,7 @@ def test_page_names_every_method() -> None:
     assert set(re.findall(r"`([\w.]+)`", refused)) >= UNSERVED.keys()
 
 
+@pytest.mark.slow
 @pytest.mark.smoke
 def test_page_runs(tmp_path: Path) -> None:
     assert run_page((ROOT / "docs" / "mem0.md").read_text(), tmp_path) > 1

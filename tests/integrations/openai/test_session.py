@@ -200,6 +200,7 @@ def test_arguments_that_would_fail_in_a_run_are_refused() -> None:
         CrdtSession("a", memory, space="team")
 
 
+@pytest.mark.slow
 @pytest.mark.smoke
 def test_page_runs(tmp_path: Path) -> None:
     assert run_page(section("frameworks.md", "OpenAI Agents SDK"), tmp_path) > 0

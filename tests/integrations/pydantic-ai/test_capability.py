@@ -227,6 +227,7 @@ def test_agent_and_extractor_share_a_model_whose_client_keeps_connections(
     assert any("The user has a cat." in json.dumps(one) for one in server.asked if "tools" in one)
 
 
+@pytest.mark.slow
 def test_page_runs(tmp_path):
     assert run_page(section("frameworks.md", "Pydantic AI"), tmp_path) > 0
 
