@@ -7,11 +7,12 @@ from collections.abc import Iterator
 import pytest
 
 from crdtmem import SyncMemory
+from tests.support.depth import interfaces
 from tests.support.faces import open_face
 from tests.support.processes import NodeProcess
 
 
-@pytest.fixture(scope="module", params=["sync_embedded", "sync_client"])
+@pytest.fixture(scope="module", params=interfaces("sync_embedded", "sync_client"))
 def memory(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[SyncMemory]:

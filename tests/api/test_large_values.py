@@ -14,6 +14,7 @@ from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.errors import InvalidValue
 from crdtmem.memory.memory import Memory
 from crdtmem.replica.transaction import Operation, Options, Transaction
+from tests.support.depth import interfaces
 from tests.support.faces import FACES, open_face
 from tests.support.memories import fresh_url, with_memory
 from tests.support.processes import NodeProcess, crdtmem
@@ -28,7 +29,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
         yield started
 
 
-@pytest.fixture(scope="module", params=FACES)
+@pytest.fixture(scope="module", params=interfaces(*FACES))
 def space(request: pytest.FixtureRequest, node: NodeProcess) -> Iterator[Any]:
     with open_face(request.param, node) as opened:
         yield opened.space("large", request.param)

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from crdtmem import SyncMemory
+from tests.support.depth import interfaces
 from tests.support.faces import open_face
 from tests.support.processes import NodeProcess, crdtmem
 
@@ -18,7 +19,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
         yield started
 
 
-@pytest.fixture(scope="module", params=["sync_embedded", "sync_client", "http"])
+@pytest.fixture(scope="module", params=interfaces("sync_embedded", "sync_client", "http"))
 def memory(request: pytest.FixtureRequest, node: NodeProcess) -> Iterator[SyncMemory]:
     with open_face(request.param, node) as opened:
         journal = opened.space("ends").log("journal")

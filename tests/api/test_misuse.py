@@ -24,6 +24,7 @@ from crdtmem import (
     UnknownName,
     connect,
 )
+from tests.support.depth import interfaces
 from tests.support.faces import open_face
 from tests.support.processes import NodeProcess
 
@@ -34,7 +35,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
         yield started
 
 
-@pytest.fixture(scope="module", params=["sync_embedded", "sync_client"])
+@pytest.fixture(scope="module", params=interfaces("sync_embedded", "sync_client"))
 def memory(request: pytest.FixtureRequest, node: NodeProcess) -> Iterator[Any]:
     with open_face(request.param, node) as opened:
         opened.space("team").put("city", "Rome")

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from crdtmem import InvalidToken, InvalidValue, LimitExceeded, SyncMemory, UnknownName
+from tests.support.depth import interfaces
 from tests.support.faces import open_face
 from tests.support.processes import NodeProcess
 
@@ -29,7 +30,9 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
         yield started
 
 
-@pytest.fixture(scope="module", params=["sync_embedded", "sync_client", "http", "http_msgpack"])
+@pytest.fixture(
+    scope="module", params=interfaces("sync_embedded", "sync_client", "http", "http_msgpack")
+)
 def memory(request: pytest.FixtureRequest, node: NodeProcess) -> Iterator[SyncMemory]:
     with open_face(request.param, node) as opened:
         for space, values in ITEMS.items():

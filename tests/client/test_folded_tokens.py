@@ -23,7 +23,7 @@ from crdtmem.replica.transaction import Operation
 from crdtmem.version import PREVIOUS_RELEASE
 from tests.compatibility.released_node import ReleasedNode, folder, unpacked
 from tests.support.capabilities import needs
-from tests.support.depth import deep
+from tests.support.depth import deep, interfaces
 from tests.support.engines import SPACE, EngineNode, World
 from tests.support.former_members import add_former_members, copy_to_file
 from tests.support.owner import open_as_owner
@@ -62,7 +62,7 @@ def node(store: Path) -> Iterator[NodeProcess]:
         yield running
 
 
-@pytest.fixture(params=["embedded", "client"])
+@pytest.fixture(params=interfaces("embedded", "client"))
 def memory(request: pytest.FixtureRequest, store: Path) -> Iterator[Any]:
     if request.param == "client":
         opened: Any = connect_sync(request.getfixturevalue("node").url)

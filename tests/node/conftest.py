@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.depth import interfaces
 from tests.support.faces import FACES, open_face
 from tests.support.processes import NodeProcess
 
@@ -30,7 +31,7 @@ def node(tmp_path: Path) -> Iterator[NodeProcess]:
         yield started
 
 
-@pytest.fixture(scope="module", params=FACES)
+@pytest.fixture(scope="module", params=interfaces(*FACES))
 def memory(request: pytest.FixtureRequest, shared_node: NodeProcess) -> Iterator[Any]:
     """Yield a memory behind each interface in turn, with synchronous calls, once per module."""
     with open_face(request.param, shared_node) as opened:

@@ -14,6 +14,7 @@ from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import HistoryGap
 from crdtmem.replica.changes import Lagging, Part
 from crdtmem.runtime import change_feed
+from tests.support.depth import interfaces
 from tests.support.feed_worlds import World, small_feeds
 from tests.support.relays import serve, service_of
 from tests.support.waiting import Scenario
@@ -22,7 +23,7 @@ Body = Callable[[World, Client], Awaitable[None]]
 On = Callable[[Body], None]
 
 
-@pytest.fixture(params=["unix", "websocket"])
+@pytest.fixture(params=interfaces("unix", "websocket"))
 def on(request: pytest.FixtureRequest, tmp_path: Path) -> On:
     """Run a test body with a served memory and a client of it."""
 

@@ -8,11 +8,12 @@ from typing import Any
 import pytest
 
 from crdtmem import Decision, SyncMemory
+from tests.support.depth import interfaces
 from tests.support.faces import open_face
 from tests.support.processes import NodeProcess
 
 
-@pytest.fixture(scope="module", params=["sync_embedded", "sync_client", "http"])
+@pytest.fixture(scope="module", params=interfaces("sync_embedded", "sync_client", "http"))
 def memory(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[SyncMemory]:
