@@ -69,7 +69,7 @@ def rendered(changes: str = "{}") -> dict[str, dict[str, Any]]:
     """Return what the chart renders, by kind and name; ``changes`` are values as JSON."""
     done = helm("template", "memory", CHART, values=VALUES | json.loads(changes))
     assert done.returncode == 0, done.stderr
-    objects = [found for found in yaml.safe_load_all(done.stdout) if found]
+    objects = [found for found in yaml.load_all(done.stdout, yaml.CSafeLoader) if found]
     return {f"{found['kind']} {found['metadata']['name']}": found for found in objects}
 
 

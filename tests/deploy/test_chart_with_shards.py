@@ -127,7 +127,7 @@ def test_chart_renders_without_the_defaults_that_reused_values_lack(tmp_path: Pa
     for changes in ({}, SHARDED):
         done = helm("template", "memory", chart, values=VALUES | changes)
         assert done.returncode == 0, done.stderr
-        objects = [one for one in yaml.safe_load_all(done.stdout) if one]
+        objects = [one for one in yaml.load_all(done.stdout, yaml.CSafeLoader) if one]
         assert objects == list(rendered(json.dumps(changes) if changes else "{}").values())
 
 

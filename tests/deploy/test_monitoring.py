@@ -6,6 +6,7 @@ import json
 import re
 import subprocess
 import urllib.request
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -37,6 +38,7 @@ def panels() -> list[dict[str, Any]]:
     return found
 
 
+@cache
 def queries() -> dict[str, str]:
     """Return every query of an alert or a panel, by where it stands."""
     asked = {rule["alert"]: rule["expr"] for rule in alert_rules()}
