@@ -92,6 +92,7 @@ def test_only_new_messages_of_user_and_assistant_are_stored(agent, shared):
     assert (texts(shared), memories.text) == (["Book it.", "Booked."], "")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("per_user", [False, True])
 @pytest.mark.parametrize("method", ["before", "store"])
 def test_messages_passed_again_add_no_task_and_bring_back_nothing_forgotten(

@@ -38,6 +38,7 @@ def has_table(memory, user):
     return table is not None and table.size > 0
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_warm", [False, True])
 @pytest.mark.parametrize("call", ["before", "remember", "store"])
 def test_default_agent_writes_where_another_has_spread_its_users(regions, call, is_warm):

@@ -23,6 +23,7 @@ def shared():
         yield opened
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("door", ["turn", "before"])
 @pytest.mark.parametrize(
     ("change", "thinks", "is_fixed"),

@@ -154,6 +154,7 @@ def test_edit_that_exceeds_a_transaction_follows_its_message(shared, one, monkey
 # ------------------------------------------------------------------ tools
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("conversation", ["april", "may", ""])
 @pytest.mark.parametrize("text", [FREE, NUTS, f"[wish] {NUTS}", "[wish] ID", "[unmark] ID"])
 def test_rejection_takes_remember_back_and_any_other_end_confirms_it(conversation, text):
@@ -226,6 +227,7 @@ def test_rejection_takes_back_the_tools_of_sub_agents_and_of_the_conversation(sh
     assert (facts(shared), NUTS in prompt(one)) == (before, True)
 
 
+@pytest.mark.slow
 def test_hold_of_a_crashed_turn_ends_with_a_later_turn_at_its_node():
     with Regions("eu", "us", model="hashed") as regions:
         eu, us = regions.shared("eu"), regions.shared("us")
@@ -475,6 +477,7 @@ def test_rejection_after_the_end_of_the_block_keeps_the_message_out(shared, one,
     assert stored(shared) == ["Hello."]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("names", ["123", ["", "", ""]], ids=["ids", "no ids"])
 @pytest.mark.parametrize("window", [4, 9])
 @pytest.mark.parametrize("guarded", ["My card is [card].", None])
@@ -544,6 +547,7 @@ def test_blocking_rejection_on_the_memorys_own_loop_is_awaited_by_its_block(shar
 # ------------------------------------------------------------------ pauses
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("how", ["pause", "accept"])
 @pytest.mark.parametrize("erased", ["never", "before", "meanwhile"])
 def test_resumed_turn_stores_unless_its_user_was_erased_since_it_began(

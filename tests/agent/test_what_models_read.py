@@ -136,6 +136,7 @@ def test_audit_words_a_prompt_again_with_sections_parts_and_zones(user):
     assert user.shared.run(rebuilt).text == memories.prompt.text
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("sent", "zone"),
     [

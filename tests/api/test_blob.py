@@ -123,6 +123,7 @@ def test_parts_of_an_abandoned_write_are_removed_a_day_later(
     with_memory(fresh_url(), scene)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("resolver", ["latest", "keep_all", "maximum"])
 @pytest.mark.usefixtures("_small_parts")
 def test_concurrent_blob_writes_on_two_nodes_converge_to_one_whole_blob(

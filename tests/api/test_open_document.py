@@ -111,6 +111,7 @@ def test_edit_after_delete_and_compaction_starts_new_document() -> None:
     _play(body)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(8))
 def test_edits_through_several_handles_are_read_until_deleted(
     seed: int, monkeypatch: pytest.MonkeyPatch

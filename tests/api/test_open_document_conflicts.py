@@ -23,6 +23,7 @@ async def _write_at_once(regions: Regions, *values: Any) -> list[Any]:
     return handles
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("ending", ["settle", "transaction", "write", "new handle", "delete"])
 def test_concurrent_lists_are_a_conflict_in_both_regions_until_it_is_ended(ending: str) -> None:
     async def body(regions: Regions) -> None:

@@ -43,6 +43,7 @@ def _after(edits: tuple[Edit, Edit], ids: str = "aa", then: str = "") -> Any:
         return eu.get()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("edit", "shown"),
     [

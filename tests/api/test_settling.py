@@ -134,6 +134,7 @@ def test_settlement_has_persons_and_expiry_of_its_sources(kind, answer):
     run(kind, body)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", [Values, Members, Claims, ClaimsWithFeed])
 @pytest.mark.parametrize(("ending", "left"), [("erase", [5]), ("delete", [])])
 def test_loop_drops_answer_and_goes_on_if_conflict_changes_during_rule(kind, ending, left):

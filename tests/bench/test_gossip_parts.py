@@ -72,6 +72,7 @@ def test_growing_load_and_slow_detection_miss_their_targets() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_false_deaths_are_counted_per_member_hour() -> None:
     (row,) = false_deaths(members=5, hours=0.02, slow=1)
     assert row.extra is not None

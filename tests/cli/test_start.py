@@ -93,6 +93,7 @@ def late(modules: set[str], banned: Iterable[str]) -> set[str]:
     return modules.intersection(banned)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "arguments", [("get", "team", "key"), ("set", "team", "key", "5"), ("status",), ("doctor",)]
 )
@@ -124,6 +125,7 @@ def test_client_of_a_node_imports_no_engine_or_pycrdt(tmp_path: Path, named_by: 
     assert late(modules, ALWAYS_LATE | engine) == set()
 
 
+@pytest.mark.slow
 def test_no_command_imports_rich_before_it_draws() -> None:
     modules = {entry.module for name, entry in COMMANDS.items() if name != "demo"}
     assert "rich" not in imported(f"import {', '.join(sorted(modules))}")

@@ -68,6 +68,7 @@ def test_decisions_and_requests_carry_the_persons_of_their_task() -> None:
     assert [persons_of([entry]) for entry in holding] == [{"mira", "kai"}] * 4
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(40))
 def test_nothing_of_a_task_is_written_after_its_erasure_was_met(seed: int) -> None:
     world, random = World(seed), Random(seed)

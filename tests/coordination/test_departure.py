@@ -57,6 +57,7 @@ def test_one_of_two_members_departs_with_its_queued_writes_and_rights() -> None:
     assert b.get("tokens", "bounded_counter")["rights"] == {f"{b.id:016x}": 10}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", seeds(3, of=30))
 @pytest.mark.parametrize("count", [3, 4])
 def test_members_that_depart_together_leave_everything_to_one_that_stays(

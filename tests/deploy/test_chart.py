@@ -331,6 +331,7 @@ def test_chart_extends_every_pod_when_given_secrets_account_and_metadata(
         )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("account", "name"),
     [
@@ -350,6 +351,7 @@ def test_chart_gives_all_shards_one_account_whether_created_or_named(
         assert template["spec"]["automountServiceAccountToken"] is account.get("automount", False)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [
@@ -379,6 +381,7 @@ def test_chart_warns_of_annotations_when_it_creates_no_account(create: bool) -> 
     assert ("serviceAccount.annotations has no effect" in done.stdout) != create
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("changes", [{}, {"serviceAccount": {"create": True}}, _IDENTITY])
 def test_chart_renders_the_same_pods_when_reused_values_lack_their_defaults(
     tmp_path: Path, changes: dict[str, Any]

@@ -67,6 +67,7 @@ def test_policy_admits_only_the_named_peers() -> None:
     assert kafka_rule(changes(OUTSIDE, networkPolicy={"kafkaFrom": peers}))["from"] == peers
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("kafka", "others", "words"),
     [

@@ -76,6 +76,7 @@ def test_stopped_node_is_listed_as_left_until_it_starts(tmp_path: Path) -> None:
         all_members(nodes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["kill", pytest.param("stop", marks=pytest.mark.slow)])
 def test_nodes_find_saved_peers_after_all_have_ended(tmp_path: Path, how: str) -> None:
     with joining(tmp_path, ["eu", "us"], moving=False) as nodes:

@@ -11,6 +11,7 @@ from tests.support.memories import opened
 from tests.support.waiting import eventually_answered
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("datatype", ["register", "map"])
 @pytest.mark.parametrize("is_deleted", [False, True])
 def test_past_does_not_show_the_value_that_an_erased_write_replaced(

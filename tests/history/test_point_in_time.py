@@ -185,6 +185,7 @@ async def _holds(memory: Memory, expected: list[tuple[Context, int]]) -> None:
         assert (await memory.read(SPACE, REGISTER, KEY, as_of=moment)).value == value
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("harm", ["none", "gone", "torn", "no database", "another's", "crash"])
 def test_past_reads_are_exact_after_loss_or_damage_of_index(tmp_path: Path, harm: str) -> None:
     url, path = f"sqlite:///{tmp_path / 'store.db'}", tmp_path / "store.db-index"

@@ -62,6 +62,7 @@ def _restore(folder, **options):
     return folder / "new.db"
 
 
+@pytest.mark.slow
 def test_node_rebuilds_index_after_a_plain_restore(tmp_path, moments):
     assert _read_past(_restore(tmp_path), moments) > WRITES
 
@@ -70,11 +71,13 @@ def test_node_reads_the_past_without_indexing_after_restore_with_index(tmp_path,
     assert _read_past(_restore(tmp_path, index=True), moments) < 10
 
 
+@pytest.mark.slow
 def test_restore_replaces_a_damaged_index_of_the_former_store(tmp_path, moments):
     (tmp_path / "new.db-index").write_bytes(b"not a database" * 1_000)
     assert _read_past(_restore(tmp_path, index=True), moments) < 10
 
 
+@pytest.mark.slow
 def test_first_opening_keeps_index_and_anchors_hot_keys_without_a_past_read(tmp_path, moments):
     store = _restore(tmp_path, index=True)
 
@@ -89,6 +92,7 @@ def test_first_opening_keeps_index_and_anchors_hot_keys_without_a_past_read(tmp_
     assert _read_past(store, moments) < 10
 
 
+@pytest.mark.slow
 def test_node_finishes_an_interrupted_index(tmp_path, moments, monkeypatch):
     def interrupt(count):
         if count == 125:
@@ -102,6 +106,7 @@ def test_node_finishes_an_interrupted_index(tmp_path, moments, monkeypatch):
     assert records - 100 <= _read_past(store, moments) < records - 90
 
 
+@pytest.mark.slow
 def test_later_opening_rebuilds_a_prepared_index(tmp_path, moments):
     # A version that does not know prepared indexes may have changed the log in between.
     store = _restore(tmp_path, index=True)
@@ -114,6 +119,7 @@ def test_later_opening_rebuilds_a_prepared_index(tmp_path, moments):
     assert _read_past(tmp_path / "copy.db", moments) > WRITES
 
 
+@pytest.mark.slow
 def test_node_rebuilds_a_prepared_index_if_the_backup_was_retired(tmp_path, moments):
     # The first opening of such a store may quarantine records from the middle of its log.
     old = SqliteStore(f"sqlite:///{tmp_path}/old.db", tmp_path / "old.db")

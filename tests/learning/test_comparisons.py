@@ -259,6 +259,7 @@ def test_note_of_an_agent_is_learned_without_the_turns_of_its_users(service):
     assert service.asked[-1]["before"] == [{"user": "Be brief."}]
 
 
+@pytest.mark.slow
 def test_deleting_a_line_of_replaced_facts_reads_each_history_once(service, monkeypatch):
     versions_of, read = concurrent_facts.versions_of, []
 

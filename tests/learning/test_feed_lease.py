@@ -110,6 +110,7 @@ def test_learner_that_takes_over_after_a_crash_finds_concurrent_facts(workers):
     assert len(workers.facts().conflicts()) == 1
 
 
+@pytest.mark.slow
 def test_lease_costs_no_write_for_a_turn_or_while_idle(workers):
     first = workers.start()
     tell(first, "I live in Rome.")

@@ -210,6 +210,7 @@ def test_purge_spares_the_fact_that_another_region_learns_meanwhile():
     play(scene, "eu", "us")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("verb", VERBS)
 def test_fact_that_another_region_learns_meanwhile_goes_too(verb):
     async def scene(regions, eu, us):

@@ -76,6 +76,7 @@ def test_transcripts_store_what_follows_their_overlap(chat, scripts, expected):
     chat.holds(expected)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("door", ["forget", "delete"])
 @pytest.mark.parametrize("gone", ["a", "pin", "last", "LAST"])
 def test_deleted_message_stays_out_of_later_transcripts(chat, door, gone):

@@ -127,6 +127,7 @@ def test_turn_takes_three_commits_with_key_that_is_no_admins(tmp_path, knows_aut
     inside.run(scene)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("commits", ["turn", "turn answer", "turn facts", "turn answer facts"])
 def test_crash_between_commits_neither_loses_nor_doubles_a_fact(regions, agent, commits):
     chat = (first := agent(model := Model(takes_s=1))).of("alice", "may")

@@ -32,6 +32,7 @@ def joined_while_written(world: World) -> tuple[EngineNode, EngineNode]:
     return member, newcomer
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(8))
 def test_newcomer_is_read_only_with_all_keys_whenever_it_crashes(seed: int) -> None:
     world = World(seed)

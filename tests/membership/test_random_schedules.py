@@ -162,6 +162,7 @@ def _evictions(kind: type[Evictions]) -> type[Node]:
     return node_with(lambda node: setattr(node, "evictions", kind(node.id)))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("node", "likely"),
     [

@@ -17,6 +17,7 @@ from tests.support.depth import deep
 TEAM = Team("scouts", by_record=True)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(deep(20, usually=2)))
 def test_followed_index_equals_a_rebuilt_index(seed):
     draw = random.Random(seed)

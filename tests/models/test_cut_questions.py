@@ -133,6 +133,7 @@ def test_honest_server_is_believed_whatever_its_tokenizer(characters_per_token):
     assert len(model.asked) <= 7
 
 
+@pytest.mark.slow
 def test_whole_question_of_any_size_is_believed_and_seldom_sent_twice():
     model, sizes = Model(), range(1_024)
     extractor = ModelExtractor.using(model, "m")

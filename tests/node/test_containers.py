@@ -34,6 +34,7 @@ def test_too_many_containers_are_counted_in_json_and_msgpack() -> None:
         check_msgpack(halves)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("start", range(5))
 def test_text_that_looks_like_containers_is_not_counted(start: int) -> None:
     # From different starts, so that the edges of what is looked at at once cut all pairs.

@@ -113,6 +113,7 @@ def test_returning_user_gets_equal_hits_and_only_new_texts_are_analysed(store):
     store.use(body)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("state", ["packed", "returned", "restarted"])
 @pytest.mark.parametrize("costly", [False, pytest.param(True, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("loss", ["erasure", "author", "delete"])
@@ -146,6 +147,7 @@ def test_removed_text_leaves_the_saved_columns(store, monkeypatch, state, costly
     assert not store.has(word)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("fault", ["flipped", "cut", "half", "empty", "other release"])
 def test_unusable_file_is_replaced_by_a_rebuild(store, monkeypatch, fault):
     first = store.use(store.fill)

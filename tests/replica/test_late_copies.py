@@ -252,6 +252,7 @@ def test_copy_is_removed_after_the_commit_that_brought_it_has_failed() -> None:
     assert b.get("k") == "approved"
 
 
+@pytest.mark.slow
 def test_more_copies_than_are_followed_at_once_are_all_removed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -151,6 +151,7 @@ def test_snapshot_completes_after_writes_faster_than_stream() -> None:
     cluster.settle()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("slow", "least"), [("comparison", 10), ("entries", 10), ("entries", 0)])
 def test_peer_catches_up_under_steady_writes_that_outrun_each_difference(
     slow: str, least: int

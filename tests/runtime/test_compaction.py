@@ -99,6 +99,7 @@ def test_log_and_index_level_off_over_many_cuts(tmp_path, monkeypatch):
         asyncio.run(story())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("failing", range(6))
 def test_compaction_that_fails_at_any_step_leaves_nothing_dead_the_next_time(monkeypatch, failing):
     monkeypatch.setattr(compaction, "SLICE_RECORDS", 1)

@@ -410,6 +410,7 @@ def _cut_and_restart(world: World, *names: str) -> None:
         machine.start()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("cut", [["m2"], ["m1"], ["m1", "m2"]])
 @pytest.mark.parametrize("stopped", [["m0", "copy"], ["m0"], ["copy"], []])
 @pytest.mark.parametrize("writes_of_original", [0, 9])

@@ -110,6 +110,7 @@ def test_audit_is_equal_for_packed_and_plain_rows_after_facts_changed(tmp_path: 
     assert before[0] == told
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "basis",
     [

@@ -77,6 +77,7 @@ def test_two_places_share_one_budget(regions):
     assert "hive 1-" in prompt.text
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("named", [0, 1])
 @pytest.mark.parametrize("by_tool", [False, True])
 def test_forget_takes_a_sentence_from_both_places_and_nothing_else(regions, named, by_tool):
@@ -224,6 +225,7 @@ def test_transcript_stores_only_what_neither_place_has(with_ids):
         assert stored(regions) == sorted(one["content"] for one in said)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("later_ms", [0, 61_000, 90 * 86_400_000])
 @pytest.mark.parametrize("with_ids", [False, True])
 def test_transcript_leaves_out_a_message_forgotten_in_the_other_place(with_ids, later_ms):
@@ -236,6 +238,7 @@ def test_transcript_leaves_out_a_message_forgotten_in_the_other_place(with_ids, 
         assert stored(regions) == [GOATS, RAIN, "Loud.", "Wet."]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("later_ms", [0, 61_000])
 @pytest.mark.parametrize("by_turn", [False, True])
 def test_turn_leaves_out_a_message_forgotten_in_the_other_place(by_turn, later_ms):

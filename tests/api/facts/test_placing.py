@@ -99,6 +99,7 @@ def test_triple_that_is_added_again_with_a_date_keeps_the_text_of_its_update():
     assert finish(held(facts)) == [[BOTH]]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(deep(100, usually=10)))
 def test_each_statement_stays_until_it_is_updated_or_deleted(seed):
     random, (_, facts), expected = Random(seed), kernel_facts(), {}

@@ -178,6 +178,7 @@ def test_only_a_verdict_of_enough_trust_takes_a_fact_from_a_prompt(
         assert tight.tokens == about_tokens(tight.text) <= budget
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("per_user", [False, True])
 def test_trusted_answer_outlasts_a_flood_of_better_matches(memory, per_user):
     memory.space("t").set_policy(Policy(facts_per_user=per_user))

@@ -33,6 +33,7 @@ def test_fact_is_read_and_deleted_by_the_key_of_its_scope() -> None:
             alice.get()
 
 
+@pytest.mark.slow
 def test_count_covers_all_pages_of_the_facts_that_match() -> None:
     async def body(memory: Memory) -> None:
         alice = memory.space("team").facts.of(user="alice")

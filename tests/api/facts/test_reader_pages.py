@@ -76,6 +76,7 @@ def test_cursor_without_moment_continues_at_its_position() -> None:
     with_memory(fresh_url(), body)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("few", [0, 1_000])
 @pytest.mark.parametrize("seed", range(3))
 def test_pages_list_facts_of_first_page_moment(

@@ -174,6 +174,7 @@ class History:
             self.check(one)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(deep(500, usually=10)))
 def test_fact_is_gone_or_whole_at_every_member_after_every_step(seed):
     history = History(seed)

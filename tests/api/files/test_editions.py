@@ -82,6 +82,7 @@ def check(regions: Regions, case: tuple[Any, ...]) -> None:
     assert merged not in copies
 
 
+@pytest.mark.sampled
 @each_case
 def test_regions_merge_alike_without_history(regions, no_history, case):
     diverge(regions, *case[:3])
@@ -128,6 +129,7 @@ def test_lines_that_three_regions_added_without_editions_keep_the_order_of_the_d
         assert space.files.read("a.md") == space.document(file.id).get()["text"]
 
 
+@pytest.mark.sampled
 @each_case
 def test_repeated_write_with_base_merges_like_regions(regions, case):
     base, earlier, later, *_ = case
@@ -140,6 +142,7 @@ def test_repeated_write_with_base_merges_like_regions(regions, case):
     check(regions, case)
 
 
+@pytest.mark.sampled
 @each_case
 def test_repeated_write_of_a_copy_merges_like_regions(regions, case):
     base, earlier, later, *_ = case

@@ -41,6 +41,7 @@ def test_verbs_of_one_file() -> None:
     play(body)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("base", "one", "other"),
     [

@@ -135,6 +135,7 @@ def play(fleet: Fleet, scene) -> None:
     fleet.regions.run(scene(), timeout_ms=600 * MINUTE)
 
 
+@pytest.mark.sampled
 def test_bad_item_is_reported_holds_up_no_other_and_is_retried_after_a_restart(fleet):
     async def scene():
         first = []
@@ -156,6 +157,7 @@ def test_bad_item_is_reported_holds_up_no_other_and_is_retried_after_a_restart(f
     play(fleet, scene)
 
 
+@pytest.mark.sampled
 def test_outage_is_waited_out_and_sets_nothing_aside(fleet):
     async def scene():
         fleet.error_of = lambda _: Unreachable("the service is down")
@@ -173,6 +175,7 @@ def test_outage_is_waited_out_and_sets_nothing_aside(fleet):
     play(fleet, scene)
 
 
+@pytest.mark.sampled
 def test_work_goes_on_after_a_gap_in_the_feed(fleet, monkeypatch):
     async def scene():
         region, is_whole, broken = fleet.regions["eu"], asyncio.Event(), []
@@ -204,6 +207,7 @@ def test_work_goes_on_after_a_gap_in_the_feed(fleet, monkeypatch):
     play(fleet, scene)
 
 
+@pytest.mark.sampled
 def test_work_that_a_crash_has_interrupted_is_done_after_the_restart(fleet):
     async def scene():
         fleet.error_of = lambda _: Unreachable("the service is down")
@@ -250,6 +254,7 @@ def share_prices(memory: AgentMemory, *prices: str) -> None:
         memory.of(author="scout-2").share(price, topic=f"hotel in {town}")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("error", [ValueError, Unreachable, StopIteration, asyncio.CancelledError])
 def test_rule_that_raises_for_one_topic_settles_the_others_and_that_one_after_news(error):
     def lower_price(fact):

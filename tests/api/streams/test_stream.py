@@ -235,6 +235,7 @@ def test_paused_subscription_hands_out_nothing_until_it_resumes() -> None:
     with_memory(fresh_url(), scene)
 
 
+@pytest.mark.slow
 def test_lag_counts_the_events_after_the_cursor_also_after_a_cut() -> None:
     async def scene(memory: Memory) -> None:
         stream = memory.space("a").stream("s")

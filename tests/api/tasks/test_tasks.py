@@ -244,6 +244,7 @@ def test_malformed_requests_of_clients_stop_no_home() -> None:
     with_memory(fresh_url(), body)
 
 
+@pytest.mark.slow
 def test_home_looks_at_many_tasks_in_parts_and_grants_then() -> None:
     async def body(memory: Memory) -> None:
         async with memory.transaction() as transaction:

@@ -37,6 +37,7 @@ def _of_xml(document: Any) -> Any:
     return children[0] if len(children) else children.append("Grüße")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("reach", [_root, _nested, _of_xml])
 def test_edits_agree_with_a_list_of_characters(handle: Any, reach: Callable[[Any], Any]) -> None:
     chance, expected = random.Random(1), [] if reach is _root else [*"Grüße"]

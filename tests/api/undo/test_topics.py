@@ -24,6 +24,7 @@ def memory_of(regions, region, author, team=TEAM):
     return AgentMemory(regions.sync(region).session(author=author), team=team)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(deep(300, usually=10)))
 def test_undoing_all_settlers_and_a_scout_leaves_each_other_scouts_last_finding(seed):
     draw, last = random.Random(seed), {}

@@ -30,6 +30,7 @@ def _parent(model: dict[str, Any], path: list[str]) -> dict[str, Any]:
     return model
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("writes", [1, 40])
 @pytest.mark.parametrize("padding", [0, 70])
 def test_writes_read_as_in_a_nested_dict(memory: SyncMemory, writes: int, padding: int) -> None:

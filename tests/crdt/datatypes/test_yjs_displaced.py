@@ -24,6 +24,7 @@ def _card(updates: list[bytes], client: int) -> Any:
     return document.get("card", type=pycrdt.Map)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(20))
 def test_each_value_is_shown_or_displaced_until_an_editor_replaces_it(seed: int) -> None:
     chance = random.Random(seed)

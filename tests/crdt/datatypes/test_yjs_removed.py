@@ -58,6 +58,7 @@ def _reading(updates: list[bytes]) -> str:
     return repr(({k: v for k, v in plain_value(document).items() if v}, displaced))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(30))
 def test_updates_hold_exactly_the_words_that_readers_see(seed: int) -> None:
     updates = _concurrent_updates(seed)
@@ -71,6 +72,7 @@ def test_updates_hold_exactly_the_words_that_readers_see(seed: int) -> None:
     assert finish(without_removed(cleaned)) == cleaned
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(30))
 def test_cleaned_updates_merge_with_their_originals_and_with_later_ones(seed: int) -> None:
     updates = _concurrent_updates(seed)

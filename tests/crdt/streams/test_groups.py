@@ -149,6 +149,7 @@ class Run:
             assert dot in self.done or not buckets[bucket_of(event)].position.covers(dot)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(deep(200, usually=4)))
 def test_group_skips_nothing_keeps_order_and_settles(seed: int) -> None:
     run = Run(seed)

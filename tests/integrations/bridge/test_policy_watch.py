@@ -207,6 +207,7 @@ def test_follower_rewrites_a_value_of_a_policy_that_came_and_went_during_its_cop
     with_memory(fresh_url(), body)
 
 
+@pytest.mark.slow
 def test_position_stays_small_and_finds_a_change_among_many_policies() -> None:
     async def body(memory: Memory) -> None:
         target = await filled(memory)

@@ -206,6 +206,7 @@ _KEYED = {one.name: one.method for one in _CHANGING if one.takes_key}
 _SAMPLED = sorted(_KEYED.keys() - {"erase", *_NEEDING_OTHER_MEMBERS})
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("part", range(4))
 def test_retry_writes_nothing_and_another_request_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, part: int

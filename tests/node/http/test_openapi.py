@@ -29,6 +29,7 @@ def test_description_is_valid_openapi_3_1() -> None:
     assert OpenAPI.model_validate(api_description()).openapi == "3.1.1"
 
 
+@pytest.mark.slow
 def test_invalid_description_fails_validation() -> None:
     broken = json.loads(json.dumps(api_description()))
     broken["paths"]["/v1/status"]["get"]["responses"] = []

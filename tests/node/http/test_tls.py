@@ -447,6 +447,7 @@ def test_documented_certificates_pass_a_strict_check(tmp_path: Path) -> None:
     run(tmp_path, scene, **{f"http__tls__{name}": str(tmp_path / files[name]) for name in files})
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("former", "new", "missing"),
     [

@@ -182,6 +182,7 @@ def test_batch_behind_a_refused_one_waits_for_its_retry(code: Code) -> None:
     play(scene)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("most_bytes", [1, 3_000, 1 << 20])
 def test_stripes_at_different_offsets_get_each_record_once(most_bytes: int) -> None:
     async def scene(brokers: Brokers) -> None:
@@ -197,6 +198,7 @@ def test_stripes_at_different_offsets_get_each_record_once(most_bytes: int) -> N
     play(scene)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("change", ["none", "erasure", "cut"])
 def test_page_that_was_read_ahead_is_sent_only_if_its_events_still_hold(
     change: str, monkeypatch: pytest.MonkeyPatch

@@ -40,6 +40,7 @@ def _score(metric: str, one: _Vector, other: _Vector) -> float:
     return product / math.hypot(*one) / math.hypot(*other)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("cached_bytes", [1 << 20, 500])
 @pytest.mark.parametrize("metric", ["cosine", "dot", "l2"])
 def test_nearest_items_are_those_of_a_plain_search(

@@ -202,6 +202,7 @@ def test_small_write_does_not_wait_for_a_large_one_behind_it() -> None:
     assert node.replies[large].result.count == MANY
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(10))
 def test_acknowledged_writes_are_joined_once_beside_remote_batches_and_failures(seed: int) -> None:
     chance = random.Random(seed)

@@ -70,6 +70,7 @@ def _settle(world: World, nodes: list[EngineNode]) -> None:
     world.until(is_settled, "equal states")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(12))
 def test_writes_survive_only_where_the_erasure_was_known(seed: int) -> None:
     world = World(seed)

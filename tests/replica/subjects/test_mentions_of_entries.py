@@ -168,6 +168,7 @@ def test_search_pauses_among_the_members_of_a_large_value(member, is_packed):
     assert len(list(mentions(node.replica.state, MentionQuery(words="ted")))) >= 20
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("place", ["unpacked", "packed", "event"])
 @pytest.mark.parametrize(
     "value",

@@ -58,6 +58,7 @@ def test_read_of_the_log_ends_at_its_limit_of_records_or_bytes(
     assert ("".join(one.key for one in found), position) == ("abcde"[1:last], last)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("options", [{}, {"about": "ann"}, {"about": "ann", "history": True}])
 def test_open_export_omits_what_is_erased_between_two_records(options):
     async def has_more_after(taken, memory):

@@ -134,6 +134,7 @@ def test_late_request_at_a_shard_that_has_copied_it_spares_the_returned_person()
     with_memory(fresh_url(), body)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("order", [("eu", "us"), ("us", "eu")])
 def test_attempts_in_two_regions_are_one_erasure_with_a_valid_receipt(order):
     async def until_signed(name, identity, members):

@@ -82,6 +82,7 @@ def _play(tmp_path: Path, scene: Callable[[Memory], Awaitable[None]]) -> None:
     with_memory(f"sqlite:///{tmp_path}/a.db", scene, archive=f"file://{tmp_path}/old")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("trouble", "words"),
     [

@@ -243,6 +243,7 @@ def test_generated_ids_are_indexed_in_the_order_of_time() -> None:
     assert fingerprint(b"a name") < 1 << 32
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(15))
 def test_reader_that_moves_and_stops_within_pages_gets_each_event_once(seed: int) -> None:
     draw, logs, wanted = random.Random(seed), {A: [], B: [], 3: []}, []

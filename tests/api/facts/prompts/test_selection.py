@@ -60,6 +60,7 @@ def prompt_of(memory, messages, budget=200, conversation="today"):
     return prompt
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("fact", "kind"), [("Spanish, please.", "always"), (ALLERGY, None)])
 def test_standing_fact_is_in_a_prompt_on_another_topic(memory, fact, kind):
     alice(memory).add(fact, kind=kind)
@@ -77,6 +78,7 @@ def test_fact_that_was_unmarked_is_not_guessed_to_be_standing(memory):
     assert ALLERGY not in prompt_of(memory, HOTEL).text
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("page", [1_000, 5])
 def test_flood_of_marks_is_reported_and_spares_higher_trust(memory, monkeypatch, page):
     for module in (requests, prompt_ranking):
@@ -90,6 +92,7 @@ def test_flood_of_marks_is_reported_and_spares_higher_trust(memory, monkeypatch,
     assert prompt.standing_left_out == 21 - sum(one.kind == "always" for one in prompt.facts) > 0
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("budget", [9, 30, 60, 149, 150, 200, 400])
 def test_prompt_says_within_its_budget_that_standing_facts_did_not_fit(memory, budget):
     for number in range(100, 140):
@@ -124,6 +127,7 @@ def test_copies_of_a_turn_take_one_line_and_hide_no_other_turn(memory):
     assert {one.reason for one in prompt.left_out} == {"repeated"}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("answer", ["Yes please, go ahead.", "The morning one.", "Ja, bitte"])
 def test_follow_up_keeps_the_memories_of_its_request(memory, answer):
     alice(memory).add(FLYER)
@@ -142,6 +146,7 @@ def test_prompt_stays_equal_after_its_message_is_learned(memory):
     assert [one.reason for one in later.left_out] == ["present"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "message", ["Where were we?", "¿Donde nos quedamos?", "Où en étions-nous ?", "我们上次聊到哪了"]
 )
@@ -236,6 +241,7 @@ def meals(memory, count, *, missed=()):
     return prices
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("missed", [(), range(0, 21, 3), range(21)])
 def test_sum_gets_all_entries_before_small_talk_whatever_the_extractor_missed(memory, missed):
     for n in range(30):

@@ -89,6 +89,7 @@ def test_later_export_renews_only_the_members_that_its_source_has_renewed(copyin
     assert copying.copy.map("m").get() == session.get() == {"user": 1, "page": 2}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("before", ["nothing", "prolonged", "renewed", "returned"])
 def test_later_export_brings_no_deleted_copy_back(copying: Copying, before: str) -> None:
     copying.fill()

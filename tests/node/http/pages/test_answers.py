@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from crdtmem import Policy
 from crdtmem.api.conflicts import open_conflicts
 from crdtmem.crdt.version_vector import Observed
@@ -44,6 +46,7 @@ def test_summary_counts_each_kind_of_data(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_lists_show_each_row_once_across_their_pages(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         space, names = served.node.memory.space("team"), [f"n{at:02}x" for at in range(51)]

@@ -129,6 +129,7 @@ def test_conflicting_values_are_settled_once_by_a_form(
     run(tmp_path, scene)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("settled", ["latest", "former", "text"])
 @pytest.mark.parametrize(
     ("one", "other"), [(b"\0one", b"\0two"), (b"\0one", "two\n"), ("1" * (2 << 20), b"\0two")]

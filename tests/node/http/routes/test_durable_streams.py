@@ -301,6 +301,7 @@ async def _read_live(served: Served, offset: str) -> tuple[str, str]:
     raise AssertionError(f"no offset follows {lines}")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("ways", ["s", "c", "l", "sc", "cs", "lss"])
 def test_letter_that_is_split_between_appends_reads_whole(tmp_path: Path, ways: str) -> None:
     """The reader goes on by Server-Sent Events, by catching up and by long polls, in turn."""
