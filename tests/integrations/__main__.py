@@ -120,7 +120,7 @@ def test(name: str, python: Path, options: list[str], *, previous: bool) -> tupl
         **os.environ, **QUIET, "TESTED_INTEGRATION": name, "PYTHONPATH": str(ROOT)
     }  # fmt: skip
     paths = [ENVIRONMENT_FOLDERS[name], *([_PREVIOUS_MANUAL] if previous and name in PAGES else [])]
-    command = [str(python), "-m", "pytest", *map(str, paths), "-q", "-m", ""]
+    command = [str(python), "-m", "pytest", *map(str, paths), "-q"]
     command += ["-n", "2", *options, "-o", f"cache_dir={python.parents[1] / 'cache' / name}"]
     # No test uses this plugin, which would import LangSmith.
     command += ["-pno:langsmith_plugin"]
@@ -146,14 +146,16 @@ def main() -> int:
     parser.add_argument("--install-only", action="store_true", help="run no tests")
     parser.add_argument("--smoke", action="store_true", help="only the tests with that marker")
     parser.add_argument("--previous", action="store_true", help="add the previous release's pages")
+    parser.add_argument("-m", dest="markers", default="", help="as for pytest; default: all tests")
     chosen, options = parser.parse_known_args()
+    options = ["-m", chosen.markers, *options]
     unknown = set(chosen.names) - set(names())
     if unknown:
         parser.error(f"no integration is called {', '.join(sorted(unknown))}")
     wanted = sorted(chosen.names or names(), key=lambda name: name not in _LONGEST)
     if chosen.smoke:
         wanted = [name for name in wanted if has_smoke_tests(name)]
-        options = ["-m=smoke and not deep", "-n=0", *options]
+        options = ["-n=0", *options, "-m=smoke and not deep"]
     environments: dict[str, Path] = {}
     for served in [wanted] if chosen.shared else [[name] for name in wanted]:
         python = install(served, fresh=chosen.fresh, oldest=chosen.oldest)
