@@ -21,7 +21,11 @@ from tests.support.capabilities import needs
 from tests.support.keyed import make_key
 from tests.support.processes import NodeProcess
 
-pytestmark = [pytest.mark.timeout(300), pytest.mark.parametrize("once", [True, False])]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.timeout(300),
+    pytest.mark.parametrize("once", [True, False]),
+]
 
 _PROGRAM = """
 import sys

@@ -75,6 +75,7 @@ async def _answer(client: Client, tool: str, arguments: dict[str, Any]) -> tuple
     return False, text, result.structured_content
 
 
+@pytest.mark.slow
 @pytest.mark.smoke
 def test_random_calls_have_equal_answers(reference: list[str], tmp_path: Path) -> None:
     async def body() -> None:

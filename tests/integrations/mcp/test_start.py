@@ -54,6 +54,7 @@ def _line(**message: object) -> bytes:
     return json.dumps({"jsonrpc": "2.0", **message}).encode() + b"\n"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_server_ends_upon_a_signal_while_its_client_waits(tmp_path: Path, number: int) -> None:
     command = [sys.executable, "-m", "crdtmem", "mcp", f"--node=sqlite:///{tmp_path}/agents.db"]
