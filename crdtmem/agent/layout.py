@@ -103,7 +103,8 @@ class KnownLayout:
             guessed = self.likely(user)
             learner = None if self._learns else guessed.learns
             return guessed._replace(assumed=Assumed(True, learner))
-        if not _is_recent(self._looked_us, now_us) or (look is Look.FRESH and not layout.has_groups):
+        is_old = not _is_recent(self._looked_us, now_us)
+        if is_old or (look is Look.FRESH and not layout.has_groups):
             await self.look(session)
         if (places := self._known_spaces(user)) is None:
             facts = session.space(self._space).facts
