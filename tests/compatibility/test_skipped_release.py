@@ -12,7 +12,15 @@ from typing import Any
 
 import pytest
 
-from crdtmem import InsufficientRights, NotCaughtUp, ProtocolMismatch, connect_sync
+from crdtmem import (
+    ConfigError,
+    InsufficientRights,
+    NotCaughtUp,
+    ProtocolMismatch,
+    SyncMemory,
+    attach_sync,
+    connect_sync,
+)
 from crdtmem.crdt.features import PREVIOUS_MARK
 from crdtmem.version import PREVIOUS_RELEASE, __version__
 from tests.compatibility.released_node import joining, node_of, run_python
@@ -140,6 +148,19 @@ def test_older_cluster_is_refused_and_keeps_its_rights_through_the_previous_rele
         for memory in (here, there):
             with pytest.raises(InsufficientRights):
                 memory.space("shop").bounded_counter("tokens").consume(1)
+
+
+def test_program_only_reads_the_store_of_a_lagging_member(tmp_path: Path) -> None:
+    replicas = found_cluster(tmp_path, LAGGING, "a", "b")
+    for opening in (SyncMemory.open, attach_sync):
+        with opening(tmp_path / "a" / "store.db") as memory:
+            before = memory.joined()
+            assert memory.space("shop").bounded_counter("tokens").get()["consumed"] > 0
+            with pytest.raises(ConfigError, match="on record for b/node-1"):
+                memory.space("shop").put("card", 1)
+            assert (memory.joined(), f"{memory.replica_id:016x}") == (before, replicas["a"])
+    with ExitStack() as stack:
+        wait_for_equal_digests(*start(stack, tmp_path, a=PREVIOUS_RELEASE, b=PREVIOUS_RELEASE))
 
 
 def test_refused_node_goes_on_with_its_own_release(tmp_path: Path) -> None:

@@ -329,7 +329,7 @@ def _version_findings(node: NodeParts) -> Iterator[Finding]:
     engine = node.memory.engine
     for member in engine.epoch.lacking():
         name = member.name
-        if is_unsupported(member):
+        if is_unsupported(member) and member.cluster_id == engine.epoch.cluster_id:
             words = f"{name} runs a version before {PREVIOUS_RELEASE}, which this node refuses"
             yield Finding("member_older", CRITICAL, words, THROUGH_PREVIOUS_RELEASE, name)
         elif engine.epoch.is_upgraded:
