@@ -128,6 +128,8 @@ def _merged(conflict: Conflict) -> bool:
     alive = [value for value in values if value.get("exists", True)]
     if len({value.get("hash") for value in alive}) < 2:
         return True
+    if all(value.get("text", True) and "edition" not in value for value in alive):
+        return False  # Only the history tells whether these edits clash.
     # The contents of short binary files are siblings of their own.
     return len({value.get("text", True) for value in alive}) == 1 and not any(
         value.get("large") for value in alive

@@ -109,6 +109,15 @@ def test_edits_without_editions_merge_from_history(regions, case):
     check(regions, case)
 
 
+def test_concurrent_edits_without_editions_are_listed_until_the_next_edit(regions):
+    with without_editions():
+        diverge(regions, *CASES["dose"][:3])
+    space = regions.sync("eu").space("notes")
+    assert len(space.conflicts()) == 1
+    space.files.write("a.md", CARE)
+    assert space.conflicts() == []
+
+
 @each_case
 def test_reading_edits_without_editions_leaves_the_file_as_it_is(regions, case):
     with without_editions():
