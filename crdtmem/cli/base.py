@@ -10,6 +10,7 @@ import asyncio
 import functools
 import os
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import click
@@ -373,7 +374,7 @@ async def _ask_store[T](
     work: Callable[[Client], Awaitable[T]], url: str, timeout_ms: int | None
 ) -> T:
     """Run ``work`` with the memory of a store. Raises ``ConfigError`` if there is none."""
-    from crdtmem.cli.reading_commands import awaits_writes, only_reads
+    from crdtmem.cli.reading_commands import awaits_writes, interrupted_by_termination, only_reads
     from crdtmem.hosting.attach import attach, attach_to_read
     from crdtmem.store import file_of, require_psycopg, shown_store
 
@@ -394,10 +395,11 @@ async def _ask_store[T](
         )
     context, key = click.get_current_context(silent=True), given_key()
     if context is not None and key is None and only_reads(context):
-        opening = attach_to_read(url, timeout_ms=timeout_ms, follows=awaits_writes(context))
-    else:
-        opening = attach(url, timeout_ms=timeout_ms, key=key)
-    async with opening as memory:
+        follows = awaits_writes(context)
+        with nullcontext() if follows else interrupted_by_termination():
+            async with attach_to_read(url, timeout_ms=timeout_ms, follows=follows) as memory:
+                return await work(memory)
+    async with attach(url, timeout_ms=timeout_ms, key=key) as memory:
         return await work(memory)
 
 

@@ -6,7 +6,10 @@ still run would refuse. ``hosting.attach.attach_to_read`` avoids that.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import signal
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any, Final
 
 import click
@@ -53,6 +56,21 @@ def awaits_writes(context: click.Context) -> bool:
     """Return whether the running command waits for later writes, which a copy would never show."""
     is_following = "follow" in _given_parameters(context)
     return is_following or _name_of(context) in ("stream tail", "tasks wait")
+
+
+@contextmanager
+def interrupted_by_termination() -> Iterator[None]:
+    """Let SIGTERM and SIGHUP end a block as Ctrl-C does, so that it deletes a store's copy."""
+    names = ("SIGTERM", "SIGHUP") if threading.current_thread() is threading.main_thread() else ()
+    numbers = [getattr(signal, name) for name in names if hasattr(signal, name)]
+    fatal = [number for number in numbers if signal.getsignal(number) is signal.SIG_DFL]
+    for number in fatal:
+        signal.signal(number, signal.default_int_handler)
+    try:
+        yield
+    finally:
+        for number in fatal:
+            signal.signal(number, signal.SIG_DFL)
 
 
 def _name_of(context: click.Context) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import sqlite3
 import subprocess
 import sys
@@ -14,7 +15,7 @@ from typing import Any
 import click
 import pytest
 
-from crdtmem import SyncMemory
+from crdtmem import Context, SyncMemory
 from crdtmem.cli import _root, reading_commands
 from crdtmem.store.outdated import formats_behind
 from crdtmem.version import PREVIOUS_RELEASE
@@ -24,6 +25,7 @@ from tests.compatibility.stores.contents import check_present
 from tests.support.capabilities import RELEASES, needs
 from tests.support.postgres_server import published_database
 from tests.support.store_places import shared_server
+from tests.support.waiting import wait_until
 
 READS = [
     "budgets", "changes", "conflicts", "doctor", "drift facts --everybody",
@@ -134,6 +136,24 @@ def test_command_refuses_to_follow_an_old_store_that_nothing_writes_to(
         outcome = run("changes", "--follow", "--node=store.db")
         assert (outcome.code, files_in(tmp_path)) == (5, before)
         assert "start its program or node first" in outcome.err
+
+
+@pytest.mark.slow
+def test_terminated_command_deletes_its_copy_of_the_store(tmp_path: Path) -> None:
+    (temporary := tmp_path / "tmp").mkdir()
+    waits = f"--at-least={Context({1: 1})}", "--timeout-ms=1h"
+    command = [sys.executable, "-m", "crdtmem", "get", "values", "city", "--node=store.db", *waits]
+    with (
+        stored_by(PREVIOUS_RELEASE, tmp_path),
+        subprocess.Popen(
+            command, cwd=tmp_path, env=os.environ | {"TMPDIR": str(temporary)}
+        ) as child,
+    ):
+        try:
+            wait_until(lambda: [*temporary.glob("*/store.sock")], "the host of the copy")
+        finally:
+            child.terminate()
+    assert [*temporary.iterdir()] == []
 
 
 @pytest.mark.slow
