@@ -315,7 +315,7 @@ def test_specified_reader_reads_a_store(tmp_path: Path) -> None:
     replica = asyncio.run(write())
     with sqlite3.connect(path) as database:
         assert database.execute("PRAGMA application_id").fetchone() == (0x6372646D,)
-        assert database.execute("PRAGMA user_version").fetchone() == (5,)
+        assert database.execute("PRAGMA user_version").fetchone() == (6,)
         records = database.execute(
             "SELECT ordinal, replica, first_sequence, last_sequence, arrived_at_us, kind, digest, "
             "seal, data FROM log ORDER BY ordinal"

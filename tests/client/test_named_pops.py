@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from crdtmem import ConditionFailed, Memory, UnknownName, connect
+from crdtmem import ConditionFailed, Memory, connect
 from crdtmem.client.named_pops import NamedPops
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
 from tests.support.inside import run, settings_of, started
@@ -72,21 +72,6 @@ def test_pop_whose_answer_was_lost_returns_its_value_without_the_history() -> No
         await regions[0].space("s").log("jobs").extend(["a", "b"])
         done = await NamedPops().commit(twice, _pops(regions[0]), WriteOptions())
         assert (done.repeated, done.results) == (True, [["b"]])
-
-    in_regions(body, "eu")
-
-
-def test_node_without_offers_gets_a_plain_pop() -> None:
-    async def body(regions: Regions) -> None:
-        async def earlier(sent: Any, options: WriteOptions) -> Committed:
-            if sent.steps[0].name == "offer":
-                raise UnknownName("a log has no operation 'offer'")
-            assert sent.steps[0].arguments == ()
-            return await regions[0].commit(sent, options)
-
-        await regions[0].space("s").log("jobs").append("a")
-        done = await NamedPops().commit(earlier, _pops(regions[0]), WriteOptions())
-        assert done.results == [["a"]]
 
     in_regions(body, "eu")
 

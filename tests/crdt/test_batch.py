@@ -146,7 +146,7 @@ def test_batch_bytes_match_specification() -> None:
     node.commit(puts({"a": 1, "b": "two"}, author="ann"))
     node.commit(puts({"a": 2}))
     assert unpack(node.log[0].data) == (
-        1, 7, 1, 2, bytes(16), "eu", (), (), (("notes",),), 1_000, 1_000,
+        1, 7, 1, 2, bytes(16), "eu", (), (0, 0), (("notes",),), 1_000, 1_000,
         ((0, 0, {"a": "ann"}, ((0, 1, ("a", "b"), None, (1, "two"), None, None),)),),
     )  # fmt: skip
     assert unpack(node.log[1].data) == (

@@ -9,9 +9,12 @@ import pytest
 
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.document import COMPACT_AT_COUNT, COMPACT_LIMIT_BYTES
+from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
+from crdtmem.crdt.policy_choices import as_request, changed
 from crdtmem.errors import ConditionFailed
 from crdtmem.replica.transaction import Operation
 from tests.membership.text_updates import UPDATES
+from tests.support.kernel_node import REGISTER
 from tests.support.stepped_cluster import SPACE, Cluster, Node, act
 
 
@@ -24,6 +27,15 @@ def observed(node: Node, datatype: str) -> frozenset[int]:
 def if_still(dots: frozenset[int], datatype: str, *work: Any) -> Operation:
     """Return an operation on the condition that its place holds these dots."""
     return act(datatype, "k", *work, observed=dots, conditional=True)
+
+
+def without_trust_order() -> Cluster:
+    """Return a cluster that collects the removals in maps, which a default space keeps."""
+    cluster = Cluster("abc")
+    stored = changed(as_request(Policy(trust_ordered=False), SPACE), None, 1)
+    cluster["a"].write(Operation(SYSTEM_SPACE, REGISTER, policy_key(SPACE), "set", (stored,)))
+    cluster.sync()
+    return cluster
 
 
 COLLECTED = [
@@ -53,7 +65,7 @@ COMPACTED_IN_PART = ("document", [("update", _too_large_to_compact()), *COMPACTE
 def test_condition_holds_after_collection_since_read(
     datatype: str, work: list[Any], conditional: Any
 ) -> None:
-    cluster = Cluster("abc")
+    cluster = without_trust_order()
     a, b, c = cluster["a"], cluster["b"], cluster["c"]
     for step in work:
         b.write(act(datatype, "k", *step))
@@ -69,7 +81,7 @@ def test_condition_holds_after_collection_since_read(
 def test_condition_holds_before_collection_arrives(
     datatype: str, work: list[Any], conditional: Any
 ) -> None:
-    cluster = Cluster("abc")
+    cluster = without_trust_order()
     a, b = cluster["a"], cluster["b"]
     for step in work:
         b.write(act(datatype, "k", *step))

@@ -209,7 +209,8 @@ def test_regions_that_fork_prune_and_delete_agree_with_langgraphs_saver(
             for play in plays:
                 await asyncio.to_thread(play.check)
         await CrdtSaver(here).aprune([play.thread for play in plays], strategy="delete")
-        assert await asyncio.to_thread(keys_below, here, "checkpoints") == []
+        # Only the marker of its deletion stays of each thread.
+        assert await asyncio.to_thread(keys_below, here, "checkpoints") == ["/leaves"] * len(plays)
 
     with_regions(tmp_path, scene)
 

@@ -7,6 +7,8 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
+from crdtmem.crdt.batch import decode_batch
+from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
 from crdtmem.replica.transaction import Transaction
 from tests.replica.staged_writes import content, finish, put, submit
@@ -23,6 +25,13 @@ WRITES = st.lists(
     ),
     max_size=12,
 )
+
+
+def orders_of(node: KernelNode) -> dict[int, int]:
+    """Return the order of each delta that a node wrote, by its dot."""
+    batches = [decode_batch(batch.data, known_fields=NESTED) for batch in node.written]
+    segments = [segment for batch in batches for segment in batch.segments]
+    return {delta[0]: segment.stamp.order for segment in segments for delta in segment.deltas()}
 
 
 @given(st.lists(WRITES, max_size=3), WRITES)
@@ -44,8 +53,11 @@ def test_group_of_puts_stages_what_single_transactions_do(
         ]
         callers = submit(together, finalized)
         finish(together)
-        outcomes = []
-        for space, datatype, key, value, _, author, trust, identity in finalized:
+        outcomes, orders = [], orders_of(together)
+        for caller, write in zip(callers, finalized, strict=True):
+            space, datatype, key, value, _, author, trust, identity = write
+            # The marks of an edit hold its order, and a group's clock also ticks between writes.
+            alone.replica.clock.order = orders[caller.outcome] - 1
             transaction = Transaction(author=author, trust=trust, operation_id=identity)
             transaction.put(space, datatype, key, value)
             outcomes.append(alone.commit(transaction).first)

@@ -317,7 +317,7 @@ def test_newer_format_is_refused_and_unchanged(path: Path) -> None:
         connection.execute("PRAGMA user_version = 99")
     with pytest.raises(StoreVersion) as caught:
         opened(path)
-    assert caught.value.details == {"found": 99, "supported": 5}
+    assert caught.value.details == {"found": 99, "supported": 6}
     with closing(sqlite3.connect(path)) as connection:
         connection.execute("PRAGMA user_version = 1")
     store = opened(path)

@@ -35,7 +35,7 @@ def test_database_is_configured_for_durable_wal(tmp_path: Path) -> None:
     assert pragma("journal_mode") == "wal"
     assert pragma("locking_mode") == "exclusive"
     assert pragma("application_id") == sqlite_database.APPLICATION_ID
-    assert pragma("user_version") == sqlite_database.FORMAT
+    assert pragma("user_version") == sqlite_database.SqliteDatabase.FORMAT
     store.begin_checkpoint(b"relaxed").write(b"chunk")
     put(store, 1)
     assert pragma("synchronous") == 2, "a checkpoint's relaxed commits do not leak into a sync"
