@@ -58,7 +58,9 @@ for number, url in enumerate(sys.argv[2:]):
         space = memory.space("served", str(number))
         space.set_policy(Policy(task_handover=True, tasks_hours=5))
         space.set_policy(Policy(quota_keys=99))
-        assert space.policy() == Policy(quota_keys=99)
+        # Older clients replace the whole policy.
+        kept = {} if crdtmem.__version__ < "0.8" else {"task_handover": True, "tasks_hours": 5}
+        assert space.policy() == Policy(quota_keys=99, **kept)
         assert space.put("k", 1).context <= memory.joined()
         space.stream("s").publish("sent")
         assert [event.value for event in space.stream("s").read().events] == ["sent"]
@@ -100,7 +102,7 @@ def _use(memory: Any) -> None:
     space = memory.space("served")
     space.set_policy(Policy(task_handover=True, tasks_hours=5))
     space.set_policy(Policy(quota_keys=99))
-    assert space.policy() == Policy("latest", trust_ordered=False, quota_keys=99)
+    assert space.policy() == Policy(task_handover=True, tasks_hours=5, quota_keys=99)
     space.facts.add("Eve likes tea.", user="eve")
     assert space.facts.of(user="eve").recall("tea").hits[0].fact.text == "Eve likes tea."
 

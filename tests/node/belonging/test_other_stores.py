@@ -93,5 +93,6 @@ def test_stores_and_rings_of_the_previous_release_are_adopted(tmp_path: Path) ->
             client.wait_for(context)
             client.space("shop").put("stock", 1)
         shutil.copytree(tmp_path / "us", tmp_path / "moved", symlinks=True)
+        shutil.rmtree(tmp_path / "us")
         run(upgrade_us_while_it_moves)
     run(upgrade_eu)
