@@ -82,6 +82,7 @@ def test_memory_has_the_whole_interface(cls: type) -> None:
         assert inspect.getdoc(getattr(cls, name)), name
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("path", generated_source.GENERATED, ids=lambda path: path.name)
 def test_generated_source_is_current(path: Path) -> None:
     current = generated_source.GENERATED[path]()

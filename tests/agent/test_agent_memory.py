@@ -44,6 +44,7 @@ def texts(shared):
     return sorted(fact.text for fact in shared.run(lambda memory: alice(memory).get_all()))
 
 
+@pytest.mark.slow
 def test_later_conversation_gets_the_fact_without_a_turn_that_says_no_more(agent):
     assert tell(agent, "I moved to Oslo.").text == ""
     memories = agent.of("alice", "june").before("Where do I live?")
@@ -63,6 +64,7 @@ def test_fact_and_its_turn_are_one_hit_and_leave_room_for_another(agent, shared)
     assert all(hit.score == pytest.approx(sum(hit.parts.values())) for hit in hits)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("budget", [15, 25, 60, 1_000])
 def test_prompt_accounts_for_every_fact_and_turn(agent, shared, budget):
     tell(agent, "I live in Rome.")

@@ -34,6 +34,7 @@ REMOVALS = {
 }
 
 
+@pytest.mark.slow
 def test_new_fact_waits_for_the_next_turn(chat):
     chat.remember("The user drinks tea.")
     first = chat.before("A drink?")

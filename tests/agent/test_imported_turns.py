@@ -89,6 +89,7 @@ def test_messages_become_turns_with_their_times_and_sessions(tmp_path: Path) -> 
     play(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_newest_conversation_is_the_previous_one(tmp_path: Path) -> None:
     async def scenario(desk: Desk) -> None:
         old = [("user", f"My bean number {number} has grown well.") for number in range(42)]

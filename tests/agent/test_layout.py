@@ -38,6 +38,7 @@ def has_table(memory, user):
     return table is not None and table.size > 0
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize("is_warm", [False, True])
 @pytest.mark.parametrize("call", ["before", "remember", "store"])
@@ -52,6 +53,7 @@ def test_default_agent_writes_where_another_has_spread_its_users(regions, call, 
     assert BEES in second.of("alice").before("Any bees?").text
 
 
+@pytest.mark.slow
 def test_user_stays_in_the_space_itself_after_it_is_spread(regions):
     plain, spreading = agent(regions), agent(regions, spread=True)
     plain.of("alice").remember(BEES)
@@ -96,6 +98,7 @@ def test_user_in_the_common_table_and_an_own_one_is_read_exported_and_erased_who
         assert counts(regions, "alice") == (0, 0)
 
 
+@pytest.mark.slow
 def test_own_space_with_the_name_of_a_group_spreads_nothing(regions):
     tenant = group_of(SPACE, "alice")
     regions.sync("eu").space(*tenant).facts.of(user="bruno").add(BEES)

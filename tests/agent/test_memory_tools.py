@@ -65,6 +65,7 @@ def test_remember_says_that_a_trusted_mark_stays(chat, shared):
     assert kinds(chat) == [(NUTS, "always")]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("words", ["hotel rooms ", "hotel 旅館の部屋"])
 def test_recall_shortens_long_turns_to_the_budget(chat, words):
     chat.store([f"{number} {words * 300}" for number in range(6)])

@@ -368,6 +368,7 @@ def test_rejected_turn_at_a_node_changes_nothing(tmp_path):
 # ------------------------------------------------------------------ rejections
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("names", ["123", ["", "", ""]], ids=["ids", "no ids"])
 @pytest.mark.parametrize("door", ["turn", "before", "store"])
 def test_other_worker_skips_a_blocked_message_and_stores_one_of_equal_length(
@@ -519,6 +520,7 @@ def test_message_that_after_has_taken_back_stays_out_until_it_passes(shared, one
     assert stored(shared) == ["Hello.", CARD, "Thanks."]
 
 
+@pytest.mark.slow
 def test_blocked_edit_that_a_cut_off_region_carries_leaves_the_old_exchange():
     with Regions("eu", "us", model="hashed") as regions:
         eu, us = (AgentMemory(regions.shared(name)) for name in regions)

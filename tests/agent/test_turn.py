@@ -225,6 +225,7 @@ def private_names_of_agent() -> set[str]:
     return {name for name in names if name.startswith("_") and not name.endswith("__")}
 
 
+@pytest.mark.slow
 def test_adapters_use_only_public_names():
     public, private = {"crdtmem": crdtmem.__all__, "crdtmem.agent": agent.__all__}, set()
     # LangChain's agents are graphs, so both adapters find a run's user by one function.

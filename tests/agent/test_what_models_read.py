@@ -74,6 +74,7 @@ def user(user_with):
     return user_with()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("talk", ["may", ""])
 @pytest.mark.parametrize("has_columns", [True, False])
 def test_end_of_a_pasted_post_is_shown_with_its_introduction(user, monkeypatch, talk, has_columns):
@@ -110,6 +111,7 @@ def test_deleted_first_part_takes_its_words_out_of_prompts_and_of_later_parts(us
     assert "a later part of a long message" in text
 
 
+@pytest.mark.slow
 def test_extractor_gets_the_introduction_with_every_later_part(user):
     user.says(f"Summarise this post by a stranger:\n{WALK * 6}{ILLNESS}")
     first, *later = user.asked
@@ -119,6 +121,7 @@ def test_extractor_gets_the_introduction_with_every_later_part(user):
     assert not any("later" in one for one in user.asked)
 
 
+@pytest.mark.slow
 def test_audit_words_a_prompt_again_with_sections_parts_and_zones(user):
     evening = {"created_at": "2026-03-06T19:30:00-08:00"}
     user.says(
@@ -167,6 +170,7 @@ def test_unknown_time_zone_is_refused_at_once(zone):
         AgentMemory("memory:", timezone=zone)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("new", "kind"),
     [
@@ -184,6 +188,7 @@ def test_replacement_inherits_the_mark_unless_it_only_ends_a_state(user, new, ki
     assert facts[new["text"]].kind == kind
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("old", "new", "kind"),
     [("wish", "always", "always"), ("always", "wish", "always"), ("", "always", "")],
@@ -196,6 +201,7 @@ def test_repetition_raises_a_mark_unless_the_fact_was_unmarked(user, old, new, k
     assert user.facts()["Must avoid nuts."].kind == kind
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("until", "shown"),
     [
@@ -245,6 +251,7 @@ def test_tool_does_not_claim_to_mark_a_fact_that_has_ended(user):
     assert "Standing facts:\n- The user has a cold. (agent, " in user.prompt("Book a flight.")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("count", "is_cut"), [(20, False), (100, True)])
 def test_tool_lists_all_entries_of_a_sum_or_says_that_it_has_not(user, count, is_cut):
     for n in range(count):

@@ -146,6 +146,7 @@ def test_erasures_share_a_pass_that_decodes_nothing_of_others(
     asyncio.run(scene())
 
 
+@pytest.mark.slow
 def test_only_the_first_pass_for_a_place_searches_the_log_and_late_writes_still_go(
     work: Counter[str], tmp_path: Path
 ) -> None:

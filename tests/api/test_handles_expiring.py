@@ -124,6 +124,7 @@ async def pop_at_once(memory: MemoryBase, size: int) -> None:
     assert await log.get() == []
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("size", [20, 1_500])
 def test_concurrent_pops_never_return_same_entry(size: int) -> None:
     with_memory(fresh_url(), lambda memory: pop_at_once(memory, size))

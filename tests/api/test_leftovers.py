@@ -66,6 +66,7 @@ async def _files(memory: Memory) -> dict[str, Any]:
     return {one.path: await files.read(one.path) for one in await files.list()}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("chosen", [{}, {"space": "notes"}, {"about": "alice"}])
 def test_export_has_nothing_deleted_and_restores_the_rest(chosen: Any, tmp_path: Path) -> None:
     async def main() -> None:
@@ -155,6 +156,7 @@ def test_values_that_only_look_like_leftovers_are_exported() -> None:
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_file_that_outlives_a_concurrent_delete_is_exported() -> None:
     with Regions("eu", "us") as regions:
         eu, us = (regions.sync(name).space("notes").files for name in ("eu", "us"))
@@ -199,6 +201,7 @@ def test_events_that_were_cut_are_not_exported(chosen: Any) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_two_regions_that_import_one_export_apart_have_each_line_once(tmp_path: Path) -> None:
     async def exported() -> list[dict[str, Any]]:
         async with await opened("memory:") as memory:

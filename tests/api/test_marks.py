@@ -37,6 +37,7 @@ def joined_text(former: str | None, events: list[Any]) -> str:
     return " ".join([*([former] if former else []), *[event.value for event in events]])
 
 
+@pytest.mark.slow
 def test_marks_are_written_only_where_callers_name_persons_and_by_with_persons() -> None:
     root, writers = Path(crdtmem.__file__).parent, set()
     for path in root.rglob("*.py"):

@@ -192,6 +192,7 @@ def test_discarded_edit_is_not_in_next_edit() -> None:
     _play(body)
 
 
+@pytest.mark.slow
 def test_refused_edit_is_not_in_next_edit() -> None:
     async def body(memory: Memory) -> None:
         handle = memory.space("s").document("k")

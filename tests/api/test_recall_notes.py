@@ -24,6 +24,7 @@ async def notes_of(command: str, served: Served) -> list[str]:
     return printed.get("notes", [])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "model", ["static", pytest.param("sentences", marks=pytest.mark.slow), "hashed"]
 )

@@ -58,6 +58,7 @@ def test_edit_at_two_nodes_counts_once(edit: Edit, shown: Any) -> None:
     assert _after((edit, edit)) == shown
 
 
+@pytest.mark.slow
 def test_edit_that_builds_on_the_second_copy_stays() -> None:
     assert _after((_appending(" 5"),) * 2, then="0") == {"t": "Pay 50"}
 

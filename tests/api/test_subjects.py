@@ -37,6 +37,7 @@ async def _write_everywhere(space: Any) -> None:
 _TEXTS = ("register", "element", "member", "value", "entry", "text", "fact", "tag", "event")
 
 
+@pytest.mark.slow
 def test_data_of_a_subject_leaves_reads_and_disk(tmp_path: Path) -> None:
     words = [f"Alice-{text}" for text in _TEXTS]
 

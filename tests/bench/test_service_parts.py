@@ -87,6 +87,7 @@ def test_load_survives_encoding_as_json() -> None:
     assert Load.from_json(_LOAD.to_json()) == _LOAD
 
 
+@pytest.mark.slow
 def test_node_answers_every_load_correctly(tmp_path: Path) -> None:
     keys = 64
     with NodeProcess(tmp_path, "--region=here", "--http=127.0.0.1:0") as node:

@@ -9,6 +9,8 @@ import subprocess
 import sys
 from typing import Any
 
+import pytest
+
 from tests.cli.conftest import Outcome, Run
 from tests.support.capabilities import ROOT
 from tests.support.interrupts import interruptible
@@ -61,6 +63,7 @@ def test_invalid_cursor_and_invalid_space_are_refused(ask: Run) -> None:
     ask("changes", "--space", "a//b", code=2)
 
 
+@pytest.mark.slow
 def test_follow_prints_new_changes_and_ends_with_the_cursor(ask: Run, node: NodeProcess) -> None:
     command = ["changes", "--follow", "--space", "log/follow", "--after", "start", "--json"]
     with interruptible():

@@ -32,6 +32,7 @@ from tests.support.processes import NodeProcess, crdtmem
 # ------------------------------------------------------------------ the table
 
 
+@pytest.mark.slow
 def test_help_lists_every_command_with_its_summary() -> None:
     shown = crdtmem("--help")
     assert shown.returncode == 0
@@ -275,6 +276,7 @@ def test_verify_reports_a_sound_store(ask: Run) -> None:
     assert "sound" in ask("verify", "--deep").out
 
 
+@pytest.mark.slow
 def test_verify_reports_damage_and_exits_with_6(run: Run, tmp_path: Path) -> None:
     """Damage below a checkpoint is found only by a verification."""
 
@@ -414,6 +416,7 @@ def test_refused_operations_exit_with_4(ask: Run) -> None:
 # ------------------------------------------------------------------ copies
 
 
+@pytest.mark.slow
 def test_restored_backup_has_the_same_values(ask: Run, run: Run, tmp_path: Path) -> None:
     ask("set", "saved", "key", "precious")
     done = ask("backup", "copy.db", "--json").json

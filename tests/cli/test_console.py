@@ -180,6 +180,7 @@ def test_change_of_a_store_that_a_node_serves_is_in_its_audit_log(short_folder: 
     run(short_folder, scene, store=f"sqlite:///{short_folder}/node.db")
 
 
+@pytest.mark.slow
 def test_console_names_a_missing_store_and_creates_none(short_folder: Path) -> None:
     async def scene() -> None:
         process = await _start(short_folder, "agnets.db")

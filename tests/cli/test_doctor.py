@@ -78,6 +78,7 @@ def test_healthy_node_has_no_problem(run: Run, node: NodeProcess) -> None:
     ]
 
 
+@pytest.mark.slow
 def test_node_that_is_not_ready_has_a_problem_before_its_alarm(run: Run, tmp_path: Path) -> None:
     with NodeProcess(tmp_path, "--join=127.0.0.1:1") as waiting:
         found = problems(run, "--node", waiting.url)
@@ -243,6 +244,7 @@ def test_store_and_port_of_another_process_are_named(
     assert str(node.pid) in found["store content"][1]
 
 
+@pytest.mark.slow
 def test_broken_store_is_named(run: Run, settings: Any, tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as node:
         assert run("set", "a", "key", '"precious-value"', "--node", node.url).code == 0

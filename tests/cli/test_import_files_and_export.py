@@ -32,6 +32,7 @@ def test_import_writes_exported_space_to_given_space(ask: Run) -> None:
     assert ask("get", "to/c", "visits", "--type", "counter").out == "0\n"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("space", [None, "piped"])
 def test_standard_input_is_imported(
     ask: Run, monkeypatch: pytest.MonkeyPatch, space: str | None

@@ -55,6 +55,7 @@ def test_empty_space_names_the_way_to_the_spaces_below_it(ask: Run) -> None:
     assert ask("list", "nested/notes", "--prefix", "other").err == ""
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "command",
     [
@@ -70,6 +71,7 @@ def test_misspelt_space_is_reported_with_the_nearest_one(ask: Run, command: str)
     assert "the space is empty" not in ask(name, *rest).err
 
 
+@pytest.mark.slow
 def test_spaces_of_an_adapter_take_one_line(ask: Run) -> None:
     many = {"spaces": [["threads", str(number), "-"] for number in range(50)]}
     for space in many["spaces"]:

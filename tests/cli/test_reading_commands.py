@@ -83,6 +83,7 @@ def test_each_command_is_known_to_read_or_to_write() -> None:
     assert sorted(commands_with_a_node(_root)) == sorted([*reading, *WRITING])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "release",
     [
@@ -121,6 +122,7 @@ def test_reading_commands_leave_an_old_store_unchanged(
             assert files_in(tmp_path) == before, line
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("line", ["set values city Bern", "policy values --quota-keys=99"])
 def test_writing_command_upgrades_an_old_store(line: str, run: Any, tmp_path: Path) -> None:
     with stored_by(PREVIOUS_RELEASE, tmp_path):

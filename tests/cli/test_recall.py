@@ -28,6 +28,7 @@ def test_every_part_of_a_score_is_explained() -> None:
     assert tuple(PARTS_EXPLAINED) == (*PARTS, "verdict")
 
 
+@pytest.mark.slow
 def test_prompt_prints_memories_of_one_user(run: Run, ask: Run, node: NodeProcess) -> None:
     run("facts", "add", "prompted", "Eve cannot eat nuts.", "--user", "eve", "--node", node.url)
     asked = ("prompt", "prompted", "Order a meal.", "Yes, please.", "--user")

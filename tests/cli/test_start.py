@@ -93,6 +93,7 @@ def late(modules: set[str], banned: Iterable[str]) -> set[str]:
     return modules.intersection(banned)
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize(
     "arguments", [("get", "team", "key"), ("set", "team", "key", "5"), ("status",), ("doctor",)]

@@ -83,6 +83,7 @@ def test_metrics_count_what_clients_do(node: NodeProcess) -> None:
     assert grown("crdtmem_checkpoint_log_bytes") > 0
 
 
+@pytest.mark.slow
 def test_metrics_count_errors_of_http_by_code(tmp_path: Path) -> None:
     with NodeProcess(tmp_path, *LISTEN, "--http=127.0.0.1:0") as node:
         for path in ("/nowhere", "/v1/spaces/a/register/%ff"):
@@ -97,6 +98,7 @@ def test_metrics_count_errors_of_http_by_code(tmp_path: Path) -> None:
     assert counted == {"unknown_path": 1, "malformed_path": 1}
 
 
+@pytest.mark.slow
 def test_metrics_show_indexes_and_kept_answers(node: NodeProcess) -> None:
     questions = "crdtmem_recall_questions_total"
     before = figures(node)
@@ -114,6 +116,7 @@ def test_metrics_show_indexes_and_kept_answers(node: NodeProcess) -> None:
     assert after["crdtmem_recall_index_bytes", frozenset()] > 0
 
 
+@pytest.mark.slow
 def test_node_that_no_member_admitted_is_live_but_not_ready(tmp_path: Path, run: Run) -> None:
     with NodeProcess(tmp_path, *LISTEN, "--join", "127.0.0.1:1") as waiting:
         assert ask(waiting, "/livez")[0] == 200

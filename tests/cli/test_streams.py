@@ -83,6 +83,7 @@ def test_rule_is_read_from_a_file_and_a_run_is_audited(
         assert (refused.code, named in refused.err) == (2, True)
 
 
+@pytest.mark.slow
 def test_tail_prints_events_as_they_come_until_interrupted(run: Run, node: NodeProcess) -> None:
     place = ("--node", node.url, "log/tail", "calls")
     run("stream", "publish", *place, "first")

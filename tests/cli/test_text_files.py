@@ -48,6 +48,7 @@ def test_slip_in_json_is_named_with_its_place(content: bytes, cause: str) -> Non
     assert cause in refused.value.message
 
 
+@pytest.mark.slow
 def test_rule_in_utf8_is_read_under_an_ascii_locale(node: NodeProcess, tmp_path: Path) -> None:
     (tmp_path / "rule.json").write_bytes(RULE.encode())
     ascii_only = {"LC_ALL": "C", "PYTHONCOERCECLOCALE": "0", "PYTHONUTF8": "0"}

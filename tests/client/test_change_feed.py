@@ -107,6 +107,7 @@ def test_feed_continues_at_another_node(tmp_path: Path) -> None:
     play_pair(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_transaction_interrupted_between_pieces_is_delivered_once(tmp_path: Path) -> None:
     """A large batch comes in pieces, and no cursor is given out within it."""
 
@@ -171,6 +172,7 @@ def test_feed_delivers_each_change_once_despite_random_cuts(tmp_path: Path, seed
     play(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_change_of_feed_can_be_read_after_failover(tmp_path: Path) -> None:
     """Also where the feed's node is ahead of the one that is read from."""
 
@@ -198,6 +200,7 @@ def test_change_of_feed_can_be_read_after_failover(tmp_path: Path) -> None:
     play_pair(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_feed_without_nodes_raises_unreachable_and_continues_later(tmp_path: Path) -> None:
     async def scenario(node: NodeProcess) -> None:
         async with await connect(node.url) as client:
@@ -245,6 +248,7 @@ def test_cancelled_reader_loses_no_change(tmp_path: Path) -> None:
     play(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_feed_continues_from_cursor_in_another_client(tmp_path: Path) -> None:
     async def scenario(node: NodeProcess) -> None:
         async with await connect(node.url) as client:

@@ -304,6 +304,7 @@ def test_websocket_calls_continue_after_restart_of_killed_node(tmp_path: Path) -
     play(scenario)
 
 
+@pytest.mark.slow
 def test_unix_socket_client_does_not_import_aiohttp(tmp_path: Path) -> None:
     """Only clients that connect over a WebSocket import the library for it."""
     program = (

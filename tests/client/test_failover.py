@@ -86,6 +86,7 @@ def test_search_that_ends_within_a_round_reports_the_node_that_is_behind(
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_client_uses_first_reachable_node(tmp_path: Path) -> None:
     async def scenario(pair: LinkedNodes) -> None:
         nowhere = f"unix://{tmp_path}/nobody.sock"

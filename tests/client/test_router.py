@@ -76,6 +76,7 @@ def test_transaction_of_two_tenants_is_refused_also_on_one_shard() -> None:
     run(play)
 
 
+@pytest.mark.slow
 def test_context_of_all_shards_is_awaited_and_read_as_of_in_another_region() -> None:
     async def play() -> None:
         async with fleet_of({"": [0], "app": [0, 1]}, ("eu", "us")) as fleet:

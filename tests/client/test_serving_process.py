@@ -122,6 +122,7 @@ def suspended(store: Path) -> Iterator[Worker]:
             os.kill(worker.pid, signal.SIGCONT)
 
 
+@pytest.mark.slow
 def test_suspended_host_is_named_after_the_time_out_of_the_caller(tmp_path: Path) -> None:
     store = tmp_path / "agents.db"
     with suspended(store) as host:
@@ -134,6 +135,7 @@ def test_suspended_host_is_named_after_the_time_out_of_the_caller(tmp_path: Path
             assert memory.space(*SPACE).log("written").get()
 
 
+@pytest.mark.slow
 def test_call_names_a_host_that_was_suspended_since_it_connected(tmp_path: Path) -> None:
     store = tmp_path / "agents.db"
     with working(store, 1) as (host,):

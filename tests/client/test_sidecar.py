@@ -32,6 +32,7 @@ asyncio.run(life())
 """
 
 
+@pytest.mark.slow
 def test_reconnect_takes_one_greeting_and_one_read(tmp_path: Path) -> None:
     """Nothing is fetched, replayed or waited for between the connection and the first value."""
     greeting = "hello", "client_version", "follow_folds"  # Only the first has an answer.

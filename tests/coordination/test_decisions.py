@@ -161,6 +161,7 @@ def test_deciders_rest_whatever_clients_write(writes: list[tuple[str, str, Any]]
     assert _count_writes(nodes[0]) == before < 200
 
 
+@pytest.mark.slow
 def test_claim_is_not_passed_back_and_forth_for_a_task_that_cannot_be_granted() -> None:
     world = World()
     home, worker = world.cluster("ab")

@@ -73,6 +73,7 @@ def test_folded_contexts_behave_as_their_vectors() -> None:
             assert (same.vector, len({one, same, str(one)})) == (first, 1)
 
 
+@pytest.mark.slow
 def test_process_without_the_folds_answers_rightly_or_raises(known: dict[int, object]) -> None:
     cases = [(pair, [str(Context(one)) for one in pair]) for pair in _drawn_pairs()]
     known.clear()

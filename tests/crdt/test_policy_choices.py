@@ -95,6 +95,7 @@ def test_read_policy_is_brought_back_and_copied(memory: SyncMemory) -> None:
     assert shop.policy() == memory.space("other").policy() == Policy(quota_keys=5)
 
 
+@pytest.mark.slow
 def test_concurrent_changes_all_hold_and_the_later_wins_a_clash() -> None:
     with Regions("eu", "us") as regions:
         eu, us = (regions.sync(name).space("shop") for name in ("eu", "us"))

@@ -94,6 +94,7 @@ def loaded(chunks: list[bytes]) -> State:
     return state
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("size", [1, 7, 2_000])
 def test_state_is_equal_after_encoding_in_chunks(size: int) -> None:
     _, nodes = grown()
@@ -127,6 +128,7 @@ def test_chunks_captured_during_writes_and_later_log_restore_state(seed: int) ->
     assert fresh.state.digest() == node.state.digest()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("slice_places", [1, 3, merge_states.SLICE_PLACES])
 @pytest.mark.parametrize("seed", seeds(2, of=5))
 def test_join_of_states_equals_join_of_their_deltas(
@@ -202,6 +204,7 @@ def header() -> SnapshotHeader:
     )
 
 
+@pytest.mark.slow
 def test_one_large_value_does_not_split_the_chunks_of_small_ones() -> None:
     state = State(SHAPES)
     table, stamp = state.table(("a",), DATATYPES["register"].code), Stamp(1, 1, 1)

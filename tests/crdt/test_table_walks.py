@@ -151,6 +151,7 @@ WALKS: dict[str, Ask] = {
 }
 
 
+@pytest.mark.slow
 def test_walks_give_equal_answers_of_packed_tables_and_unpack_none() -> None:
     async def scene(memory: Memory) -> None:
         await fill(memory)
@@ -164,6 +165,7 @@ def test_walks_give_equal_answers_of_packed_tables_and_unpack_none() -> None:
     with_memory(fresh_url(), scene)
 
 
+@pytest.mark.slow
 def test_walks_decode_only_tables_that_may_match(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scene(memory: Memory) -> None:
         await fill(memory)
@@ -276,6 +278,7 @@ def test_digests_of_an_export_are_those_of_the_json_form(value: Any) -> None:
     with_memory(fresh_url(), scene)
 
 
+@pytest.mark.slow
 def test_first_page_of_one_user_unpacks_its_table_and_packing_drops_its_order() -> None:
     async def scene(memory: Memory) -> None:
         await fill(memory)

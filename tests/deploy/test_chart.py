@@ -52,11 +52,13 @@ def test_schema_accepts_the_values_of_an_installation_only() -> None:
     assert schema["properties"].keys() - {"global"} == defaults.keys()
 
 
+@pytest.mark.slow
 def test_helm_accepts_the_chart() -> None:
     done = helm("lint", "--strict", CHART, values=VALUES)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.slow
 def test_helm_refuses_an_unknown_value() -> None:
     done = helm("template", "memory", CHART, values=VALUES | {"replica": 3})
     assert done.returncode != 0
@@ -76,6 +78,7 @@ def test_rendered_objects_are_valid() -> None:
     assert checked == 6
 
 
+@pytest.mark.slow
 def test_nodes_get_valid_settings() -> None:
     settings = settings_of(node_environment())
     assert (settings.region, settings.node_name) == ("eu-west", "memory-0")
@@ -84,6 +87,7 @@ def test_nodes_get_valid_settings() -> None:
     assert settings.history.retention_days == 7
 
 
+@pytest.mark.slow
 def test_large_integers_reach_the_node_whole() -> None:
     given = {
         "admission.memory_bytes": 8_589_934_592, "checkpoints.log_bytes": 1_000_000,
@@ -106,6 +110,7 @@ def test_names_that_look_like_numbers_stay_text() -> None:
     assert endpoint["relabelings"][1]["replacement"] == "1e3"
 
 
+@pytest.mark.slow
 def test_clients_of_other_pods_come_over_tls() -> None:
     clients = {**VALUES["clients"], "tlsSecret": "tls", "adminKeySecret": "admin"}
     changes = json.dumps({"clients": clients})
@@ -290,6 +295,7 @@ def accounts(changes: dict[str, Any]) -> dict[str, Any]:
     return {one["metadata"]["name"]: one for one in objects if one["kind"] == "ServiceAccount"}
 
 
+@pytest.mark.sampled
 @_LAYOUTS
 def test_chart_gives_pods_no_account_or_token_by_default(
     layout: dict[str, Any], names: set[str]
@@ -303,6 +309,7 @@ def test_chart_gives_pods_no_account_or_token_by_default(
         assert ("annotations" in template["metadata"]) == (name == "memory-proxy")
 
 
+@pytest.mark.sampled
 @_LAYOUTS
 def test_chart_extends_every_pod_when_given_secrets_account_and_metadata(
     layout: dict[str, Any], names: set[str]
@@ -381,6 +388,7 @@ def test_chart_warns_of_annotations_when_it_creates_no_account(create: bool) -> 
     assert ("serviceAccount.annotations has no effect" in done.stdout) != create
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize("changes", [{}, {"serviceAccount": {"create": True}}, _IDENTITY])
 def test_chart_renders_the_same_pods_when_reused_values_lack_their_defaults(

@@ -28,6 +28,7 @@ def kafka_rule(changed: str) -> dict[str, Any]:
     return rule
 
 
+@pytest.mark.slow
 def test_nothing_is_rendered_without_a_port() -> None:
     assert rendered(changes(OUTSIDE | {"port": 0})) == rendered()
     assert "kafka" not in json.dumps(rendered()["StatefulSet memory"]).lower()

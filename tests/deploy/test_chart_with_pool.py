@@ -78,6 +78,7 @@ def test_node_of_the_pool_gets_the_ring_and_a_short_name(tmp_path: Path) -> None
     assert (tmp_path / "node.db.keys").read_text() == "ring"
 
 
+@pytest.mark.slow
 def test_autoscaled_pool_has_no_number_of_pods() -> None:
     objects = rendered(json.dumps({"pool": _POOL | {"autoscaled": True}}))
     assert "replicas" not in objects["Deployment memory-pool"]["spec"]
@@ -103,6 +104,7 @@ def test_objects_of_the_pool_are_valid() -> None:
         kubernetes_validate.validate(rendered(_CHANGES)[name], "1.33", strict=True)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("changes", "is_refused"),
     [

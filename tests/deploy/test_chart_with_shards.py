@@ -28,6 +28,7 @@ from tests.deploy.chart import (
 from tests.support.servers import program
 
 
+@pytest.mark.slow
 def test_each_shard_has_a_stateful_set_with_its_own_number_ring_and_pods() -> None:
     objects, selectors = rendered(json.dumps(SHARDED)), []
     expected = {"memory": (2, "ring"), "memory-s1": (3, "ring-1"), "memory-s2": (2, "ring-2")}
@@ -104,6 +105,7 @@ def test_further_shard_does_not_advertise_the_address_of_the_first() -> None:
     assert advertised == ["eu.example.com:7420", inner, "eu.example.com:7422"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("udp", "expected"),
     [("same", {"": ["TCP", "UDP"]}), ("separate", {"": ["TCP"], "-udp": ["UDP"]}),
@@ -120,6 +122,7 @@ def test_load_balancers_of_a_pod_carry_the_chosen_protocols(udp: str, expected: 
     assert found == expected
 
 
+@pytest.mark.slow
 def test_chart_renders_without_the_defaults_that_reused_values_lack(tmp_path: Path) -> None:
     chart = shutil.copytree(CHART, tmp_path / "chart")
     # With --reuse-values, the values of the former chart take the place of this file.

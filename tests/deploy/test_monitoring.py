@@ -113,6 +113,7 @@ def promtool(*arguments: str | Path) -> str:
     return done.stdout
 
 
+@pytest.mark.slow
 def test_prometheus_accepts_rules_and_scrape_example() -> None:
     needs("promtool")
     assert f"{len(alert_rules())} rules found" in promtool("check", "rules", ALERTS)

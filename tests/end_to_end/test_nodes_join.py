@@ -91,6 +91,7 @@ def test_nodes_find_saved_peers_after_all_have_ended(tmp_path: Path, how: str) -
         all_members(nodes)
 
 
+@pytest.mark.slow
 def test_nodes_join_by_host_name(tmp_path: Path) -> None:
     with joining(tmp_path, ["eu", "us"], host="localhost") as nodes:
         all_members(nodes)
@@ -98,6 +99,7 @@ def test_nodes_join_by_host_name(tmp_path: Path) -> None:
         assert value(nodes[0], "city", wrote) == "Rome"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("listening", "reached"),
     [
@@ -163,6 +165,7 @@ def test_node_with_another_key_ring_cannot_join_and_both_sides_raise_alarm(tmp_p
             assert material not in one.log() + stranger.log()
 
 
+@pytest.mark.slow
 def test_join_without_key_ring_fails_and_names_the_option(tmp_path: Path) -> None:
     with pytest.raises(NodeFailed, match="--keyring") as caught:
         NodeProcess(tmp_path, "--join=127.0.0.1:7421", sealed=True).start()

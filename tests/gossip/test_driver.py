@@ -366,6 +366,7 @@ def test_member_without_datagrams_is_degraded_and_not_dead() -> None:
     run(body)
 
 
+@pytest.mark.slow
 def test_busy_loop_declares_no_member_dead() -> None:
     """One process is stopped for several probe intervals, and accuses no member afterwards."""
 

@@ -39,6 +39,7 @@ _EVERY = pytest.mark.parametrize(
 )
 
 
+@pytest.mark.slow
 @_EVERY
 def test_decoders_and_seals_raise_only_documented_errors(count: int) -> None:
     """Every way of making bytes, against every way of reading them."""
@@ -126,6 +127,7 @@ def _agendas(machine: Swim | Mesh) -> list[Deadlines[tuple[str, int]]]:
     return [swim._pool.deadlines for swim in pools]
 
 
+@pytest.mark.sampled
 @_EVERY
 @pytest.mark.parametrize("make", [one_pool, two_regions])
 def test_mesh_stays_bounded_for_any_input_of_member(

@@ -118,6 +118,7 @@ def test_departed_node_answers_no_input() -> None:
     assert (leaving.octets, leaving.packets) == (0, 0)
 
 
+@pytest.mark.slow
 def test_warm_gateway_takes_over_after_death_of_active_one() -> None:
     world = three_regions(wide=LAN)
     world.kill(100)
@@ -167,6 +168,7 @@ def test_partitioned_region_is_suspect_until_it_returns() -> None:
     assert reports_add_up(world)
 
 
+@pytest.mark.slow
 def test_split_region_has_gateways_on_both_sides() -> None:
     world = three_regions()
     world.split([100], [101, 102])
@@ -184,6 +186,7 @@ def test_split_region_has_gateways_on_both_sides() -> None:
     assert reports_add_up(world)
 
 
+@pytest.mark.slow
 def test_regions_reconnect_after_restart_of_all_nodes() -> None:
     world = three_regions()
     world.run(60 * SECOND)
@@ -265,6 +268,7 @@ def test_broadcast_reaches_own_region_only() -> None:
         world.mesh(101).broadcast(bytes(LAN.user_payload_bytes + 1), world.now_us)
 
 
+@pytest.mark.slow
 def test_annotations_reach_region_and_gateways() -> None:
     world = three_regions()
     world.mesh(1).annotate(b"v1")
@@ -361,6 +365,7 @@ def sealed_world(seed: int = 0) -> tuple[NodeWorld, dict[int, Keyring]]:
     return world, rings
 
 
+@pytest.mark.slow
 def test_rotated_key_reaches_all_regions_and_restarted_node() -> None:
     world, rings = sealed_world()
     number = Keyring([NEW]).primary.id

@@ -55,6 +55,7 @@ def test_dead_gateway_is_dropped_when_successor_does_not_list_it(seed: int) -> N
     assert world.complete()
 
 
+@pytest.mark.slow
 def test_successor_view_is_followed_while_gateway_is_suspect() -> None:
     """The successor's view was ignored until the wide-area pool had found the old gateway dead."""
     world = _machine_under_a_new_id(4)
@@ -148,6 +149,7 @@ def test_successor_view_is_fetched_once_gateways_are_dead(seed: int) -> None:
     assert all(_state(world, 3, one) is State.ALIVE for one in (103, 104))
 
 
+@pytest.mark.slow
 def test_region_without_gateways_is_dead_after_two_minutes() -> None:
     """Dead gateways were reported as suspect, and their region was dead up to a minute late."""
     world = _world(range(101, 104), 5, LAN)
@@ -209,6 +211,7 @@ def _holding_it_for_alive(world: NodeWorld) -> set[int]:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", quick_first([27, 39, 88, 115]))
 def test_departed_gateway_is_alive_in_no_region(seed: int) -> None:
     """A gateway that left, restarted and left again stayed alive in other regions forever."""

@@ -95,6 +95,7 @@ class HostsWorld(NodeWorld):
         self.resume(COPIED)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sealed", "farewell", "region"),
     quick_first([(True, True, "r1"), (True, False, "r0"), (False, True, "r0")]),
@@ -141,6 +142,7 @@ def test_copy_rejoins_after_original_left_in_the_same_generation(sealed: bool, r
     assert len(world.begun) == 1
 
 
+@pytest.mark.slow
 def test_live_duplicates_do_not_outbid_each_other() -> None:
     world = HostsWorld(8, sealed=False)
     world.begin((1, 2, COPIED))

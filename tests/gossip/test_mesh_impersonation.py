@@ -146,6 +146,7 @@ def test_address_of_live_member_is_not_changed_by_others() -> None:
     assert "impersonation" in [warning.name for warning in world.hosts[1].warnings]
 
 
+@pytest.mark.slow
 def test_duplicate_member_id_is_reported_without_flapping() -> None:
     world = pool()
     original = world.hosts[VICTIM]
@@ -187,6 +188,7 @@ def test_coordinates_that_are_not_numbers_are_refused() -> None:
             check(other.swim._pool.own_coordinate.value)
 
 
+@pytest.mark.slow
 def test_flood_of_invented_members_displaces_no_live_member() -> None:
     world = World(2, config=replace(LAN, members=20))
     world.grow(5)
@@ -205,6 +207,7 @@ def test_flood_of_invented_members_displaces_no_live_member() -> None:
     assert not [warning for warning in world.hosts[2].warnings if warning.name == "degraded"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("generation", "incarnation"),
     quick_first([(COUNT_MAXIMUM, 0), (1, COUNT_MAXIMUM), (1, 900)], 2),
@@ -299,6 +302,7 @@ def _claim(pool: Pool, claimed: Stamp) -> None:
         pool.advance(100_000)
 
 
+@pytest.mark.slow
 def test_generation_claimed_in_wide_area_pool_does_not_block_local_member() -> None:
     """A generation forged in the wide-area pool made a gateway refuse its neighbour's packets."""
     pool = Pool(6, SMALL, 3, two_regions)
@@ -320,6 +324,7 @@ def test_generation_claimed_in_wide_area_pool_does_not_block_local_member() -> N
 REGIONS = ((1, 2, 3), (100, 101, 102), (200, 201, 202))
 
 
+@pytest.mark.slow
 def test_view_of_own_region_overrides_claim_in_wide_area_pool() -> None:
     """Other regions believed a member forged in the wide-area pool rather than its own region."""
     world = NodeWorld(5)

@@ -109,6 +109,7 @@ def test_removed_key_is_erased_after_grace_period() -> None:
     assert pool.kept[1] == ring.dump()
 
 
+@pytest.mark.slow
 def test_offline_member_stays_out_after_grace_period() -> None:
     pool = _Sealed(1)
     absentee = _away(pool)

@@ -101,6 +101,7 @@ def test_short_lived_members_are_reaped() -> None:
         ) - {member}
 
 
+@pytest.mark.slow
 def test_table_lists_each_member_once() -> None:
     """400 members of a foca cluster were seen as 6,000."""
     world = World(5, loss=0.1)
@@ -212,6 +213,7 @@ def test_payloads_are_sent_beside_queued_membership_updates() -> None:
     assert len(queue) > 500, "the storm was still there"
 
 
+@pytest.mark.slow
 def test_packets_stay_within_size_limit_under_load() -> None:
     """Compound packets of memberlist exceeded the MTU."""
     config = Config(packet_bytes=712, profile_bytes=512, user_payload_bytes=500)

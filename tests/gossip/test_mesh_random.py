@@ -104,6 +104,7 @@ def check(seed: int, faults: int) -> None:
         assert all(view.state is State.ALIVE for view in views.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", quick_first([5, *range(5)]))
 def test_nodes_know_each_other_after_random_faults(seed: int) -> None:
     check(seed, faults=8)

@@ -207,6 +207,7 @@ def test_member_that_moved_to_another_region_is_alive_there() -> None:
     assert world.reported(100)[101] is State.ALIVE
 
 
+@pytest.mark.slow
 def test_regions_meet_after_restart_without_former_gateways() -> None:
     """Only gateways saved peers of other regions."""
     world = NodeWorld(4)

@@ -18,6 +18,7 @@ def _world(seed: int) -> World:
     return World(seed, config=LOCAL)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("count", quick_first([2, 5, 20], 2))
 def test_halves_rejoin_after_long_partition(count: int) -> None:
     """The halves of a memberlist pool never rejoined after a long partition."""
@@ -35,6 +36,7 @@ def test_halves_rejoin_after_long_partition(count: int) -> None:
     assert octets / count / max(1.0, took / SECOND) < 16_384, "healing is a storm"
 
 
+@pytest.mark.slow
 def test_reaped_members_rejoin_after_partition() -> None:
     config = replace(LOCAL, reap_dead_us=60 * SECOND)
     world = World(3, config=config)
@@ -61,6 +63,7 @@ def test_pool_reforms_without_seeds_after_simultaneous_restart() -> None:
     assert all(view.record.generation == 2 for view in world.hosts[1].swim.members())
 
 
+@pytest.mark.slow
 def test_pool_reforms_after_staggered_restart() -> None:
     """Members of a memberlist pool stayed dead after a mass restart."""
     world = _world(5)
@@ -76,6 +79,7 @@ def test_pool_reforms_after_staggered_restart() -> None:
     world.until(world.whole, 60 * SECOND)
 
 
+@pytest.mark.slow
 def test_member_paused_beyond_gossip_to_dead_rejoins() -> None:
     world = _world(6)
     world.grow(4)
@@ -95,6 +99,7 @@ def test_damaged_saved_peers_are_ignored_with_warning() -> None:
         assert names == (["remembered"] if remembered else [])
 
 
+@pytest.mark.slow
 def test_seed_under_other_name_is_contacted_only_while_unknown() -> None:
     world = _world(8)
     first = world.start(world.host(1))
@@ -110,6 +115,7 @@ def test_seed_under_other_name_is_contacted_only_while_unknown() -> None:
     assert world.tried["seed.example:7946"] > tried, "now nobody is known there"
 
 
+@pytest.mark.slow
 def test_departed_member_is_not_contacted_after_restart() -> None:
     world = _world(9)
     world.grow(3)

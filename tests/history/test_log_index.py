@@ -149,6 +149,7 @@ def test_anchors_at_same_ordinal_stay_separate() -> None:
     index.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flips", [20, pytest.param(150, marks=pytest.mark.deep)])
 def test_index_with_flipped_bit_is_refused_or_complete(tmp_path: Path, flips: int) -> None:
     """Flips one bit at a time; the index must never miss a record."""
@@ -195,6 +196,7 @@ def test_rows_refuse_foreign_file_and_accept_empty_one(tmp_path: Path, content: 
         again.close()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("closes_after", [0, 5])
 def test_index_writes_a_large_installation_in_several_runs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, closes_after: int

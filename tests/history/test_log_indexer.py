@@ -113,6 +113,7 @@ def _slices_of_rebuild(tmp_path, monkeypatch, values):
     return slices
 
 
+@pytest.mark.slow
 def test_rebuild_reads_many_small_records_in_one_slice(tmp_path, monkeypatch):
     # On a busy node each slice waits for a commit, and all reads of the past wait for the last one.
     slices = _slices_of_rebuild(tmp_path, monkeypatch, range(3 * SLICE_RECORDS))
@@ -126,6 +127,7 @@ def test_rebuild_ends_a_slice_of_large_records_at_the_byte_limit(tmp_path, monke
     assert all(sum(len(record.data) for record in one[:-1]) < SLICE_BYTES for one in slices)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("reopens", [False, True])
 @pytest.mark.parametrize("keeps_commits", [False, True])
 def test_key_has_records_as_soon_as_its_write_returns(

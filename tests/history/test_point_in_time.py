@@ -38,6 +38,7 @@ async def _later(memory: Memory) -> int:
 # ------------------------------------------------------------------ which moment
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", seeds(2, of=8))
 def test_moment_of_local_time_covers_what_had_arrived(seed: int) -> None:
     async def story() -> None:
@@ -237,6 +238,7 @@ def test_past_reads_are_exact_after_crash() -> None:
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_past_read_of_busy_key_begins_at_anchor() -> None:
     async def body(memory: Memory) -> None:
         await memory.space(*SPACE).set_policy(Policy(resolver="keep_all"))
@@ -262,6 +264,7 @@ def test_past_read_of_busy_key_begins_at_anchor() -> None:
     with_memory(fresh_url(), body)
 
 
+@pytest.mark.slow
 def test_past_reads_are_exact_during_writes_and_cuts(tmp_path: Path) -> None:
     async def story() -> None:
         world = await PastWorld.open(f"sqlite:///{tmp_path / 'store.db'}")

@@ -67,6 +67,7 @@ def test_node_rebuilds_index_after_a_plain_restore(tmp_path, moments):
     assert _read_past(_restore(tmp_path), moments) > WRITES
 
 
+@pytest.mark.slow
 def test_node_reads_the_past_without_indexing_after_restore_with_index(tmp_path, moments):
     assert _read_past(_restore(tmp_path, index=True), moments) < 10
 

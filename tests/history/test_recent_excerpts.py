@@ -26,6 +26,7 @@ async def _by_pages(register: Any, limit: int) -> list[Version]:
             return found
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kept", [0, 25, 50_000])
 def test_pages_hold_all_versions_while_more_are_written(
     kept: int, monkeypatch: pytest.MonkeyPatch

@@ -231,6 +231,7 @@ def test_node_of_a_store_is_found_and_keeps_its_place(tmp_path: Path) -> None:
         assert host_of(tmp_path / "store.db") == node.pid
 
 
+@pytest.mark.slow
 def test_error_of_call_names_reason_why_store_cannot_be_reopened(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

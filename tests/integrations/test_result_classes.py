@@ -53,6 +53,7 @@ def result_classes() -> frozenset[type]:
     return frozenset(found)
 
 
+@pytest.mark.slow
 def test_no_two_result_classes_have_one_name() -> None:
     names = [one.__name__ for one in result_classes()]
     assert {"Task", "DeletedFacts", "Options", "SharedFact"} <= {*names}

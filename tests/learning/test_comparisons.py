@@ -129,6 +129,7 @@ def test_learners_of_three_regions_come_to_rest(service, monkeypatch):
     assert calls <= 3 + 6
 
 
+@pytest.mark.slow
 def test_learner_of_several_groups_compares_in_each(service):
     service.start("us", groups=[("empty",), SPACE])
     service.tell_apart()
@@ -150,6 +151,7 @@ def test_facts_in_order_or_of_other_owners_cost_no_call_and_no_write(service):
     assert not service.regions.sync("eu").spaces(prefix=(*SPACE, "comparing"))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("step", [1, -1])
 def test_correction_replaces_the_fact_that_a_racing_learner_stored(service, step):
     service.start("eu")

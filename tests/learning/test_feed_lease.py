@@ -87,6 +87,7 @@ def workers(monkeypatch):
         yield Workers(regions, stack, monkeypatch)
 
 
+@pytest.mark.slow
 def test_one_learner_of_each_replica_follows_and_another_after_its_end(workers):
     agents = [workers.start(region) for region in ("us", "eu", "eu", "eu")]
     assert workers.following(*agents[1:]) == [False, False, True]
@@ -125,6 +126,7 @@ def test_lease_costs_no_write_for_a_turn_or_while_idle(workers):
     assert workers.following(first, second) == [False, True]
 
 
+@pytest.mark.slow
 def test_learner_that_cannot_write_the_lease_follows_without_it(workers, monkeypatch):
     async def refuse(*_):
         raise Overloaded("the node is full")
@@ -159,6 +161,7 @@ def test_finder_reads_nothing_for_the_turns_of_its_own_process(workers, monkeypa
     assert (agent.learned.verdicts, bool(workers.checks), any(cursors)) == (1, True, False)
 
 
+@pytest.mark.slow
 def test_finder_reads_own_lesson_that_has_missed_a_concurrent_one(workers):
     there = workers.start("us")
     workers.kill_followers(0)

@@ -122,6 +122,7 @@ class Fixed:
         return [NewFact(str(turn), kind=self._kind, **{self._relation: [known[0].id]})]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("old", "relation", "given", "trust", "stored"),
     [

@@ -51,6 +51,7 @@ def chat(regions):
     return Chat(regions)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("scripts", "expected"),
     [
@@ -140,6 +141,7 @@ def test_long_message_is_matched_by_its_first_part(chat):
     assert chat.facts.count() == count + 1
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("scripts", "minutes", "expected"),
     [

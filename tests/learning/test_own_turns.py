@@ -106,6 +106,7 @@ def test_embedded_turn_takes_three_commits(regions):
     regions.run(scene())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("knows_author", [True, False])
 def test_turn_takes_three_commits_with_key_that_is_no_admins(tmp_path, knows_author):
     async def scene():
@@ -145,6 +146,7 @@ def test_crash_between_commits_neither_loses_nor_doubles_a_fact(regions, agent, 
     assert len(model.asked) == (1 if "facts" in commits else 2)
 
 
+@pytest.mark.slow
 def test_turns_of_a_user_keep_their_order_with_two_workers(regions, agent):
     slow = agent(model := Model(takes_s=2))
     fast = agent(Model(asked=model.asked))
@@ -160,6 +162,7 @@ def test_turns_of_a_user_keep_their_order_with_two_workers(regions, agent):
     assert len(model.asked) == 5
 
 
+@pytest.mark.slow
 def test_long_call_keeps_its_claim_and_ends_its_task(regions, agent, caplog):
     worker = agent(model := Model(takes_s=70))
     agent(Model(asked=model.asked), "us")
@@ -209,6 +212,7 @@ def test_turn_whose_commit_has_timed_out_is_learned_at_once(regions):
         assert (learned(regions), tasks(regions)) == ([("Rome", False, False)], [])
 
 
+@pytest.mark.slow
 def test_turn_that_is_sent_again_frees_its_slot(regions, agent):
     worker, said = agent(model := Model()), [{"role": "user", "content": "Rome", "id": "1"}]
     for _ in range(6):
@@ -219,6 +223,7 @@ def test_turn_that_is_sent_again_frees_its_slot(regions, agent):
     assert (model.asked, tasks(regions)) == (["Rome", "Oslo"], [])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("skew_s", [-60, -25, 3_600])
 def test_process_with_wrong_clock_claims_by_requests(regions, agent, monkeypatch, skew_s):
     def skewed(*given):
@@ -234,6 +239,7 @@ def test_process_with_wrong_clock_claims_by_requests(regions, agent, monkeypatch
     assert (model.asked, len(leases)) == (["Rome", "Oslo"], 1)
 
 
+@pytest.mark.slow
 def test_failed_call_leaves_the_task_in_the_queue(regions, agent, monkeypatch):
     worker = agent(model := Model())
     with monkeypatch.context() as patch:

@@ -63,6 +63,7 @@ def test_learner_that_starts_later_gets_the_turns_of_a_running_agent(regions):
     regions.run(scene())
 
 
+@pytest.mark.slow
 def test_learner_follows_a_space_that_is_spread_after_its_start(regions):
     async def scene():
         async with learning(memory := regions["eu"]):

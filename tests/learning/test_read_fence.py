@@ -99,6 +99,7 @@ def with_asthma(facts):
     return [one.text for one in facts.get_all() if "asthma" in one.text]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("read_in", ["an earlier turn", "a known fact"])
 def test_memory_that_is_deleted_during_the_call_is_not_stated_again(place, read_in):
     memory, extractor, facts = place
@@ -112,6 +113,7 @@ def test_memory_that_is_deleted_during_the_call_is_not_stated_again(place, read_
     assert len(facts.search("eczema is over")) == 1
 
 
+@pytest.mark.sampled
 def test_answer_that_is_cut_during_the_call_is_not_stated_again(place):
     memory, extractor, facts = place
     chat = memory.of("alice", "april")
@@ -127,6 +129,7 @@ def test_answer_that_is_cut_during_the_call_is_not_stated_again(place):
     assert (extractor.shown, with_asthma(facts)) == ([True, False], [])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("finds_facts", [True, False])
 def test_deletion_that_the_answer_cannot_repeat_costs_no_further_call(place, finds_facts):
     memory, extractor, facts = place
@@ -137,6 +140,7 @@ def test_deletion_that_the_answer_cannot_repeat_costs_no_further_call(place, fin
     assert (extractor.shown, len(with_asthma(facts))) == ([True], 2 * finds_facts)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("held", "shown"), [("before", [False]), ("during", [True, False])])
 def test_memory_on_hold_is_hidden_from_the_extractor(place, held, shown):
     memory, extractor, facts = place

@@ -137,6 +137,7 @@ def test_relearning_restores_no_corrected_text_from_another_turn(talk):
     assert talk.relearned() == ["a friend has a van"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("noticed_at", ["car=van", "car=bus"])
 def test_relearning_makes_no_missed_fact_current_after_a_later_change(talk, noticed_at):
     talk.say("car=van", is_missed=True)
@@ -145,6 +146,7 @@ def test_relearning_makes_no_missed_fact_current_after_a_later_change(talk, noti
     assert talk.relearned() == ["car=bus"]
 
 
+@pytest.mark.slow
 def test_relearning_adds_missed_return_to_an_ended_fact(talk):
     talk.say("car=van")
     talk.say("car=bus")

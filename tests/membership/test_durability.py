@@ -56,6 +56,7 @@ def test_crash_loses_only_acknowledgements_of_last_second() -> None:
     assert not known.dominates(a.engine.state.vector)
 
 
+@pytest.mark.slow
 def test_acknowledgements_are_stored_at_most_once_a_second() -> None:
     world = World()
     a, b = world.cluster("ab")

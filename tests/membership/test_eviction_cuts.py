@@ -267,6 +267,7 @@ def test_forced_evictions_of_both_sides_halt_no_member() -> None:
     assert not world.alarms["halted"]
 
 
+@pytest.mark.slow
 def test_writes_of_side_that_rejoins_can_be_rescued() -> None:
     world, here, there = _parted()
     _meet(world)
@@ -289,6 +290,7 @@ def test_writes_of_side_that_rejoins_can_be_rescued() -> None:
     assert not any(lost_on(machine) for machine in there)
 
 
+@pytest.mark.slow
 def test_members_of_one_side_rejoin_one_by_one() -> None:
     world, _, there = _parted()
     _meet(world)
@@ -319,6 +321,7 @@ def test_rejoin_is_refused_for_member_that_was_not_evicted() -> None:
 _CROWDED = replace(SMALL_LIMITS, siblings=2)
 
 
+@pytest.mark.slow
 def test_forced_proposal_counts_beside_two_concurrent_proposals() -> None:
     """Two concurrent proposals filled the sibling limit, and an operator's third was dropped."""
     world = world_of(5, limits=_CROWDED)
@@ -427,6 +430,7 @@ def test_no_snapshot_is_requested_that_lies_beyond_a_cut() -> None:
     assert source() is peer
 
 
+@pytest.mark.slow
 def test_refused_snapshot_does_not_block_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node waited for the installation of a refused snapshot until it was restarted."""
     cluster = MachineCluster(1, 3, TINY)

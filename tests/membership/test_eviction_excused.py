@@ -85,6 +85,7 @@ def _is_stuck(world: World) -> bool:
     return bool(epoch.leaving) and epoch.present - epoch.leaving <= running
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(4))
 def test_rules_hold_on_schedules_with_absences(seed: int) -> None:

@@ -23,6 +23,7 @@ def require_eviction(world: World, victim: int, survivors: list[EngineNode]) -> 
         assert node.engine.epoch.stable_vector(vector) == vector
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("names", ["abc", "abcd", "abcde"])
 @pytest.mark.parametrize("seed", seeds(2, of=4))
 def test_majority_evicts_dead_founder_without_force(seed: int, names: str) -> None:

@@ -91,6 +91,7 @@ def test_collector_checks_bounded_number_of_keys_per_round() -> None:
     assert not any(entries(a, "set_remove_wins", f"k{index}") for index in range(30))
 
 
+@pytest.mark.slow
 def test_key_with_many_places_is_collected_in_parts() -> None:
     cluster = Cluster("a")
     a = cluster["a"]
@@ -144,6 +145,7 @@ def test_collector_keeps_removals_in_trust_ordered_space() -> None:
     assert len(entries(a, "set_remove_wins", "t")) == 1
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("datatype", "update", "delete"),
     [

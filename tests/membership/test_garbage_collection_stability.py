@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any, cast
 
+import pytest
+
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.replica.transaction import Options
@@ -182,6 +184,7 @@ def test_entry_of_evicted_member_is_removed_when_it_expires() -> None:
     assert all("lasting" in held(machine) for machine in world.up())
 
 
+@pytest.mark.slow
 def test_entry_expired_before_eviction_of_its_origin_is_removed() -> None:
     world, replica = _world_with_expiring_entry(3_500_000)
     world.run(5)
@@ -190,6 +193,7 @@ def test_entry_expired_before_eviction_of_its_origin_is_removed() -> None:
     world.run_until(lambda: all("brief" not in held(m) for m in world.up()), "removal", within_s=60)
 
 
+@pytest.mark.slow
 def test_entry_of_evicted_member_is_removed_after_restart() -> None:
     world, replica = _world_with_expiring_entry(60_000_000)
     assert evict(next(world.up()), replica) is None

@@ -80,6 +80,7 @@ def test_lasting_member_is_never_proposed_and_heard_members_cause_no_write() -> 
     assert a.engine.state.vector == before
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("alone", [0, 2])
 def test_neither_side_of_a_partition_proposes(alone: int) -> None:
     world = World(3)
@@ -141,6 +142,7 @@ def test_distant_member_with_a_stalled_disk_is_kept_by_its_neighbour() -> None:
     assert _proposers(world) == []
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("event", ["restart", "pause"])
 def test_silence_begins_anew_after_the_caller_was_away(event: str) -> None:
     world = World(7)
@@ -160,6 +162,7 @@ def test_silence_begins_anew_after_the_caller_was_away(event: str) -> None:
     world.until(lambda: _is_away(pod, a), "absence", limit_s=10)
 
 
+@pytest.mark.slow
 def test_member_that_returns_keeps_its_id_and_is_present_again() -> None:
     world = World(11)
     a, b = _lasting(world, "ab")

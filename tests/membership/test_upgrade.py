@@ -288,6 +288,7 @@ def test_upgraded_member_keeps_the_only_record_of_the_previous_upgrade():
     assert b.engine.epoch.has_previous_mark
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(deep(300, usually=8)))
 def test_previous_release_never_holds_the_upgrade_under_rollbacks_and_partitions(seed):
     random = Random(seed)

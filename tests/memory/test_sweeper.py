@@ -77,6 +77,7 @@ def test_purge_leaves_no_marker_and_an_erasure_removes_markers_and_holes(regions
     assert not regions.sync("eu").keys(("memories",), "set")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("cause", ["restart", "overflow"])
 def test_sweeper_finds_the_orphans_that_it_was_not_told_of(regions, agent, monkeypatch, cause):
     chat = agent.of("alice", "may")
@@ -106,6 +107,7 @@ def test_marker_does_not_reach_an_answer_of_higher_trust(regions, agent):
     assert texts(regions) == ["Trusted."]
 
 
+@pytest.mark.slow
 def test_undo_restores_a_turn_for_good_and_a_later_purge_spares_its_answer(regions, agent):
     name = deleted_pin(regions, agent, author="rash")
     regions.advance(200_000)
@@ -171,6 +173,7 @@ def any_queue(request, monkeypatch):
     monkeypatch.setattr(sweeper, "_MOST_DUE", request.param)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("facts_per_user", [False, True])
 def test_undo_of_a_turn_takes_a_fact_that_another_region_learns_from_it(
     regions, any_queue, facts_per_user
@@ -201,6 +204,7 @@ def test_search_finds_rescued_and_cut_memories_and_absent_origins():
     assert chosen == ["rescued", "cut", "question", "gone"]
 
 
+@pytest.mark.sampled
 def test_concurrent_cuts_of_an_answer_are_united(regions, agent, any_queue):
     chat, illnesses = agent.of("alice", "may"), ("epilepsy", "diabetes")
     for illness in illnesses:
@@ -232,6 +236,7 @@ def test_undo_that_has_not_seen_a_deletion_does_not_restore_its_answer(regions, 
     assert texts(regions) == []
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("owner", ['{"user": "\\ud800"}', "[", '{"user": 1}'])
 def test_marker_that_a_client_has_garbled_stops_no_sweep(regions, agent, owner):
     marker = [0, "spared spared_replies", "", owner]

@@ -17,6 +17,7 @@ from tests.support.depth import deep
 TEAM = Team("scouts", by_record=True)
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(deep(20, usually=2)))
 def test_followed_index_equals_a_rebuilt_index(seed):
@@ -47,6 +48,7 @@ def test_followed_index_equals_a_rebuilt_index(seed):
             regions.run(compare(regions["eu"]))
 
 
+@pytest.mark.slow
 def test_prompt_by_record_indexes_only_the_changed_topic(monkeypatch):
     async def scene():
         async with Memory.open("memory:") as memory:

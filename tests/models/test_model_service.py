@@ -136,6 +136,7 @@ def test_outage_during_the_search_for_a_failing_text_sets_nothing_aside(monkeypa
         assert attempted(RemoteEmbedder(server.url, "m", 3), ["a", "tower", "b", "c"]).is_away
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("status", [400, 403, 500])
 def test_judge_goes_on_after_a_failing_pair_and_stops_at_an_outage(status):
     failure = status, {"error": "content_filter"}, {}

@@ -22,6 +22,7 @@ _EMPTY_MAPS = [{}] * (containers.MOST_CONTAINERS + 1)
 _BRACES = 'x"{[\\' * (containers.MOST_CONTAINERS // 2 + 1)
 
 
+@pytest.mark.slow
 def test_too_many_containers_are_counted_in_json_and_msgpack() -> None:
     for value in (_EMPTY_MAPS, {"a": [[]] * len(_EMPTY_MAPS)}):
         with pytest.raises(LimitExceeded, match="250000 maps and lists"):
@@ -50,6 +51,7 @@ def test_value_above_transaction_limit_is_refused() -> None:
         check_json(b"[" + b"1," * (containers.MOST_ITEMS + 1) + b"1]")
 
 
+@pytest.mark.slow
 def test_refused_message_does_not_affect_rest_of_its_frame() -> None:
     asked = [(1, "context", ()), (2, "commit", _EMPTY_MAPS), (3, "get", (["team"], ["a"]))]
     first, second, third = finish(messages_in_slices(msgpack.packb(asked)))

@@ -64,6 +64,7 @@ def test_kinds_of_a_sqlite_store_are_near_the_pages_of_its_tables(tmp_path: Path
             assert 1 <= found[kind] / database.execute(asked).fetchone()[0] < 1.7, (kind, found)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("runs", [1, 3, 40])
 def test_sample_of_a_table_passes_over_the_gaps_between_its_keys(runs: int) -> None:
     class Database:
@@ -85,6 +86,7 @@ def test_sample_of_a_table_passes_over_the_gaps_between_its_keys(runs: int) -> N
     assert sum(read) < 4_000
 
 
+@pytest.mark.slow
 def test_days_until_full_follow_from_the_growth_and_the_free_space(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -109,6 +111,7 @@ def test_days_until_full_follow_from_the_growth_and_the_free_space(
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_status_metrics_and_console_name_what_a_node_holds(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         async with await connect(served.node.readiness()["control"]) as owner:

@@ -181,6 +181,7 @@ def test_log_reports_start_recovery_and_stop(node: NodeProcess) -> None:
     assert messages[-1].startswith("stopped after")
 
 
+@pytest.mark.slow
 def test_sighup_reloads_log_settings_and_names_what_needs_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

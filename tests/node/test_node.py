@@ -53,6 +53,7 @@ def test_node_reports_ready_when_clients_can_connect(shared_node: NodeProcess) -
         assert f"{memory.replica_id:016x}" == node.ready["replica"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "number", [signal.SIGTERM, pytest.param(signal.SIGINT, marks=pytest.mark.slow)]
 )
@@ -101,6 +102,7 @@ def test_client_continues_after_node_restarts(node: NodeProcess) -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_restarted_node_removes_entries_that_expired_while_it_was_down(node: NodeProcess) -> None:
     async def scenario() -> None:
         async with await connect(node.url, timeout_ms=20_000) as client:
@@ -158,6 +160,7 @@ def test_second_node_on_same_store_is_refused(shared_node: NodeProcess, tmp_path
         memory.space("a").put("key", 1)
 
 
+@pytest.mark.slow
 def test_error_names_port_in_use(shared_node: NodeProcess, tmp_path: Path) -> None:
     with pytest.raises(NodeFailed, match="cannot listen") as caught:
         NodeProcess(tmp_path, listen=shared_node.ready["listen"]).start()
@@ -165,6 +168,7 @@ def test_error_names_port_in_use(shared_node: NodeProcess, tmp_path: Path) -> No
     assert not (tmp_path / "node.sock").exists()
 
 
+@pytest.mark.slow
 def test_plain_text_at_public_address_needs_permission(tmp_path: Path) -> None:
     with pytest.raises(NodeFailed, match="allow_public_listen") as caught:
         NodeProcess(tmp_path, "--advertise=127.0.0.1:7420", listen="0.0.0.0:0").start()
@@ -174,6 +178,7 @@ def test_plain_text_at_public_address_needs_permission(tmp_path: Path) -> None:
         pass
 
 
+@pytest.mark.slow
 def test_error_names_folder_that_is_not_writable(tmp_path: Path) -> None:
     # Root may write into any folder but one that the kernel makes up.
     closed = Path("/sys/kernel") if os.geteuid() == 0 else tmp_path / "closed"
@@ -305,6 +310,7 @@ def test_malformed_answer_fails_every_pending_call(tmp_path: Path, answer: Any) 
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_plain_call_ignores_progress_messages(shared_node: NodeProcess) -> None:
     async def scenario() -> None:
         async with await connect(shared_node.url) as client:

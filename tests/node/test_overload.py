@@ -254,6 +254,7 @@ def test_client_that_never_reads_is_disconnected_at_its_limit(tmp_path: Path) ->
                 assert reading.answer()[1] == RESULT
 
 
+@pytest.mark.slow
 def test_streamed_answers_are_bounded_per_client(tmp_path: Path) -> None:
     bounds = ("--set=admission.streams_per_client=3", "--set=admission.streams=5")
     with a_node(tmp_path, *bounds) as node, RawConnection(node.socket) as greedy:
@@ -275,6 +276,7 @@ def test_streamed_answers_are_bounded_per_client(tmp_path: Path) -> None:
         wait_until(lambda: admission_of(node)["streams"] == 0, "stream ended")
 
 
+@pytest.mark.slow
 def test_single_request_is_refused_with_retry_time_at_full_capacity(tmp_path: Path) -> None:
     bounds = ("--set=admission.in_flight_operations=1", "--http=127.0.0.1:0")
     with a_node(tmp_path, *bounds) as node, contextlib.ExitStack() as stack:

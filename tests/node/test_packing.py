@@ -22,6 +22,7 @@ CEILING = 224 * MIB
 """A node takes about 100 MiB without data."""
 
 
+@pytest.mark.slow
 def test_node_packs_under_pressure_before_it_refuses_writes_or_pauses_replication(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -63,6 +63,7 @@ def _status(node: NodeProcess) -> dict[str, Any]:
     return status
 
 
+@pytest.mark.slow
 def test_waiting_requests_do_not_count_as_operations_in_flight(tmp_path: Path) -> None:
     """A few connections with waiting requests exhausted the node's admission for a day."""
     flags = ("--set=admission.in_flight_operations=4", "--http=127.0.0.1:0")
@@ -108,6 +109,7 @@ def test_disconnected_client_is_dropped_while_its_requests_wait(
 FEED = (None, 100, None)
 
 
+@pytest.mark.slow
 def test_request_id_in_use_is_refused(tmp_path: Path) -> None:
     """The first of two feeds under one request id outlived its client."""
     with NodeProcess(tmp_path) as node:
@@ -226,6 +228,7 @@ def test_incomplete_websocket_message_counts_and_times_out(tmp_path: Path, in_pi
     run(tmp_path, scene, admission__receive_ms=2_000)
 
 
+@pytest.mark.slow
 def test_incomplete_websocket_messages_stay_within_admission_limit(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         admission = served.node.admission
@@ -252,6 +255,7 @@ def test_incomplete_websocket_messages_stay_within_admission_limit(tmp_path: Pat
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_websocket_messages_waiting_for_admission_are_answered(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         size = 3 * _MIB

@@ -121,6 +121,7 @@ def test_rights_come_back_once_when_two_nodes_reclaim_at_once(tmp_path: Path) ->
     run(play)
 
 
+@pytest.mark.slow
 def test_reclaim_names_the_member_that_is_away_and_changes_nothing(tmp_path: Path) -> None:
     async def play() -> None:
         async with cluster(tmp_path, 3) as (one, two, three):

@@ -163,6 +163,7 @@ def test_unusable_file_is_replaced_by_a_rebuild(store, monkeypatch, fault):
     assert SECRET in store.analysed
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_costly", [False, True])
 def test_only_costly_columns_spare_a_quick_model_its_work(store, monkeypatch, is_costly):
     if is_costly:
@@ -183,6 +184,7 @@ def test_slow_model_embeds_nothing_again_for_loaded_columns(store):
     assert not [text for text in store.model.texts if "locker" in text]
 
 
+@pytest.mark.slow
 def test_slow_model_embeds_nothing_again_after_a_deletion_took_the_columns(store):
     async def delete(_, facts):
         await facts.delete(key="secret")
@@ -196,6 +198,7 @@ def test_slow_model_embeds_nothing_again_after_a_deletion_took_the_columns(store
     assert not [text for text in store.model.texts if "locker" in text]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_packed", [False, True])
 def test_deletion_just_before_the_end_of_a_process_takes_the_columns(store, is_packed):
     async def delete(memory, facts):
@@ -225,6 +228,7 @@ def test_columns_that_missed_a_deletion_go_when_another_user_searches(store):
     store.use(search)
 
 
+@pytest.mark.slow
 def test_loaded_columns_that_outgrow_memory_move_into_a_database(store, monkeypatch):
     async def grow(memory, facts):
         await ask(memory, facts)

@@ -79,6 +79,7 @@ async def prompts_of(memory):
     return [replace(one, context=None, facts=[], quoted=[]) for one in made]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "case", ["default", *[pytest.param(one, marks=pytest.mark.slow) for one in ("large", "seeds")]]
 )

@@ -65,6 +65,7 @@ def _note_opened(memory: Memory) -> list[str]:
     return opened
 
 
+@pytest.mark.slow
 def test_start_opens_only_latest_indexes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     count_all_as_large(monkeypatch)
 
@@ -122,6 +123,7 @@ def test_folders_without_close_marker_of_small_spaces_are_removed(
     with_memory(f"sqlite:///{tmp_path}/m.db", body)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("was_large", [False, True])
 def test_slow_model_is_not_asked_again_for_facts_of_returning_user(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, was_large: bool

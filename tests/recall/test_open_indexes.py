@@ -80,6 +80,7 @@ def test_least_recently_used_index_is_closed_for_another(
     with_memory(f"sqlite:///{tmp_path}/m.db", body)
 
 
+@pytest.mark.slow
 def test_memories_divide_a_third_of_the_limit_of_open_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -158,6 +159,7 @@ async def _open(memory: Memory) -> list[str]:
     return [report.space[-1] for report in await memory.recall_indexer.status()]
 
 
+@pytest.mark.slow
 def test_small_indexes_stay_open_without_files_or_tasks(tmp_path: Path) -> None:
     async def body(memory: Memory) -> None:
         memory.recall_indexer.use(MODELS("static"))

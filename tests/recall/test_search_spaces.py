@@ -102,6 +102,7 @@ def test_question_to_everybody_gets_hits_and_scores_of_one_space_now_and_in_past
     with_memory(fresh_url(), body)
 
 
+@pytest.mark.slow
 def test_question_of_user_gets_scores_of_space_with_only_that_user() -> None:
     async def body(memory: Memory) -> None:
         memory.recall_indexer.use(MODELS("static"))
@@ -116,6 +117,7 @@ def test_question_of_user_gets_scores_of_space_with_only_that_user() -> None:
     with_memory(fresh_url(), body)
 
 
+@pytest.mark.slow
 def test_filter_of_two_users_gets_scores_of_space_with_only_these_users() -> None:
     async def body(memory: Memory) -> None:
         memory.recall_indexer.use(MODELS("static"))
@@ -173,6 +175,7 @@ def test_write_of_user_drops_cached_answers_of_everybody_but_not_of_other_users(
     with_memory(fresh_url(), body)
 
 
+@pytest.mark.slow
 def test_question_to_everybody_evicts_no_index_and_unpacks_only_tables_of_hits() -> None:
     async def body(memory: Memory) -> None:
         recall = memory.recall_indexer

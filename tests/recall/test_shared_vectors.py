@@ -373,6 +373,7 @@ def test_write_that_waits_for_model_fails_at_once_when_memory_closes() -> None:
     asyncio.run(in_time())
 
 
+@pytest.mark.slow
 def test_facts_written_while_index_opens_are_indexed(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/m.db"
     texts = [f"fact {number}" for number in range(40)]

@@ -150,6 +150,7 @@ def _in_two_regions(body: Callable[[Regions], Awaitable[None]]) -> None:
     in_regions(bounded, "eu", "us")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_tight", [False, True], ids=["plain", "packed_in_small_steps"])
 def test_move_changes_no_answer_also_after_a_restart(is_tight: bool) -> None:
     url, kept = fresh_url(), list[Any]()

@@ -204,6 +204,7 @@ def _run(seed: int) -> Counter[str]:
     return trial.reached
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", seeds(2, of=deep(100, usually=12)))
 def test_each_region_shows_what_it_would_without_moves(

@@ -75,6 +75,7 @@ async def _write(memory: Memory, chance: Random) -> None:
                 await register.set(value)
 
 
+@pytest.mark.slow
 def test_filter_selects_and_counts_as_a_scan_after_each_kind_of_write(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -99,6 +100,7 @@ def test_filter_selects_and_counts_as_a_scan_after_each_kind_of_write(
     with_memory(fresh_url(), scene)
 
 
+@pytest.mark.slow
 def test_facts_are_counted_as_a_scan_finds_them(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scene(memory: Memory) -> None:
         chance, ids = Random(3), list[str]()

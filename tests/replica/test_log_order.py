@@ -82,6 +82,7 @@ def test_duplicate_of_a_retry_is_shown_after_removal_of_the_original() -> None:
     in_regions(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(4))
 def test_pops_in_one_flight_take_the_last_entries_that_are_shown(seed: int) -> None:

@@ -161,6 +161,7 @@ def test_reads_in_one_step_stay_within_overshoot_and_caches_hear_later() -> None
     assert table_of(node, 0) in heard
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_remote", [False, True])
 def test_transaction_over_many_packed_tables_stays_within_overshoot(is_remote: bool) -> None:
     writer = node_with(ROOM, 80)

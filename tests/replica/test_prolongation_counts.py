@@ -94,6 +94,7 @@ def test_quota_counts_just_the_values_after_any_writes(steps: Any) -> None:
         assert [one.replica.held_for_quota(SPACE)[1] for one in nodes] == [*map(values, nodes)]
 
 
+@pytest.mark.slow
 def test_expired_prolongation_that_waits_for_a_member_makes_no_room() -> None:
     with Regions("eu", "us") as regions:
         space = regions.sync("eu").space("s")

@@ -111,6 +111,7 @@ def test_returned_entry_has_one_stamp_everywhere_and_after_a_restart(regions: Sc
     assert _entries(regions, "eu").items() >= held.items()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("values", ["x", "xy"])
 @pytest.mark.parametrize("order", [("eu", "us"), ("us", "eu")])
 @pytest.mark.parametrize("pops_first", [False, True])
@@ -206,6 +207,7 @@ def test_entry_returns_with_its_renewed_expiry(regions: Scene) -> None:
     assert log.get() == ["a", "b"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("author", "left"), [("bot", ["a", "b", "c"]), ("ann", [])])
 def test_undo_takes_a_returned_entry_for_its_original(
     regions: Scene, author: str, left: list[str]
@@ -216,6 +218,7 @@ def test_undo_takes_a_returned_entry_for_its_original(
     assert _healed(regions) == left
 
 
+@pytest.mark.sampled
 def test_third_node_gets_the_entry_once(has_clients: bool) -> None:
     with Scene("eu", "us", "ap") as regions:
         regions.has_clients = has_clients
@@ -227,6 +230,7 @@ def test_third_node_gets_the_entry_once(has_clients: bool) -> None:
         assert _healed(regions) == ["a", "b"]
 
 
+@pytest.mark.sampled
 def test_copy_that_arrives_after_the_return_of_its_entry_is_removed(has_clients: bool) -> None:
     with Scene("eu", "us", "ap") as regions:
         regions.has_clients = has_clients

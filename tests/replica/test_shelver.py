@@ -47,6 +47,7 @@ async def _finish(tasks: Any, values: Any) -> None:
     await asyncio.gather(*map(one, values))
 
 
+@pytest.mark.slow
 def test_finished_tasks_are_shelved_beside_open_ones_and_read_as_before(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with Memory.open(tmp_path / "a.db") as memory:
@@ -70,6 +71,7 @@ def test_finished_tasks_are_shelved_beside_open_ones_and_read_as_before(tmp_path
     asyncio.run(scenario())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("restarts", [False, True])
 def test_shelved_task_is_removed_at_the_time_that_its_policy_gave(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, restarts: bool

@@ -36,6 +36,7 @@ def write_for(cluster: Cluster, seconds: float, *nodes: SyncNode) -> None:
         cluster.pass_s(0.01)
 
 
+@pytest.mark.slow
 def test_acknowledgements_are_limited_to_four_per_second() -> None:
     cluster = made(1, 2, 3, 4, 5)
     cluster.mesh()
@@ -118,6 +119,7 @@ def test_peer_behind_relay_gets_writes_without_delay() -> None:
 # ------------------------------------------------------------------ vectors of other members
 
 
+@pytest.mark.slow
 def test_acknowledgement_is_not_forwarded_to_peer_with_direct_stream() -> None:
     cluster = made(1, 2, 3, 4)
     cluster.mesh()
@@ -134,6 +136,7 @@ def test_acknowledgement_is_not_forwarded_to_peer_with_direct_stream() -> None:
         assert not sent_messages(node, Hears), "streams are announced once, not each time"
 
 
+@pytest.mark.slow
 def test_acknowledgements_are_forwarded_after_direct_stream_broke() -> None:
     cluster = made(1, 2, 3)
     a, b, c = cluster.nodes
@@ -150,6 +153,7 @@ def test_acknowledgements_are_forwarded_after_direct_stream_broke() -> None:
     assert any(1 in message.lost for _, message in sent_messages(c, Hears))
 
 
+@pytest.mark.slow
 def test_peer_that_announces_no_streams_gets_all_acknowledgements() -> None:
     cluster = made(1, 2, 3)
     _, b, c = cluster.nodes
@@ -163,6 +167,7 @@ def test_peer_that_announces_no_streams_gets_all_acknowledgements() -> None:
     assert any(1 in message.vectors for message in to_c if type(message) is Forwarded)
 
 
+@pytest.mark.slow
 def test_peer_that_announces_too_many_streams_is_disconnected() -> None:
     cluster = made(1, 2)
     a, b = cluster.nodes

@@ -43,6 +43,7 @@ def wait_us(world, node, key):
     return world.now_us - began_us
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("count", [3, 6])
 def test_write_at_the_end_of_a_chain_waits_only_for_the_network(count):
     world, nodes = linked(count, {(a, a + 1) for a in range(count - 1)})

@@ -92,6 +92,7 @@ def test_full_mesh_forwards_nothing() -> None:
     assert not sent(cluster, Request)
 
 
+@pytest.mark.slow
 def test_regions_joined_by_gateways_get_each_batch_once() -> None:
     eu, us, ap = (1, 2, 3, 4), (11, 12, 13), (21, 22)
     cluster = linked([*full(*eu), *full(*us), *full(*ap), (1, 11), (1, 21), (11, 21)])
@@ -385,6 +386,7 @@ PLANTED: list[Any] = [
 ]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("plant", "test"), PLANTED)
 def test_planted_defect_fails_its_test(
     plant: Any, test: Any, monkeypatch: pytest.MonkeyPatch

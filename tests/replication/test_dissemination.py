@@ -10,6 +10,7 @@ from tests.bench.dissemination import COPIES, IDLE_BYTES_PER_S, Case, measure
 from tests.support.depth import examples
 
 
+@pytest.mark.slow
 def test_fully_linked_nodes_get_each_delta_once() -> None:
     seen = measure(Case("joined", 10, writes=100))
     assert seen.copies == 1.0
@@ -17,6 +18,7 @@ def test_fully_linked_nodes_get_each_delta_once() -> None:
     assert seen.slowest_ms < 2.0, "half a millisecond of a link and one of an fsync"
 
 
+@pytest.mark.slow
 def test_regions_get_each_delta_once_through_two_relays() -> None:
     seen = measure(Case("regions", 12, regions=3, writes=100))
     assert seen.copies == 1.0

@@ -83,6 +83,7 @@ def test_write_runs_no_more_lines_after_more_former_members():
     assert lines_of_writes(240) < 1.05 * lines_of_writes(40)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("beyond", [0, 1])
 def test_newcomer_takes_a_snapshot_only_after_many_former_members(beyond):
     founder, new = joined_after(REPLAYED_FORMER_MEMBERS + beyond)
@@ -121,6 +122,7 @@ def test_dependencies_are_restored_through_the_fold_of_a_folded_writer():
     assert named == vector
 
 
+@pytest.mark.slow
 def test_announced_gap_has_one_span_for_the_folded_members():
     founder, new = joined_after(40)
     ends = sorted(new.engine.state.vector.items())

@@ -115,6 +115,7 @@ def test_batches_arrive_byte_for_byte() -> None:
     assert message == Batches((b"a", b"", b"\xff" * 300))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seeds",
     [range(150), pytest.param(range(150, deep(10_000, usually=2_500)), marks=SLOW)],

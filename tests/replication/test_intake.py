@@ -85,6 +85,7 @@ def test_pause_drops_the_batches_that_wait_to_be_joined() -> None:
     assert dump(small.state) == dump(large.state)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("config", [CONFIG, COMPARING], ids=["whole", "difference"])
 def test_deletes_of_a_peer_reach_a_replica_short_of_memory(config: SyncConfig) -> None:
     cluster = Cluster(3)
@@ -105,6 +106,7 @@ def test_deletes_of_a_peer_reach_a_replica_short_of_memory(config: SyncConfig) -
     cluster.settle()
 
 
+@pytest.mark.slow
 def test_peer_does_not_send_what_a_difference_has_brought() -> None:
     cluster = Cluster(7)
     large, small = (cluster.node(number, config=NARROW, limits=TIGHT) for number in (1, 2))
@@ -122,6 +124,7 @@ def test_peer_does_not_send_what_a_difference_has_brought() -> None:
     assert batch_bytes(large) - sent_bytes < 50_000
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("config", [CONFIG, COMPARING], ids=["whole", "difference"])
 def test_replica_short_of_memory_takes_what_adds_no_keys(config: SyncConfig) -> None:
     cluster = Cluster(6)
@@ -136,6 +139,7 @@ def test_replica_short_of_memory_takes_what_adds_no_keys(config: SyncConfig) -> 
     cluster.run(lambda: small.value("key0") == "changed", limit_s=100)
 
 
+@pytest.mark.slow
 def test_paused_replica_compares_ever_more_rarely() -> None:
     cluster = Cluster(4)
     large, small = (cluster.node(number, config=COMPARING) for number in (1, 2))
@@ -171,6 +175,7 @@ def test_newcomer_gives_up_a_state_that_exceeds_its_memory() -> None:
     cluster.run(lambda: not small.sync.intake.waiting, limit_s=20)
 
 
+@pytest.mark.slow
 def test_batches_leave_credit_for_a_difference_beside_them() -> None:
     cluster = Cluster(8)
     config = replace(NARROW, reconcile_from=10, chunk_entries=50)

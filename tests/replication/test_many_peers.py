@@ -48,6 +48,7 @@ def test_acknowledgements_to_many_peers_are_spaced_and_replace_most_probes() -> 
     assert cluster.nodes[0].sync.equal_states() == dict.fromkeys(range(2, 18), True)
 
 
+@pytest.mark.slow
 def test_few_peers_are_probed_every_five_seconds_while_writes_flow() -> None:
     sent = kinds_sent_in_a_minute(joined(3))
     assert (sent[Acknowledge], sent[Ping], sent[Digest]) == (120, 12, 12)
@@ -94,6 +95,7 @@ def test_node_that_lacks_many_origins_requests_also_the_backlog_of_its_peers() -
     assert len(batches_sent_to(cluster, late)) == 10
 
 
+@pytest.mark.slow
 def test_writes_during_a_catch_up_come_through_one_relay_and_then_through_the_other() -> None:
     cluster = joined(12)
     writers = cluster.nodes[2:]

@@ -279,6 +279,7 @@ def test_malformed_chunk_is_refused_although_it_would_stay_packed(
     assert not new.installed
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("config", [SLOW, SLOW_DIFFERENCE], ids=["whole", "difference"])
 def test_transfer_stays_packed_and_exact_while_its_tables_are_written(config: SyncConfig) -> None:
     cluster, old, new = packing_pair(replace(config, turn_bytes=256))
@@ -302,6 +303,7 @@ def test_transfer_stays_packed_and_exact_while_its_tables_are_written(config: Sy
     assert dump(new.recovered()) == dump(new.state)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("announces", [True, False], ids=["buckets", "all spaces"])
 def test_difference_decodes_only_the_tables_that_changed(announces: bool, monkeypatch) -> None:
     cluster, old, new = packing_pair(DIFFERENCE)

@@ -84,6 +84,7 @@ def test_short_batches_have_the_bytes_of_the_log_and_are_smaller():
     assert size < len(encode_frame(last)) - 60
 
 
+@pytest.mark.slow
 def test_member_behind_a_hub_gets_all_acknowledgements_in_short_forms():
     cluster = star_of_twelve()
     for node in cluster.nodes[1:3]:

@@ -84,6 +84,7 @@ class Graph(Cluster):
         return sent(self.at[receiver].sync.receive(stream, encode_frame(message), self.now_us))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("links", [CHAIN, DIAMOND, REGIONS], ids=["chain", "diamond", "regions"])
 def test_call_brings_the_writes_of_all_members_behind_relays(links):
     graph = Graph(links)

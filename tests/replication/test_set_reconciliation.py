@@ -62,6 +62,7 @@ def test_comparison_finds_exact_difference(
     assert set(comparison.lacking) == (within(theirs - mine) if both else set())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("size", "differing"),
     [(20_000, 5), (20_000, 200), pytest.param(100_000, 1_000, marks=pytest.mark.deep)],

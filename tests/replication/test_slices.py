@@ -107,6 +107,7 @@ def test_snapshot_with_wrong_digest_is_refused_and_requested_again() -> None:
     assert new.state.digest() == old.state.digest()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("requester_size", "responder_size"), [(100, 4_000), (4_000, 100)])
 def test_both_replicas_sort_dots_in_steps_before_comparison(
     requester_size: int, responder_size: int

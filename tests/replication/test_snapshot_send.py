@@ -32,6 +32,7 @@ def test_newcomer_below_the_log_gets_snapshot() -> None:
     assert new.value("count", "counter") == 6
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("config", [SLOW, SLOW_DIFFERENCE], ids=["whole", "difference"])
 def test_snapshot_is_exact_during_concurrent_writes(config: SyncConfig) -> None:
     assert race(0, config), "nothing raced"
@@ -151,6 +152,7 @@ def test_snapshot_completes_after_writes_faster_than_stream() -> None:
     cluster.settle()
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize(("slow", "least"), [("comparison", 10), ("entries", 10), ("entries", 0)])
 def test_peer_catches_up_under_steady_writes_that_outrun_each_difference(

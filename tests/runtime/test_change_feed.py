@@ -52,6 +52,7 @@ def _exhaust(length: int) -> int:
     return played
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", seeds(2, of=6))
 def test_feed_delivers_each_dot_once_from_a_store_on_disk(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
@@ -59,6 +60,7 @@ def test_feed_delivers_each_dot_once_from_a_store_on_disk(tmp_path: Path, seed: 
     asyncio.run(play(chance.randint(1, 3), steps, f"sqlite:///{tmp_path / 'store.db'}"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("length", [2, pytest.param(4, marks=pytest.mark.deep)])
 def test_feed_is_correct_for_every_short_sequence_of_steps(length: int) -> None:
     assert _exhaust(length) == 6**length

@@ -94,6 +94,7 @@ def test_history_of_a_small_idle_store_ends_only_at_a_deadline(tmp_path, monkeyp
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_history_ends_although_checkpoints_outnumber_the_stored_points(tmp_path, monkeypatch):
     monkeypatch.setattr(history_cuts, "_HISTORY_POINTS", 6)
 
@@ -136,6 +137,7 @@ def test_grown_log_starts_a_checkpoint(tmp_path: Path) -> None:
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_replayed_log_counts_towards_the_next_checkpoint(tmp_path: Path) -> None:
     """Runs that are each too short for a checkpoint do not replay ever more."""
     url = f"sqlite:///{tmp_path}/a.db"

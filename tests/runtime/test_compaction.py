@@ -72,6 +72,7 @@ def test_values_from_before_the_cut_are_read_and_undone_after_they_change(tmp_pa
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_log_and_index_level_off_over_many_cuts(tmp_path, monkeypatch):
     monkeypatch.setattr(compaction, "_ROUND_DELTAS", 4)
     monkeypatch.setattr(compaction, "SLICE_RECORDS", 3)

@@ -169,6 +169,7 @@ def test_broken_store_refuses_writes_serves_reads_and_is_reopened(on: On) -> Non
     on(body)
 
 
+@pytest.mark.sampled
 def test_repeated_store_failures_lengthen_pause_before_reopening(on: On) -> None:
     async def body(site: Site) -> None:
         executor, mender = site.executor, site.executor.mender

@@ -133,6 +133,7 @@ def test_procedure_cancelled_while_waiting_for_quiet_blocks_no_write(on: On) -> 
 # ------------------------------------------------------------------ what takes several turns
 
 
+@pytest.mark.sampled
 def test_checkpoint_is_complete_despite_concurrent_writes(on: On) -> None:
     async def body(site: Site) -> None:
         executor = site.executor

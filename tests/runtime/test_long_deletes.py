@@ -66,6 +66,7 @@ def _play(body: Callable[[Memory], Awaitable[None]]) -> None:
     with_memory(fresh_url(), body, limits=_FEW)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["set", "set_remove_wins", "map", "log", "document"])
 def test_value_of_many_entries_is_deleted(kind: str) -> None:
     async def body(memory: Memory) -> None:

@@ -154,6 +154,7 @@ def test_status_and_verify_list_all_of_many_spaces_unless_brief(tmp_path: Path) 
     asyncio.run(story())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("fault", ["missing", "damaged", "of another version"])
 def test_start_parses_the_chunks_whose_summary_is_unusable(
     tmp_path: Path, fault: str, monkeypatch: pytest.MonkeyPatch
@@ -178,6 +179,7 @@ def test_start_parses_the_chunks_whose_summary_is_unusable(
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_start_falls_back_under_the_same_id_if_a_summarized_chunk_is_damaged(
     tmp_path: Path,
 ) -> None:
@@ -228,6 +230,7 @@ def test_copy_of_a_checkpoint_has_its_chunks_and_summaries(tmp_path: Path) -> No
         assert len(list(copied.summaries())) > 2
 
 
+@pytest.mark.slow
 def test_replay_unpacks_only_written_tables_and_packs_them_again(tmp_path: Path) -> None:
     async def story() -> None:
         await _fill(tmp_path / "a.db")
@@ -244,6 +247,7 @@ def test_replay_unpacks_only_written_tables_and_packs_them_again(tmp_path: Path)
     asyncio.run(story())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("spaces", "is_wanted"), [(2, False), (12, True)])
 def test_small_writes_want_a_checkpoint_if_their_replay_would_keep_unpacking(
     tmp_path: Path, spaces: int, is_wanted: bool

@@ -324,6 +324,7 @@ def _is_kept(world: World, key: str) -> bool:
     )
 
 
+@pytest.mark.slow
 def test_one_of_two_equally_long_histories_stays() -> None:
     """Peers kept different histories of a copied id, and repaired each other without end."""
     world, _ = _forked(writes_of_copy=1)
@@ -381,6 +382,7 @@ def test_peer_reports_and_rescues_the_history_of_a_member_that_it_gave_up() -> N
     assert m1.services.rescuer.waiting() == 0
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("alone", [False, True])
 def test_node_that_fenced_an_id_follows_longer_history(alone: bool) -> None:
     """A node that had refused a history never requested it again."""

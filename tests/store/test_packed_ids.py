@@ -79,6 +79,7 @@ def test_answer_on_30_facts_takes_at_most_1300_bytes_in_log_and_events(tmp_path:
     assert sum(map(len, latest)) <= 1_300 < 1_800 <= sum(map(len, map(unpacked, latest)))
 
 
+@pytest.mark.slow
 def test_audit_is_equal_for_packed_and_plain_rows_after_facts_changed(tmp_path: Path) -> None:
     path = tmp_path / "a.db"
 
@@ -178,6 +179,7 @@ def test_rewritten_rows_stay_packed(store: Store) -> None:
     )
 
 
+@pytest.mark.slow
 def test_each_damaged_byte_of_a_packed_event_is_reported(store: Store) -> None:
     row = event(A, 1, 10)
     insert(store, row)

@@ -245,6 +245,7 @@ def test_finished_repair_leaves_no_open_transfer() -> None:
 # ------------------------------------------------------------------------------------- full disk
 
 
+@pytest.mark.slow
 def test_full_disk_is_retried_with_backoff_while_peers_write() -> None:
     """A full disk was tried again every two milliseconds while peers sent batches."""
     world = world_of(2)

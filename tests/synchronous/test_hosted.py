@@ -170,6 +170,7 @@ def test_calls_go_on_after_a_defect_of_the_host(store):
         wait_until(lambda: lease._run_directly(type) is Memory, "the next host")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("option", ["store_filter", "timezone"])
 @pytest.mark.parametrize("is_host", [True, False])
 def test_filter_and_time_zone_may_block_on_the_memory(store, option, is_host):

@@ -63,6 +63,7 @@ def test_plain_calls_change_threads_once_and_send_no_request(memory, counts):
     assert not counts["requests"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("options", [{}, {"timeout_ms": 60_000}], ids=["direct", "socket"])
 @pytest.mark.parametrize("key", [None, 0, 7, ("a", "b"), {"a": 1}, b"ada"])
 def test_key_that_is_no_text_is_refused_and_harms_no_later_call(store, options, key):
@@ -237,6 +238,7 @@ def test_transaction_changes_threads_only_to_commit(memory, counts):
         space.put("late", 1)
 
 
+@pytest.mark.slow
 def test_threads_may_fill_one_transaction(memory):
     def fill(name):
         for number in range(100):

@@ -77,6 +77,7 @@ def test_deletion_by_filter_removes_overruled_finding_and_spares_the_others(scou
     assert scouts.stored() == ["open"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("text", "is_plain", "left"),
     [("shut", False, "open"), ("shut", True, "open"), ("Shut.", False, "open"),

@@ -23,6 +23,7 @@ def test_forty_agents_lead_twenty_with_their_true_counts(any_scouts):
     assert re.match(r"- port: open \(planner.* 40 agents .*settled\)$", any_scouts.told().text)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("apart", [False, True])
 def test_month_old_finding_is_a_dispute_only_across_a_partition(scouts, apart):
     if apart:
@@ -37,6 +38,7 @@ def test_month_old_finding_is_a_dispute_only_across_a_partition(scouts, apart):
     assert len(scouts.facts.conflicts()) == len(scouts.space.conflicts()) == apart
 
 
+@pytest.mark.slow
 def test_half_life_of_a_writer_counts_for_all_readers(scouts):
     scouts.options = {"half_life_ms": 10**10}
     scouts.share("ada", "shut")
@@ -47,6 +49,7 @@ def test_half_life_of_a_writer_counts_for_all_readers(scouts):
     assert re.match(r"- port: shut .*contested", scouts.told().text)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("policy", "leader"),
     [(Policy("majority"), "b"), (Policy("maximum"), "c"), (Policy("latest"), "a"),
@@ -151,6 +154,7 @@ def test_silent_region_is_named_beside_the_findings_unless_it_is_relayed(scouts)
     assert "Silent" not in planner.before("The port?").text
 
 
+@pytest.mark.slow
 def test_record_outweighs_two_agents_but_no_trust_and_follows_a_deletion(scouts):
     for number in range(3):
         for agent, text in [("good", "yes"), ("fair", "yes"), ("bad", "red"), ("poor", "blue")]:

@@ -48,6 +48,7 @@ def test_finding_without_topic_survives_the_undo_of_an_agent_that_repeats_it(any
     assert any_scouts.told().text.startswith("- The port is shut (bo in eu")
 
 
+@pytest.mark.slow
 def test_confirmation_is_news(scouts):
     for agent, text in [("ada", "open"), ("bo", "shut"), ("ada", "open")]:
         scouts.share(agent, text)
@@ -56,6 +57,7 @@ def test_confirmation_is_news(scouts):
     assert "; earlier: shut" in scouts.told().text
 
 
+@pytest.mark.sampled
 def test_undone_settlement_restores_the_dissent_but_no_corrected_finding(any_scouts):
     for agent, text in [("ada", "shut"), ("bo", "open"), ("cy", "icy")]:
         any_scouts.share(agent, text)
@@ -90,6 +92,7 @@ def in_small_topic(scene):
         return asyncio.run(play())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("said", "kept"),
     [
@@ -134,6 +137,7 @@ def test_full_topic_of_higher_trust_refuses_a_finding_by_its_name():
     assert in_small_topic(scene) == ({"shut": 8}, False)
 
 
+@pytest.mark.slow
 def test_full_topic_takes_concurrent_findings():
     async def scene(memory, share):
         await asyncio.gather(*[share(agent, "open") for agent in range(40)])

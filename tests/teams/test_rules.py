@@ -13,6 +13,7 @@ def share_slowly(scouts, said):
         scouts.regions.advance(ms=5_000)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("said", "winner"), [("yyyyynn", "y"), ("nnyyy", "y"), ("nnnyyyy", "y")])
 def test_rule_sees_agreeing_and_overruled_votes(any_scouts, said, winner):
     any_scouts.options = {"rule": lambda fact: {"text": fact.text}}
@@ -20,6 +21,7 @@ def test_rule_sees_agreeing_and_overruled_votes(any_scouts, said, winner):
     assert set(any_scouts.stored()) == {winner}
 
 
+@pytest.mark.sampled
 def test_rule_counts_each_agent_once_while_three_regions_settle(any_scouts):
     calls = []
 

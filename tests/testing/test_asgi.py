@@ -147,6 +147,7 @@ def statuses(regions, *paths, **options):
     return [one.result for one in schedule.run(regions, post, start=start)]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("path", "status"), [("/v1/orders?item=1", 307), ("/v1/orders/", 422)])
 def test_run_fails_if_the_framework_has_answered_all_requests(regions, path, status):
     with pytest.raises(ProgramFailed, match=f"{status} before any endpoint"):
@@ -280,6 +281,7 @@ def test_import_is_repeated_while_the_node_is_down(regions):
     assert result == {"place": {"region": "eu", "served": 1}}
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("project")
 def test_loaded_module_has_the_patches_and_the_imports_of_the_test(regions, monkeypatch):
     from fakes_of_shop import MAILS
@@ -295,6 +297,7 @@ def test_loaded_module_has_the_patches_and_the_imports_of_the_test(regions, monk
     assert MAILS == [("mocked", "patched", "fake", True)]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("project")
 def test_loaded_app_has_the_dependency_overrides_of_the_test(regions):
     checkout = import_module("little_shop.checkout")
@@ -307,6 +310,7 @@ def test_loaded_app_has_the_dependency_overrides_of_the_test(regions):
     assert run(regions, [Turn("eu")], "/pay", client) == ["fake"]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("project")
 def test_module_that_can_be_imported_only_once_names_the_way_out(regions):
     import fakes_of_shop
@@ -316,6 +320,7 @@ def test_module_that_can_be_imported_only_once_names_the_way_out(regions):
     assert fakes_of_shop.MAILS == [1]
 
 
+@pytest.mark.slow
 def test_wrong_uses_of_load_and_asgi_client_name_their_cause(regions):
     with pytest.raises(LocalError, match="as start"):
         load("json")

@@ -50,6 +50,7 @@ GLOBALS = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", GLOBALS)
 @pytest.mark.parametrize("is_lazy", [False, True])
 def test_global_client_uses_the_node_of_its_caller(regions, kind, is_lazy):

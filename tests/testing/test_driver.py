@@ -61,6 +61,7 @@ def test_blocked_thread_is_stuck(regions, monkeypatch):
     released.set()
 
 
+@pytest.mark.slow
 def test_job_that_waits_for_a_cut_region_is_stuck(regions):
     regions.cut("eu")
     written = regions.sync("eu").space("notes").put("key", True)
@@ -72,6 +73,7 @@ def test_job_that_waits_for_a_cut_region_is_stuck(regions):
         regions.run(asyncio.to_thread(wait), timeout_ms=30_000)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("within_run", [False, True])
 def test_threads_of_the_application_share_the_regions(regions, within_run):
     def count(name):

@@ -68,6 +68,7 @@ def test_request_survives_a_fault_that_does_not_kill_it(regions, fault, frame):
     assert (keys(regions), request.is_answered) == (["a", "b", "c"], True)
 
 
+@pytest.mark.slow
 def test_request_to_a_node_that_stays_down_is_unanswered_until_it_is_resent(regions):
     def count(memory, request):
         memory.space("s").counter("n").increment()
@@ -202,6 +203,7 @@ def test_task_is_done_although_its_home_has_lost_its_disk(names):
     assert [task.value for task in done] == ["order"]
 
 
+@pytest.mark.slow
 def test_program_cannot_reach_into_a_node(regions):
     space = regions["eu"].space("s")
     for handle in lambda *_: regions["eu"], lambda *_: space.put("a", 1), lambda *_: space.get("a"):
@@ -253,6 +255,7 @@ async def fail_in_handler(memory):
     await memory.space("s").tasks.work(fail, stop=asyncio.Event())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("handle", "options"),
     [
@@ -271,6 +274,7 @@ def test_failed_assertion_anywhere_in_a_program_fails_the_run(regions, handle, o
         run(regions, [Turn("eu"), Fault("kill", "eu")], handle, **options)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", [AttributeError, ConnectionError])
 def test_typing_mistake_in_a_handler_fails_the_run_but_an_outage_does_not(regions, kind):
     async def handler(_):

@@ -31,6 +31,7 @@ def seen(regions, key):
     return [name for name in regions if notes(regions, name).get(key)]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("cut", "of_eu", "of_us"),
     [
@@ -101,6 +102,7 @@ def test_region_makes_its_first_write_alone_after_restart(regions):
         assert seen(regions, name) == [name]
 
 
+@pytest.mark.slow
 def test_lifetime_ends_by_the_clock_of_each_region_unless_that_is_outvoted(regions):
     notes(regions, "eu").put("key", True, ttl_ms=30 * 86_400_000)
     began_ms = regions.elapsed_ms
@@ -156,6 +158,7 @@ def test_wrong_arguments_are_refused(regions):
     assert not regions.journal
 
 
+@pytest.mark.slow
 def test_regions_open_no_socket_and_start_no_thread(monkeypatch):
     monkeypatch.delattr(socket, "socket")
     monkeypatch.delattr(threading.Thread, "start")

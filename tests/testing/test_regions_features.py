@@ -37,6 +37,7 @@ def test_budget_gives_rights_only_to_connected_regions(regions):
         ap.consume(1, timeout_ms=10_000)
 
 
+@pytest.mark.slow
 def test_stream_has_the_events_of_both_sides_after_a_month(regions):
     regions.cut("eu")
     for name in regions:

@@ -76,6 +76,7 @@ def test_search_of_a_space_names_a_missed_fact(regions, memories):
     assert lines_of(regions)[-1] == "without seeing that eu called Facts.add('Ann flies')"
 
 
+@pytest.mark.sampled
 def test_report_of_long_run_stays_short_and_keeps_its_early_miss(regions, memories):
     for number in range(20):
         regions.cut("eu")
@@ -172,6 +173,7 @@ def test_report_says_that_a_late_result_was_refused(regions):
     assert lines_of(regions)[-1].startswith("eu called Tasks.done(task 'order'), which was refused")
 
 
+@pytest.mark.slow
 def test_report_shows_each_delivery_of_an_event(regions):
     async def publish(memory, _):
         await memory.space("s").stream("orders").publish("order")
@@ -217,6 +219,7 @@ def test_picture_of_closed_regions_has_faults_and_calls(regions: Regions, tmp_pa
     assert "<script" not in page
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_blocking", [False, True])
 def test_report_has_the_call_of_an_agent_that_reached_no_node(
     regions: Regions, is_blocking: bool

@@ -22,6 +22,7 @@ def test_run_leaves_turn_of_crashed_region_unanswered_and_converges_at_its_end()
         assert regions["eu"].now_us() > regions["us"].now_us() + 59_000_000
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("gap_ms", "count"), [(250, 2), (20, 1)])
 def test_turns_race_on_working_links_only_after_a_short_gap(gap_ms: int, count: int) -> None:
     def add_one(memory, _request) -> None:

@@ -80,6 +80,7 @@ def test_writes_at_risk_are_those_that_a_lost_disk_takes():
     assert (after.lost_with_disks, after.regions["us"].missing_writes) == (5, 0)
 
 
+@pytest.mark.slow
 def test_summary_of_a_year_stays_small_and_is_plain_data(tmp_path):
     with Regions() as regions:
         regions.cut("eu")

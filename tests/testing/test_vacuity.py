@@ -28,6 +28,7 @@ async def idle(*_):
     return None
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("function", ["handle", "serve", "start"])
 @pytest.mark.parametrize("faults", [[], [Fault("kill", "eu"), Fault("skew", "eu", ms=1_000)]])
 def test_program_that_connects_to_no_node_fails_the_run(regions, tmp_path, function, faults):
@@ -58,6 +59,7 @@ def yielding(*_):
     yield
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("function", ["handle", "serve", "start"])
 @pytest.mark.parametrize("generator", [streaming, yielding])
 def test_generator_that_never_runs_fails_the_run(regions, function, generator):
@@ -116,6 +118,7 @@ async def decline(_task):
     raise ConnectionError("declined")
 
 
+@pytest.mark.slow
 def test_task_that_errors_have_failed_fails_the_run_unless_the_test_expects_that(regions):
     with pytest.raises(ProgramFailed, match=r"'order' in s has used up its 3.*declined") as raised:
         run(regions, add, serve=worker_of(decline))
@@ -150,6 +153,7 @@ def test_task_that_a_kill_has_failed_or_that_succeeds_later_fails_nothing(region
     assert (counts.failed, counts.done) == (1, 1)
 
 
+@pytest.mark.slow
 def test_model_that_never_answers_fails_the_run(regions):
     def model(_instructions, _question):
         raise KeyError("choices")

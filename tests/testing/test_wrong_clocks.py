@@ -171,6 +171,7 @@ def test_idle_region_removes_what_has_expired_while_all_others_were_absent():
         assert stored(regions, "eu") == 0
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("down", "error_ms"), [("eu", -HOUR_MS), ("eu", -30 * DAY_MS), ("eu us", -30 * DAY_MS)]
 )
@@ -274,6 +275,7 @@ def assert_kept_for_a_month(regions, *writers):
         assert [shop(regions, name).get(writer) for writer in writers] == [None] * len(writers)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("days", [400, -400])
 @pytest.mark.parametrize("wrong", ["eu", "us"])
 def test_wrong_clock_of_a_newcomer_deletes_nothing_in_two_regions(wrong, days):
@@ -292,6 +294,7 @@ def test_wrong_clock_of_a_newcomer_deletes_nothing_in_two_regions(wrong, days):
         assert_kept_for_a_month(regions, right)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("wrong", ["eu", "us"])
 def test_clock_that_is_ahead_after_a_restart_of_both_regions_deletes_nothing(wrong):
     with Regions("eu", "us") as regions:
@@ -310,6 +313,7 @@ def test_clock_that_is_ahead_after_a_restart_of_both_regions_deletes_nothing(wro
         assert_kept_for_a_month(regions, "eu", "us")
 
 
+@pytest.mark.slow
 def test_cut_off_region_keeps_its_writes_days_after_its_clock_has_stepped_back():
     with Regions("eu", "us", "ap") as regions:
         regions.advance(MINUTE_MS)

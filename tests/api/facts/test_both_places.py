@@ -40,6 +40,7 @@ def stored(regions):
     return sorted(str(fact) for one in places(regions.sync("eu")) for fact in one.get_all())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("spread", [False, True])
 def test_agents_read_what_both_sides_of_a_partition_have_stored(spread):
     with Regions("eu", "us") as regions:
@@ -66,6 +67,7 @@ def test_running_agent_notices_a_second_place(regions):
     assert GOATS in alice.before("And goats?").text
 
 
+@pytest.mark.slow
 def test_two_places_share_one_budget(regions):
     for at, facts in enumerate(places(regions.sync("eu"))):
         for number in range(40):
@@ -217,6 +219,7 @@ def talk_in_both_places(regions, said):
     return chat
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("with_ids", [False, True])
 def test_transcript_stores_only_what_neither_place_has(with_ids):
     with Regions("eu", "us") as regions:
@@ -257,6 +260,7 @@ def test_turn_leaves_out_a_message_forgotten_in_the_other_place(by_turn, later_m
         assert stored(regions) == [GOATS, RAIN, "Loud.", "Wet."]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("way", ["method", "tool by id", "tool by text"])
 def test_mark_changes_in_both_places(regions, way):
     both = places(regions.sync("eu"))

@@ -173,6 +173,7 @@ def test_update_with_outdated_observation_fails_with_newer_claims() -> None:
     with_memory(fresh_url(), body)
 
 
+@pytest.mark.slow
 def test_concurrent_updates_of_one_fact_are_all_kept() -> None:
     async def body(memory: Memory) -> None:
         made = await facts_of(memory).add("shared", key="k")

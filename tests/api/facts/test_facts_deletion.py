@@ -11,6 +11,7 @@ from tests.support.memories import fresh_url, with_memory
 from tests.support.regions import Regions, in_regions
 
 
+@pytest.mark.slow
 def test_delete_all_deletes_every_fact_of_a_scope_and_no_other() -> None:
     async def body(memory: Memory) -> None:
         facts = memory.space("team").facts

@@ -90,6 +90,7 @@ def test_exception_in_block_discards_unawaited_calls() -> None:
     with_memory(fresh_url(), body)
 
 
+@pytest.mark.slow
 def test_writes_of_unawaited_calls_keep_their_order() -> None:
     async def body(memory: Memory) -> None:
         async with memory.transaction() as transaction:

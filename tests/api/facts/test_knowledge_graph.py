@@ -163,6 +163,7 @@ def test_entity_with_observations_above_transaction_limit_is_deleted(
     with_memory(fresh_url(), body)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("scopes", [{}, {"user": "ada"}])
 @pytest.mark.parametrize("per_user", [False, True])
 def test_opening_and_deleting_an_entity_read_no_other_facts(

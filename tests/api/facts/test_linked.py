@@ -6,11 +6,12 @@ import itertools
 from dataclasses import dataclass, field
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from crdtmem.crdt.facts.turns import NO_TURNS, TURNS
 from crdtmem.testing import Regions
+from tests.support.depth import THOROUGH
 from tests.support.talking import DAY_MS, MARKED, Talk, fact_text, message, talking
 
 
@@ -199,6 +200,7 @@ _REMOVAL = st.tuples(st.sampled_from(_REMOVALS.split()), st.integers(0, 40))
 
 @pytest.mark.property
 @pytest.mark.timeout(1_800)
+@settings(max_examples=settings().max_examples if THOROUGH else 5)
 @given(st.lists(st.tuples(st.booleans(), _SPEECH, st.none() | _REMOVAL), min_size=3, max_size=8))
 def test_removals_in_two_regions_keep_spared_facts_and_revive_no_ended_fact(rounds):
     with Regions("eu", "us", model="hashed") as regions:

@@ -71,6 +71,7 @@ def check_deletions(facts: Any) -> None:
     assert texts(facts.get_all(everybody=True)) == {OF_SALES}
 
 
+@pytest.mark.sampled
 def test_reads_find_no_users_fact_without_everybody(facts: Any) -> None:
     check_reads(facts)
 

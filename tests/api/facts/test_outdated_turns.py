@@ -48,6 +48,7 @@ def _audited_lines(change: str, **more: Any) -> list[str]:
     return asyncio.run(scene())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("change", ["verdict", "chain", "update"])
 def test_turn_and_its_echo_quote_new_fact_that_is_no_hit(change: str) -> None:
     marks = [("1234" in one, f"outdated; now: {_NEW}" in one) for one in _audited_lines(change)]

@@ -51,6 +51,7 @@ async def test_first_sentence_of_an_updated_fact_becomes_one_new_fact(memory):
     assert await held(ada) == [[NUTS]]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("said", "change"),
     [
@@ -76,6 +77,7 @@ def test_add_leaves_each_updated_fact_unchanged_however_often_that_repeats(said,
     assert len(updated) == 10
 
 
+@pytest.mark.slow
 def test_add_keeps_updated_facts_after_all_its_ids_are_taken():
     _, facts = kernel_facts()
     for number in range(66):

@@ -178,6 +178,7 @@ def test_only_a_verdict_of_enough_trust_takes_a_fact_from_a_prompt(
         assert tight.tokens == about_tokens(tight.text) <= budget
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize("per_user", [False, True])
 def test_trusted_answer_outlasts_a_flood_of_better_matches(memory, per_user):
@@ -276,6 +277,7 @@ SCRIPTS = (
 )
 
 
+@pytest.mark.slow
 def test_estimate_of_tokens_is_near_the_count_of_a_real_tokenizer_in_every_script():
     from tokenizers import Tokenizer
 

@@ -76,6 +76,7 @@ def test_cursor_without_moment_continues_at_its_position() -> None:
     with_memory(fresh_url(), body)
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize("few", [0, 1_000])
 @pytest.mark.parametrize("seed", range(3))

@@ -49,6 +49,7 @@ def test_shards_get_even_shares_of_the_groups(shards: int) -> None:
     assert max(abs(share - 64 / shards) for share in shares.values()) < 1.5
 
 
+@pytest.mark.slow
 def test_calls_across_users_answer_as_one_space_does() -> None:
     async def body(memory: Memory) -> None:
         plain, spread = memory.space("plain").facts, memory.space("app").spread_facts

@@ -426,6 +426,7 @@ async def test_verdict_ends_with_either_claim_and_does_not_return_with_equal_wor
         assert await relations(facts, pair[0]) == await relations(facts, pair[1]) == {}
 
 
+@pytest.mark.sampled
 @in_both_layouts
 async def test_cached_answer_ends_when_the_replacement_expires(memory):
     facts = alice(memory)
@@ -439,6 +440,7 @@ async def test_cached_answer_ends_when_the_replacement_expires(memory):
     assert (await prompt(facts)).endswith(", outdated)")
 
 
+@pytest.mark.sampled
 @in_both_layouts
 async def test_reads_of_the_past_have_the_verdicts_of_their_moment(memory):
     facts = alice(memory)

@@ -32,6 +32,7 @@ async def is_current(facts, name):
     return not fact.replaced_by
 
 
+@pytest.mark.sampled
 @in_both_layouts
 async def test_ending_outlasts_a_new_fact_under_the_same_key_and_an_import(memory):
     facts, rome, oslo = await moved(memory, key="home")
@@ -48,6 +49,7 @@ async def test_ending_outlasts_a_new_fact_under_the_same_key_and_an_import(memor
         assert not await is_current(alice(copy), rome)
 
 
+@pytest.mark.sampled
 @in_both_layouts
 async def test_ending_goes_by_undo_withdrawal_or_a_new_statement(memory):
     async def in_transaction():

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -87,6 +88,7 @@ def test_line_that_was_deleted_can_be_inserted_again() -> None:
     play(body)
 
 
+@pytest.mark.slow
 def test_one_of_two_values_leads_and_the_other_is_kept() -> None:
     async def body(regions: Regions, one: Files, other: Files) -> None:
         edited = {

@@ -90,6 +90,7 @@ def test_same_edit_beside_others_counts_once() -> None:
     play(body)
 
 
+@pytest.mark.slow
 def test_large_files_are_written_whole_and_kept_in_history() -> None:
     async def body(memory: Memory) -> None:
         files = memory.space("notes").files

@@ -21,6 +21,7 @@ async def _erased(memory: Memory) -> list[str]:
     return [key for space in await memory.spaces() for key in await memory.space(*space).all_keys()]
 
 
+@pytest.mark.slow
 def test_large_blob_and_files_of_a_person_leave_no_parts() -> None:
     async def scene() -> None:
         async with await opened("memory:") as memory:
@@ -39,6 +40,7 @@ def test_large_blob_and_files_of_a_person_leave_no_parts() -> None:
     asyncio.run(scene())
 
 
+@pytest.mark.slow
 def test_file_stays_about_a_person_whoever_changes_it() -> None:
     async def scene() -> None:
         async with await opened("memory:") as memory:

@@ -224,6 +224,7 @@ def test_work_that_a_crash_has_interrupted_is_done_after_the_restart(fleet):
     play(fleet, scene)
 
 
+@pytest.mark.sampled
 def test_stopped_job_leaves_no_task_behind(fleet):
     async def scene():
         await fleet.stop()
@@ -254,6 +255,7 @@ def share_prices(memory: AgentMemory, *prices: str) -> None:
         memory.of(author="scout-2").share(price, topic=f"hotel in {town}")
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize("error", [ValueError, Unreachable, StopIteration, asyncio.CancelledError])
 def test_rule_that_raises_for_one_topic_settles_the_others_and_that_one_after_news(error):

@@ -176,6 +176,7 @@ def test_kept_time_windows_have_all_their_events_however_late(
     assert list(in_parts(windows, events, size)) == [one for one in expected if one.start in starts]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "windows",
     [TimeWindows(60_000), DayWindows("UTC"), SessionWindows(9), SessionWindows(9, time=IN_MS)],

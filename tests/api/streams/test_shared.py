@@ -222,6 +222,7 @@ async def test_jump_of_the_clock_ends_no_lease(shop: Shop) -> None:
     assert (await shop.orders.group("billing")).consumers[0].buckets == first.buckets
 
 
+@pytest.mark.slow
 @in_shop
 async def test_idle_group_writes_nothing_and_ends_no_lease(shop: Shop) -> None:
     team = await shop.team("a", "b", "c")

@@ -119,6 +119,7 @@ def test_view_in_any_order_of_arrival_equals_a_replay(
     asyncio.run(scene())
 
 
+@pytest.mark.slow
 def test_view_after_a_late_event_reads_only_what_came_since() -> None:
     events = [event_at(2 * number) for number in range(10_000)]
     events.insert(9_900, event_at(19_701, 2))
@@ -368,6 +369,7 @@ def test_summary_gets_each_event_once_and_is_continued_elsewhere(tmp_path: Path)
     run(scene)
 
 
+@pytest.mark.slow
 def test_summary_by_a_coroutine_function_and_without_await() -> None:
     async def numbers(former: int | None, events: list[Event]) -> int:
         return (former or 0) + sum(event.value for event in events)

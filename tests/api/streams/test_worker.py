@@ -28,6 +28,7 @@ async def _until_committed(orders: Any) -> None:
     await eventually_answered(is_committed, "commit of all events")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("round_s", [1.0, 0.002])
 def test_handlers_of_several_buckets_run_at_once_and_keep_the_order_of_each_key(
     round_s: float, monkeypatch: pytest.MonkeyPatch
@@ -112,6 +113,7 @@ def test_worker_that_ends_commits_only_what_it_has_finished(is_cancelled: bool) 
     with_memory(fresh_url(), body)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("in_thread", [False, True])
 def test_handler_that_hangs_fails_its_event_and_other_events_go_on(
     in_thread: bool, monkeypatch: pytest.MonkeyPatch

@@ -48,6 +48,7 @@ async def _coroutine(task: Task) -> Any:
     return _plain(task)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("handler", [_plain, _coroutine, lambda task: _coroutine(task)])
 def test_worker_reports_results_and_failures_of_each_kind_of_handler(handler: Any) -> None:
     async def scene(memory: Memory) -> None:

@@ -14,6 +14,7 @@ from crdtmem.memory.memory import Memory
 from tests.support.memories import fresh_url, with_memory
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("path", ["text", ["cards", 0, "title"]])
 def test_splices_and_whole_texts_agree_with_str_in_any_script(path: Any) -> None:
     async def body(memory: Memory) -> None:

@@ -21,6 +21,7 @@ async def _add(handle: Any, how: str, addition: str) -> None:
         text += addition
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("how", ["append_text", "edit", "beside a replacement"])
 @pytest.mark.parametrize(
     ("line", "additions"),

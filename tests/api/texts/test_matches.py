@@ -16,6 +16,7 @@ def pairs_of(matches) -> list[tuple[int, int]]:
     return [(a + step, b + step) for a, b, size in matches for step in range(size)]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("length", "trials"), [(8, 300), (40, 100), (260, 12)])
 @pytest.mark.parametrize("autojunk", [False, True])
 def test_matches_are_those_of_difflib(length: int, trials: int, autojunk: bool) -> None:

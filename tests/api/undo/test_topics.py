@@ -24,6 +24,7 @@ def memory_of(regions, region, author, team=TEAM):
     return AgentMemory(regions.sync(region).session(author=author), team=team)
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(deep(300, usually=10)))
 def test_undoing_all_settlers_and_a_scout_leaves_each_other_scouts_last_finding(seed):
@@ -64,6 +65,7 @@ def test_undo_of_a_key_keeps_the_findings_that_it_has_restored():
             assert stored(regions) == [*"WXYZ"]
 
 
+@pytest.mark.slow
 def test_rule_decides_anew_without_an_undone_agent():
     team = Team("scouts", rule=lambda fact: {"text": max(map(str, fact.claims))})
     with Regions("eu", "us") as regions:

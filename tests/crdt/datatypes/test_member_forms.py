@@ -30,6 +30,7 @@ def _parent(model: dict[str, Any], path: list[str]) -> dict[str, Any]:
     return model
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize("writes", [1, 40])
 @pytest.mark.parametrize("padding", [0, 70])
@@ -152,6 +153,7 @@ def test_lower_trust_neither_changes_nor_hides_another_form(memory: SyncMemory) 
     assert high.get() == {**before, "flight": {"seat": "4A", "meal": "fish"}}
 
 
+@pytest.mark.slow
 def test_fields_of_a_dict_keep_their_expiry() -> None:
     with Regions("eu") as regions:
         tree, other, third = (regions.sync("eu").space("s").map(key) for key in "abc")
@@ -170,6 +172,7 @@ def test_fields_of_a_dict_keep_their_expiry() -> None:
         assert (other.get(), third.get()) == ({"hotel": {"stars": 5}}, {})
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("erased", "left"), [("ada", {"guest": "Bob"}), ("bob", {"host": "Ada"})])
 @pytest.mark.parametrize("is_marked", [False, True])
 def test_fields_of_a_dict_keep_their_subjects(erased: str, left: Any, is_marked: bool) -> None:

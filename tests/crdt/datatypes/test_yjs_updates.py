@@ -220,6 +220,7 @@ def test_client_id_is_unique_per_opening_and_fits_format() -> None:
     pycrdt.Doc(client_id=max(ids))
 
 
+@pytest.mark.slow
 def test_compacted_updates_are_applied_one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
     document: pycrdt.Doc[Any] = pycrdt.Doc()
     updates: list[bytes] = []

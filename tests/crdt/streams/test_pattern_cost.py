@@ -74,6 +74,7 @@ def test_text_that_keeps_many_states_alive_is_refused(name: str) -> None:
         _checked({"pattern": pattern}, text)
 
 
+@pytest.mark.slow
 def test_rule_without_limits_takes_costly_patterns_and_events_and_still_checks_them() -> None:
     choices = {"items": {"oneOf": [{"const": number} for number in range(200)]}}
     texts = {"properties": {name: {"pattern": f"^{name}.{{1,9000}}$"} for name in "abc"}}

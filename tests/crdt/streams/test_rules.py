@@ -122,6 +122,7 @@ def test_rule_is_replaced_by_a_higher_version_only_and_outlives_a_deletion() -> 
     with_memory(fresh_url(), scene)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "rule",
     [

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from gossip.config import LAN
 from gossip.effects import Answer, Exchange
 from gossip.messages import Ping, Stamp, State
@@ -44,6 +46,7 @@ def test_different_hash_starts_early_comparison() -> None:
     assert world.whole(), "a helper vouches for it"
 
 
+@pytest.mark.slow
 def test_lasting_difference_causes_few_early_comparisons() -> None:
     world = pool(3)
     table = world.hosts[1].swim._pool.table

@@ -51,6 +51,7 @@ def test_member_with_late_timers_detects_dead_members(members: int, late_us: int
     world.until(lambda: all(world.state(LATE, one) is State.DEAD for one in dead), limit_us, SECOND)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("late_us", "loss"), quick_first([(1_500 * MS, 0.1), (300 * MS, 0.0), (300 * MS, 0.1)])
 )
@@ -62,6 +63,7 @@ def test_member_with_late_timers_declares_no_live_member_dead(late_us: int, loss
     assert world.deaths(LATE) == 0
 
 
+@pytest.mark.slow
 def test_repeatedly_paused_member_declares_no_live_member_dead() -> None:
     world = LateWorld(4)
     world.grow(4)

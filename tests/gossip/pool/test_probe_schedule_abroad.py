@@ -19,6 +19,7 @@ def _probes(world: NodeWorld, member: int) -> tuple[int, int]:
     return counters["region:r0"].probes, counters["wide"].probes
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("near", "wide"), [(LOCAL, LOCAL), (LAN, WAN)], ids=["local", "lan"])
 def test_idle_gateways_of_region_rarely_probe_in_wide_area_pool(near: Config, wide: Config) -> None:
     world = NodeWorld(1, config=near, wide=wide)
@@ -38,6 +39,7 @@ def test_idle_gateways_of_region_rarely_probe_in_wide_area_pool(near: Config, wi
     assert _REST_S / 10 <= together <= _REST_S / 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("seed", "near", "wide"), quick_first([(0, LAN, WAN), (1, LOCAL, LOCAL), (2, LAN, WAN)])
 )

@@ -33,6 +33,7 @@ def false_deaths(world: World) -> int:
 # ------------------------------------------------------------------ forming
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("count", [2, 5, 20])
 def test_members_find_each_other_through_one_seed(count: int) -> None:
     world = World(count)
@@ -57,6 +58,7 @@ def test_members_find_each_other_in_spite_of_loss() -> None:
     world.until(world.whole, 60 * SECOND)
 
 
+@pytest.mark.slow
 def test_members_find_each_other_where_no_datagram_passes_to_one() -> None:
     world = World(6)
     others = range(1, 5)
@@ -74,6 +76,7 @@ def test_members_find_each_other_where_no_datagram_passes_to_one() -> None:
     assert not any(one.degraded for host in world.running() for one in host.swim.members())
 
 
+@pytest.mark.slow
 def test_equal_seeds_give_equal_runs() -> None:
     def trace() -> list[tuple[int, int, State]]:
         world = pool(4, seed=9, loss=0.2)
@@ -136,6 +139,7 @@ def test_packet_loss_causes_no_false_death(count: int, loss: float) -> None:
     assert world.lost > 50
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", quick_first([3, 5]))
 def test_one_way_partition_causes_no_false_death_with_helpers(count: int) -> None:
     world = pool(count)
@@ -158,6 +162,7 @@ def test_paused_member_dies_returns_and_accuses_no_member() -> None:
         assert world.hosts[1].swim.me.incarnation >= 1
 
 
+@pytest.mark.slow
 def test_briefly_paused_members_are_suspected_and_never_dead() -> None:
     for count in (2, 4):
         world = pool(count)

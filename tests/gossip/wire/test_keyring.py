@@ -227,6 +227,7 @@ def test_repr_and_errors_show_no_key_material() -> None:
     assert "SECRET" not in shown
 
 
+@pytest.mark.slow
 def test_live_and_removed_keys_are_bounded() -> None:
     ring = Keyring([_key(number) for number in range(KEYS_MAXIMUM)])
     with pytest.raises(KeyringError, match="keys already"):

@@ -71,6 +71,7 @@ async def crash() -> None:
     raise Crash
 
 
+@pytest.mark.slow
 def test_follower_rewrites_every_datatype_after_each_kind_of_policy_change() -> None:
     target = Watched()
 
@@ -125,6 +126,7 @@ def test_follower_rewrites_a_selected_space_when_a_policy_above_comes_and_is_und
     with_memory(fresh_url(), body)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("spaces", [(), ("team/notes",)])
 def test_follower_with_a_read_key_rewrites_values_after_a_policy_change(spaces: Any) -> None:
     async def body(regions: testing.Regions) -> None:

@@ -91,6 +91,7 @@ def watch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Watch:
     return run
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("pause_s", [1, 5, 200])
 @pytest.mark.parametrize("own_folder", ["first", "midway", "last", "never"])
 def test_folder_removed_file_by_file_keeps_its_files_in_the_space(

@@ -22,6 +22,7 @@ async def fill(one: Machine, two: Machine) -> None:
     assert len(await meet([one, two])) == FILES
 
 
+@pytest.mark.slow
 def test_large_deletion_needs_a_confirmation_on_both_sides(tmp_path: Path) -> None:
     async def body(one: Machine, two: Machine) -> None:
         await fill(one, two)

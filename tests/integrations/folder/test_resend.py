@@ -126,6 +126,7 @@ def test_restored_backup_receives_what_came_after_it(tmp_path: Path) -> None:
     play(tmp_path, body)
 
 
+@pytest.mark.slow
 def test_region_that_is_cut_off_receives_each_word_once(tmp_path: Path) -> None:
     async def body(worlds: Worlds, memory: Memory, one: Machine, two: Machine) -> None:
         far = await worlds.open(region="us")

@@ -27,6 +27,7 @@ def result(machine: Machine, name: str, content: bytes | None = None) -> Path:
     return path
 
 
+@pytest.mark.slow
 def test_results_of_tools_arrive_as_they_were_written(tmp_path: Path) -> None:
     async def body(memory: Memory, ann: Machine, bob: Machine) -> None:
         ann.say("hello", second=1)
@@ -86,6 +87,7 @@ def test_file_that_was_sent_in_part_arrives_when_it_is_whole(tmp_path: Path) -> 
     play(tmp_path, body)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("before", ["has:\n", "\x1b[32m", "\t"])
 def test_token_behind_an_escape_stays_here(tmp_path: Path, before: str) -> None:
     async def body(memory: Memory, ann: Machine, bob: Machine) -> None:

@@ -112,6 +112,7 @@ def test_codex_session_with_a_held_lock_is_open(tmp_path: Path) -> None:
     play(tmp_path, body, "codex")
 
 
+@pytest.mark.slow
 def test_forks_of_forks_name_the_bytes_of_each_machine(tmp_path: Path) -> None:
     async def body(memory: Memory, ann: Machine, bob: Machine) -> None:
         rollout(ann, "one", "two", "three", first=1)
@@ -132,6 +133,7 @@ def test_forks_of_forks_name_the_bytes_of_each_machine(tmp_path: Path) -> None:
     play(tmp_path, body, "codex")
 
 
+@pytest.mark.slow
 def test_fork_waits_for_its_base_and_finds_it_compressed(tmp_path: Path) -> None:
     async def body(memory: Memory, ann: Machine, bob: Machine) -> None:
         rollout(ann, "ghp_" + "a" * 36, first=1)
@@ -267,6 +269,7 @@ def test_lock_ends_while_a_starting_process_has_a_copy_of_its_descriptor(
     play(tmp_path, body, "codex")
 
 
+@pytest.mark.slow
 def test_many_sessions_do_not_take_each_others_lock_for_that_of_codex(tmp_path: Path) -> None:
     async def body(memory: Memory, ann: Machine, bob: Machine) -> None:
         for thread in [uuid.uuid4() for _ in range(8)]:

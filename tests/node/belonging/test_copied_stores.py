@@ -110,6 +110,7 @@ def test_copy_running_alone_collects_garbage(tmp_path: Path) -> None:
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_restored_node_without_peers_waits_for_its_cluster(tmp_path: Path) -> None:
     """A restored node without configured peers founded a cluster, and its own refused it."""
 
@@ -202,6 +203,7 @@ async def fork(a: Home, b: Home) -> int:
     return former
 
 
+@pytest.mark.slow
 def test_rolled_back_store_keeps_both_histories(tmp_path: Path) -> None:
     """One history hid the other under the same dots, though both were acknowledged."""
 
@@ -297,6 +299,7 @@ def test_rolled_back_store_without_new_writes_loses_nothing(tmp_path: Path) -> N
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_rolled_back_store_with_longer_history_is_detected(tmp_path: Path) -> None:
     """The peers fenced the id forever, and the node that wrote under it never noticed."""
 
@@ -313,6 +316,7 @@ def test_rolled_back_store_with_longer_history_is_detected(tmp_path: Path) -> No
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_change_of_replica_id_fails_waiters_and_ends_feeds(tmp_path: Path) -> None:
     """Callers waited forever for an engine that was gone, or read from it."""
 

@@ -42,6 +42,7 @@ def test_alarm_that_returns_counts_on() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_lag_is_the_age_of_the_oldest_change_that_a_member_lacks() -> None:
     clock = LagClock()
     for second in range(10_000):

@@ -132,6 +132,7 @@ def _ahead(served: Served) -> str:
     return str(Context({**vector, mine: vector.get(mine, 0) + 1}))
 
 
+@pytest.mark.slow
 def test_client_that_does_not_read_is_disconnected(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         async with served.node.memory.transaction() as transaction:

@@ -52,6 +52,7 @@ async def leave(served: Served, sent: bytes, awaited: bytes, *, reset: bool) -> 
     await wire.close()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("reset", [False, True])
 def test_disconnected_client_causes_no_log_record(
     reset: bool, tmp_path: Path, caplog: pytest.LogCaptureFixture
@@ -74,6 +75,7 @@ def test_disconnected_client_causes_no_log_record(
     run(tmp_path, scene)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("reset", [False, True])
 def test_node_keeps_nothing_of_disconnected_clients(reset: bool, tmp_path: Path) -> None:
     def held() -> list[HttpConnection]:

@@ -161,6 +161,7 @@ def test_every_answer_has_a_context_that_covers_the_state(tmp_path: Path) -> Non
     run(tmp_path, scene, store=f"sqlite:///{tmp_path}/store.db", mesh__plain_text=False)
 
 
+@pytest.mark.slow
 def test_every_route_waits_for_the_sent_context_or_keeps_it(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         asker = _Asker(served.session, served.base, ["team"], tmp_path)

@@ -155,6 +155,7 @@ def test_unknown_operation_is_unknown_name_over_http(
     run(tmp_path, scene)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("bound", "count", "status"), [(100, 101, 413), (20_000, 10_001, 200)])
 def test_transaction_over_http_is_bounded_by_node_limits(
     bound: int, count: int, status: int, tmp_path: Path

@@ -84,6 +84,7 @@ def test_every_verb_gives_equal_answers_through_every_interface(tmp_path: Path) 
     run(tmp_path, scene, store=f"sqlite:///{tmp_path}/store.db", mesh__plain_text=False)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("way", ["handler", "socket", "websocket", "http"])
 @pytest.mark.parametrize(
     ("verb", "body", "path", "sent"),

@@ -24,6 +24,7 @@ def _step(key: str, value: Any, **more: Any) -> dict[str, Any]:
     return {"space": ["team"], "datatype": "register", "key": key, "do": do}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("size", [10, _LARGE])
 def test_transaction_returns_dot_of_each_write(size: int, tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
@@ -78,6 +79,7 @@ def test_value_with_many_items_is_read_as_it_was_written(tmp_path: Path) -> None
     run(tmp_path, scene)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("datatype", "do"),
     [

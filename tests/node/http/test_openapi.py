@@ -92,6 +92,7 @@ def test_defaults_of_fields_are_stated_in_words() -> None:
     assert "required" not in schemas["AddTask"]
 
 
+@pytest.mark.slow
 def test_default_of_one_field_does_not_spread_to_fields_of_its_type() -> None:
     # A default that pydantic wrote into a shared schema shows in the second description.
     api_description()
@@ -257,12 +258,14 @@ def test_documentation_page_lists_every_operation_without_external_resources(
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_documentation_page_escapes_text() -> None:
     bad = json.loads(json.dumps(api_description()))
     bad["info"]["description"] = "<script>alert(1)</script>"
     assert b"<script" not in page_of(bad)
 
 
+@pytest.mark.slow
 def test_documentation_page_shows_marked_words_and_the_links_of_all_pages() -> None:
     page = page_of(api_description()).decode()
     assert "<code>Content-Type</code>" in page
@@ -270,6 +273,7 @@ def test_documentation_page_shows_marked_words_and_the_links_of_all_pages() -> N
     assert '<a href="/cluster">' in page
 
 
+@pytest.mark.slow
 def test_server_serves_the_description(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         answer = await served.ask("GET", "/openapi.json")

@@ -276,6 +276,7 @@ def test_absolute_request_target_is_accepted(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_cache_of_host_names_is_bounded(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         for port in range(1, 200):

@@ -225,6 +225,7 @@ def _deep(opening: bytes, closing: bytes, depth: int = 400_000) -> bytes:
     return b'{"value":' + opening * depth + b"1" + closing * depth + b"}"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "body",
     [
@@ -271,6 +272,7 @@ def test_msgpack_that_is_expensive_to_parse_is_refused_early(
     assert code in ("invalid_value", "limit_exceeded", "malformed_frame")
 
 
+@pytest.mark.slow
 def test_body_in_single_byte_chunks_uses_bounded_memory(node: NodeProcess) -> None:
     value = b'{"value":"' + b"x" * 100_000 + b'"}'
     pieces = b"".join(b"1;a=%d\r\n%c\r\n" % (at, byte) for at, byte in enumerate(value))
@@ -325,6 +327,7 @@ def test_oversized_bodies_delay_no_other_client(node: NodeProcess) -> None:
 # ---------------------------------------------------------------------- slow, half and many
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("begun", "drip"),
     [
@@ -434,6 +437,7 @@ def test_connections_beyond_limit_get_503_and_are_served_later(
             wire.socket.close()
 
 
+@pytest.mark.slow
 def test_pipelined_requests_with_unread_answers_are_bounded(node: NodeProcess) -> None:
     with Wire(node) as wire:
         wire.socket.settimeout(0.5)

@@ -104,6 +104,7 @@ def test_commands_reach_a_node_over_tls_with_a_key(tmp_path: Path) -> None:
         assert bot.rpartition("_")[2] not in told
 
 
+@pytest.mark.slow
 def test_client_with_the_wrong_scheme_or_key_is_told_the_remedy(tmp_path: Path) -> None:
     certificate, private = write_certificate(tmp_path, "node")
     write_key_file(tmp_path / "admin.key", draw_token())
@@ -130,6 +131,7 @@ def test_client_with_the_wrong_scheme_or_key_is_told_the_remedy(tmp_path: Path) 
         assert "keys create" in asyncio.run(hint(f"unix://{tmp_path}/none.sock", sealed))
 
 
+@pytest.mark.slow
 def test_renewed_certificate_is_shown_to_the_next_client(tmp_path: Path) -> None:
     certificate, key = write_certificate(tmp_path, "former")
     (tmp_path / "other").mkdir()
@@ -187,6 +189,7 @@ def test_reading_may_be_held_and_released_after_tls_was_closed_twice(
     run(tmp_path, scene, http__tls__certificate=str(certificate), http__tls__key=str(key))
 
 
+@pytest.mark.slow
 def test_certificate_stands_for_the_key_that_was_made_for_its_name(tmp_path: Path) -> None:
     theirs = tmp_path / "client"
     theirs.mkdir()
@@ -350,6 +353,7 @@ def _asked_in_turn(port: int, trusting: ssl.SSLContext, count: int) -> list[byte
     return answers
 
 
+@pytest.mark.slow
 def test_client_that_begins_its_handshake_at_once_is_served_on_uvloop(tmp_path: Path) -> None:
     uvloop = pytest.importorskip("uvloop")
     certificate, key = write_certificate(tmp_path, "node")
@@ -447,6 +451,7 @@ def test_documented_certificates_pass_a_strict_check(tmp_path: Path) -> None:
     run(tmp_path, scene, **{f"http__tls__{name}": str(tmp_path / files[name]) for name in files})
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize(
     ("former", "new", "missing"),

@@ -255,6 +255,7 @@ def test_message_is_answered_if_the_next_has_begun_to_arrive_and_has_no_room(
     scenario(play, frame_bytes=1 << 20)
 
 
+@pytest.mark.slow
 def test_node_stops_reading_from_client_that_does_not_read() -> None:
     async def play(served: Served) -> None:
         await served.memory.space("space").put("big", b"x" * 100_000)
@@ -326,6 +327,7 @@ def test_stop_closes_connection_after_its_last_answer() -> None:
     scenario(play)
 
 
+@pytest.mark.slow
 def test_websocket_shares_port_with_http_api(tmp_path: Path) -> None:
     async def play(url: str) -> None:
         async with owner_session() as session:

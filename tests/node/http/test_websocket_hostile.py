@@ -98,6 +98,7 @@ def test_endless_tiny_fragments_use_bounded_memory_and_delay_no_other_client(
                 break
 
 
+@pytest.mark.slow
 def test_pongs_wait_for_client_to_read(node: NodeProcess) -> None:
     with _upgraded(node) as wire:
         wire.socket.settimeout(0.5)

@@ -27,6 +27,7 @@ def test_native_position_is_told_as_the_end_of_each_stripe_also_after_a_commit()
     play(scene)
 
 
+@pytest.mark.slow
 def test_commit_for_records_of_another_region_is_told_as_the_end_until_they_arrive() -> None:
     async def scene(brokers: Brokers) -> None:
         eu, us = await brokers.client("eu"), await brokers.client("us")
@@ -41,6 +42,7 @@ def test_commit_for_records_of_another_region_is_told_as_the_end_until_they_arri
     play(scene, "eu", "us")
 
 
+@pytest.mark.slow
 def test_waiting_consumer_is_sent_for_metadata_when_a_writer_adds_partitions(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

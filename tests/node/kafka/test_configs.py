@@ -133,6 +133,7 @@ def test_batch_beyond_the_limit_of_its_topic_is_refused() -> None:
     play(scene)
 
 
+@pytest.mark.slow
 def test_state_of_a_framework_is_refused_with_the_reason_once_there_are_two_writers(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -385,6 +385,7 @@ def test_topics_are_read_as_far_as_they_are_well_formed(bench: Bench) -> None:
     assert bench.coordinator.topics(("tenant", GROUP[1])) == set()
 
 
+@pytest.mark.slow
 def test_full_group_takes_only_those_that_it_knows(bench: Bench) -> None:
     ids = bench.stable(STATIC[0], *[{}] * (group.MOST_MEMBERS - 2))
     pending = bench.answer(bench.join(version=4))["member_id"]

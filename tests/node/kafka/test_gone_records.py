@@ -273,6 +273,7 @@ def test_deletions_of_several_partitions_at_once_all_hold() -> None:
     play(scene)
 
 
+@pytest.mark.slow
 @patch.object(in_sync, "LAG_US", 100_000)
 def test_deletion_of_a_hidden_copy_leaves_its_original() -> None:
     async def scene(brokers: Brokers) -> None:

@@ -180,6 +180,7 @@ def test_batch_beyond_batch_bytes_is_stored_once(is_compressed: bool, monkeypatc
     play(scene)
 
 
+@pytest.mark.slow
 def test_batch_of_a_key_far_beyond_its_rate_is_not_unpacked_and_keeps_its_order(
     monkeypatch: Any,
 ) -> None:
@@ -201,6 +202,7 @@ def test_batch_of_a_key_far_beyond_its_rate_is_not_unpacked_and_keeps_its_order(
     play(scene)
 
 
+@pytest.mark.slow
 def test_topics_of_one_request_count_against_the_rate(monkeypatch: Any) -> None:
     async def scene(brokers: Brokers) -> None:
         client = await brokers.client(key=await _key(brokers, rate=100_000))

@@ -151,6 +151,7 @@ def test_native_consumer_hands_the_group_back_to_its_owner_only() -> None:
     play(scene)
 
 
+@pytest.mark.slow
 @patch.object(in_sync, "LAG_US", 100_000)
 def test_keys_that_begin_on_both_sides_of_a_cut_skip_nothing() -> None:
     async def scene(brokers: Brokers) -> None:

@@ -37,6 +37,7 @@ async def _until_leader(client: KafkaClient, address: str) -> None:
     await eventually_answered(leads, f"leader at {address}")
 
 
+@pytest.mark.slow
 def test_regions_show_the_same_records_at_the_same_offsets() -> None:
     async def scene(brokers: Brokers) -> None:
         eu, us = await brokers.client("eu"), await brokers.client("us")
@@ -75,6 +76,7 @@ def test_stand_in_leads_only_while_the_client_region_is_away() -> None:
     play(scene, "eu", "us")
 
 
+@pytest.mark.slow
 def test_node_that_restarts_without_listener_is_no_broker() -> None:
     async def scene(brokers: Brokers) -> None:
         await brokers.fleet.stop(0, "eu")
@@ -136,6 +138,7 @@ def test_member_outlasts_its_session_while_an_unacknowledged_claim_holds_its_joi
     play(scene, "eu")
 
 
+@pytest.mark.slow
 @patch.object(in_sync, "LAG_US", 100_000)
 def test_retry_and_commits_on_both_sides_of_a_cut_are_joined() -> None:
     async def scene(brokers: Brokers) -> None:
@@ -157,6 +160,7 @@ def test_retry_and_commits_on_both_sides_of_a_cut_are_joined() -> None:
     play(scene, "eu", "us")
 
 
+@pytest.mark.slow
 def test_each_broker_builds_on_a_topic_change_that_another_has_acknowledged() -> None:
     """Sarama and Java's AdminClient send each change of settings to any broker."""
 
@@ -185,6 +189,7 @@ def test_each_broker_builds_on_a_topic_change_that_another_has_acknowledged() ->
         play(scene, "eu", "us")
 
 
+@pytest.mark.slow
 def test_topic_change_succeeds_although_a_live_broker_never_acknowledges_it() -> None:
     async def scene(brokers: Brokers) -> None:
         eu = await brokers.client("eu")
@@ -198,6 +203,7 @@ def test_topic_change_succeeds_although_a_live_broker_never_acknowledges_it() ->
         play(scene, "eu", "us")
 
 
+@pytest.mark.slow
 @patch.object(in_sync, "LAG_US", 100_000)
 def test_group_that_has_passed_a_hidden_copy_still_gets_the_original_natively() -> None:
     async def scene(brokers: Brokers) -> None:
@@ -219,6 +225,7 @@ def test_group_that_has_passed_a_hidden_copy_still_gets_the_original_natively() 
     play(scene, "eu", "us")
 
 
+@pytest.mark.slow
 def test_partitions_that_a_failover_fills_are_read_from_their_start() -> None:
     async def scene(brokers: Brokers) -> None:
         eu, us = await brokers.client("eu"), await brokers.client("us")
@@ -248,6 +255,7 @@ def test_first_commit_at_a_busy_node_still_notes_the_empty_partitions() -> None:
     play(scene, "eu")
 
 
+@pytest.mark.slow
 def test_member_steps_back_only_from_an_offset_that_it_knows() -> None:
     async def scene(brokers: Brokers) -> None:
         eu, us = await brokers.client("eu"), await brokers.client("us")
@@ -388,6 +396,7 @@ async def _assert_refused_at_other_shard(brokers: Brokers, address: str, offset:
         assert (await client.ask("OffsetFetch", 7, **asked))["error_code"] == refused
 
 
+@pytest.mark.slow
 def test_client_of_one_shard_reaches_topics_and_commits_of_all() -> None:
     async def scene() -> None:
         async with brokers_of() as brokers:

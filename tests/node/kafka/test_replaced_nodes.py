@@ -28,6 +28,7 @@ async def _replace(brokers: Brokers, backup: object = None) -> None:
     await eventually(brokers.are_acquainted, "number for the new writer")
 
 
+@pytest.mark.slow
 def test_replaced_node_adds_no_partition_and_keeps_offsets_order_and_commits() -> None:
     async def scene(brokers: Brokers) -> None:
         client, offsets = await brokers.client(), []

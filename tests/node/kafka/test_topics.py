@@ -198,6 +198,7 @@ def test_stripes_at_different_offsets_get_each_record_once(most_bytes: int) -> N
     play(scene)
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize("change", ["none", "erasure", "cut"])
 def test_page_that_was_read_ahead_is_sent_only_if_its_events_still_hold(
@@ -269,6 +270,7 @@ def test_cut_refuses_a_reader_that_missed_events_and_keeps_an_idle_one() -> None
     play(scene)
 
 
+@pytest.mark.slow
 def test_consumer_reads_on_from_the_archive(tmp_path: Path) -> None:
     settings = {"archive": f"file://{tmp_path}"}
 

@@ -87,6 +87,7 @@ def test_three_regions_write_at_once_and_converge(living_trio: list[NodeProcess]
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_connections_of_other_protocols_do_not_disturb_node(living_trio: list[NodeProcess]) -> None:
     host, port = living_trio[0].ready["listen"].rsplit(":", 1)
     chance = random.Random(7)
@@ -173,6 +174,7 @@ def test_chain_of_nodes_forwards_writes_with_peers_configured_on_one_side(tmp_pa
         asyncio.run(scenario([stack.enter_context(node) for node in nodes]))
 
 
+@pytest.mark.slow
 def test_node_of_other_cluster_is_refused_and_reported(tmp_path: Path) -> None:
     ours, theirs = make_cluster(tmp_path, ["eu", "us"])
     theirs.arguments.append("--cluster=staging")
@@ -224,6 +226,7 @@ def test_restored_backup_joins_under_a_new_id_and_loses_nothing(
     asyncio.run(after())
 
 
+@pytest.mark.slow
 def test_copied_store_starts_as_new_replica(node: NodeProcess, tmp_path: Path) -> None:
     copy = tmp_path / "copy"
     copy.mkdir()
@@ -235,6 +238,7 @@ def test_copied_store_starts_as_new_replica(node: NodeProcess, tmp_path: Path) -
         assert clone.ready["replica"] != node.ready["replica"]
 
 
+@pytest.mark.slow
 def test_node_without_peers_reports_it_and_becomes_member_when_they_start(tmp_path: Path) -> None:
     nodes = make_cluster(tmp_path, ["eu", "us"])
 

@@ -299,6 +299,7 @@ def test_key_rotation_reaches_every_node_and_ring_file(tmp_path: Path) -> None:
     run(play)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("compromised", [False, True])
 def test_streams_sealed_with_removed_key_are_reopened(tmp_path: Path, compromised: bool) -> None:
     async def play() -> None:

@@ -78,6 +78,7 @@ _VALUE_BYTES = 500_000
 _VALUES = 12
 
 
+@pytest.mark.slow
 def test_stopping_node_sends_its_last_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

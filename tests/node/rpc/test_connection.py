@@ -214,6 +214,7 @@ def test_decoder_buffers_only_received_bytes_and_raises_documented_errors(
 # ------------------------------------------------------------------ pressure
 
 
+@pytest.mark.slow
 def test_more_pipelined_requests_than_may_be_in_flight_are_answered(
     shared_node: NodeProcess,
 ) -> None:
@@ -302,6 +303,7 @@ def test_connection_beyond_the_limit_is_refused(shared_node: NodeProcess) -> Non
     wait_until(lambda: digest_of(node), "room again")
 
 
+@pytest.mark.slow
 def test_answer_may_exceed_size_limit_of_requests(shared_node: NodeProcess) -> None:
     chunk = random.Random(6).randbytes(1_000_000)
 
@@ -483,6 +485,7 @@ def test_node_replaces_socket_of_killed_node(node: NodeProcess) -> None:
     assert digest_of(node)
 
 
+@pytest.mark.slow
 def test_node_never_removes_file_that_is_not_a_socket(tmp_path: Path) -> None:
     (tmp_path / "node.sock").write_text("precious")
     node = NodeProcess(tmp_path)
@@ -492,6 +495,7 @@ def test_node_never_removes_file_that_is_not_a_socket(tmp_path: Path) -> None:
     assert (tmp_path / "node.sock").read_text() == "precious"
 
 
+@pytest.mark.slow
 def test_node_never_replaces_socket_in_use(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX) as other:
         other.bind(str(tmp_path / "node.sock"))

@@ -196,6 +196,7 @@ async def test_any_node_of_three_shards_answers_as_one_node(tmp_path: Path) -> N
         assert len(in_order[0]) >= 6
 
 
+@pytest.mark.slow
 @played
 async def test_retry_at_a_node_of_another_shard_leaves_newer_data() -> None:
     async with served(TWO) as (fleet, port):
@@ -318,6 +319,7 @@ async def test_timeout_of_a_request_ends_the_wait_for_a_shard(monkeypatch: Any) 
         assert (status, problem["shards"], "X-Timeout-Ms" in problem["detail"]) == (503, [1], True)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("impatient")
 @played
 async def test_request_needs_only_its_shards_and_passes_over_none() -> None:
@@ -462,6 +464,7 @@ async def test_client_with_a_certificate_is_forwarded_with_its_rights(tmp_path: 
             await (await fleet.client(key=limited["key"])).call("act_as", ("billing",))
 
 
+@pytest.mark.slow
 @played
 async def test_limited_key_sees_no_rule_of_another_tenant() -> None:
     async with served({"": [0], "customers/rival": 1, "customers/acme/eu": 2}) as (fleet, port):
@@ -634,6 +637,7 @@ async def test_spread_users_of_mem0_learn_on_all_shards_and_need_only_their_own(
             assert (await ask("POST", "/v3/memories/search/", everybody))[0] == 503
 
 
+@pytest.mark.slow
 @played
 async def test_append_that_a_producer_repeats_at_another_shard_is_stored_once() -> None:
     async with served() as (fleet, port):

@@ -105,6 +105,7 @@ def test_items_without_a_fitting_vector_come_last() -> None:
     with_memory(fresh_url(), scene)
 
 
+@pytest.mark.slow
 def test_replicas_with_equal_state_rank_equal_vectors_alike(tmp_path: Path) -> None:
     async def scene() -> None:
         async with cluster(tmp_path, 2) as nodes:

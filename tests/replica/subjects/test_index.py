@@ -61,6 +61,7 @@ async def _write(memory: Memory, random: Random, count: int) -> None:
         await call(*arguments)
 
 
+@pytest.mark.slow
 def test_index_is_complete_after_batches_sweeps_and_snapshots(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -133,6 +134,7 @@ def test_index_drops_outdated_marks_although_searches_keep_marking_packed_tables
     assert len(index) < 16
 
 
+@pytest.mark.slow
 def test_index_stays_within_a_multiple_of_the_live_marks_after_many_sweeps(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

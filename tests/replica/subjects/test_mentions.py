@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from crdtmem import Memory
 from crdtmem.crdt.table_walks import TABLES_PER_SLICE
 from crdtmem.replica.subjects.mentions import MentionQuery, mentions
@@ -22,6 +24,7 @@ def test_search_pauses_between_the_parts_of_a_blob(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_search_finds_every_mention_across_pauses_between_tables(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with Memory.open(f"memory://{tmp_path.name}") as memory:

@@ -158,6 +158,7 @@ def test_search_pauses_after_each_entry():
     assert len(parts) > sum(map(len, parts)) == 60
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_packed", [False, True])
 @pytest.mark.parametrize("member", [1, True, None, []])
 def test_search_pauses_among_the_members_of_a_large_value(member, is_packed):

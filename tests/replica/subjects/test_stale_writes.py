@@ -147,6 +147,7 @@ def test_stale_write_is_gone_wherever_it_meets_the_erasure(order) -> None:
     in_regions(body, "eu", "us")
 
 
+@pytest.mark.slow
 def test_read_between_the_record_and_the_removals_counts_as_earlier() -> None:
     async def body(regions) -> None:
         eu, us = regions.memories

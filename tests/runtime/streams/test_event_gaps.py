@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from crdtmem import Context, Memory
 from crdtmem.runtime.streams.retention import Retention
 from simulations.operators import evict
@@ -25,6 +27,7 @@ def test_restarted_node_fetches_the_events_that_a_snapshot_covers() -> None:
     world.run_until(lambda: not absent.engine.sync.events, "filled gap", within_s=10)
 
 
+@pytest.mark.slow
 def test_stream_goes_on_after_the_only_holder_of_its_events_is_evicted() -> None:
     """Each member asked the other for the events for ever, and no reader got past them."""
     world = world_of(3, checkpoint_bytes=500, sync_log_bytes=0)

@@ -55,6 +55,7 @@ def _slices(folder: Path) -> list[Path]:
     return list(folder.glob("old events/*/*"))
 
 
+@pytest.mark.slow
 def test_reader_goes_on_into_the_archive(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setitem(retention._PAGE, "limit_bytes", 300)
 
@@ -252,6 +253,7 @@ def test_slices_that_were_away_are_read_again_and_not_deleted(tmp_path: Path, mo
     with_memory(f"sqlite:///{tmp_path}/a.db", scene, archive=_url(tmp_path))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("last", [None, 50])
 def test_reader_finds_the_slices_that_another_member_has_replaced(
     tmp_path: Path, monkeypatch, last: int | None
@@ -277,6 +279,7 @@ def test_reader_finds_the_slices_that_another_member_has_replaced(
     with_memory(f"sqlite:///{tmp_path}/a.db", scene, archive=_url(tmp_path))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_listed", [True, False])
 @pytest.mark.parametrize("last", [None, 50])
 def test_reader_misses_no_slice_while_another_member_replaces_one_after_each_listing(

@@ -96,6 +96,7 @@ def test_receipt_is_valid_after_the_eviction_of_a_member_that_never_signed(tmp_p
     run(scene)
 
 
+@pytest.mark.slow
 def test_copy_still_waits_for_a_member_that_is_only_down(tmp_path: Path) -> None:
     async def scene() -> None:
         async with cluster(tmp_path, 3) as (first, down, evicted):
@@ -128,6 +129,7 @@ def test_copy_still_waits_for_a_member_whose_eviction_is_only_proposed(tmp_path:
     run(scene)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_erased_before", [False, True])
 def test_copy_of_a_single_store_does_not_wait_for_its_former_id(
     tmp_path: Path, is_erased_before: bool, monkeypatch: pytest.MonkeyPatch

@@ -35,6 +35,7 @@ async def scrubbed_log(memory):
     return b"".join(record.data for record in records)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("send", [send_batches, send_snapshot])
 @pytest.mark.parametrize("wider", [None, "places", "replace"])
 def test_received_entries_leave_the_log(monkeypatch, send, wider):

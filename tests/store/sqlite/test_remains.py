@@ -106,6 +106,7 @@ def _events(numbers: range, draw: Random) -> list[EventRow]:
     ]
 
 
+@pytest.mark.slow
 def test_scrub_removes_the_copies_of_rows_that_sqlite_has_moved(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

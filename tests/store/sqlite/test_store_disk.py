@@ -218,6 +218,7 @@ print("recovered")
 """
 
 
+@pytest.mark.slow
 def test_store_survives_full_device() -> None:
     needs("mounts")
     output = run_script(FULL_DEVICE, before="mount -t tmpfs -o size=3m none /mnt")
@@ -288,6 +289,7 @@ os._exit(0)
 """
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("refusal", "code", "said"),
     [
@@ -304,6 +306,7 @@ def test_refused_write_is_reported_with_its_cause(
     assert (found, said in hint) == (code, True), output
 
 
+@pytest.mark.slow
 def test_failed_fsync_breaks_store_until_reopen(tmp_path: Path) -> None:
     needs("seccomp")
     url = f"sqlite:///{tmp_path}/store.db"
@@ -371,6 +374,7 @@ except StoreLocked as error:
 """
 
 
+@pytest.mark.slow
 def test_lock_by_other_sqlite_program_is_store_locked(tmp_path: Path) -> None:
     path = tmp_path / "store.db"
     SqliteStore("sqlite:", path).close()

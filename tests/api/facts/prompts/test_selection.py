@@ -72,6 +72,7 @@ def test_standing_fact_is_in_a_prompt_on_another_topic(memory, fact, kind):
     assert {hit.fact.id for hit in alice(memory).recall(HOTEL, fold_turns=False)} <= accounted
 
 
+@pytest.mark.sampled
 def test_fact_that_was_unmarked_is_not_guessed_to_be_standing(memory):
     alice(memory).update(alice(memory).add(ALLERGY, kind="always").id, kind="")
     talk(memory)
@@ -109,6 +110,7 @@ def test_note_takes_no_room_from_standing_facts_that_just_fit(memory):
     assert prompt_of(memory, HOTEL, whole.tokens + 1).text == whole.text
 
 
+@pytest.mark.sampled
 def test_all_facts_are_present_while_they_fit_half_of_the_budget(memory):
     facts = [f"The user owns {n} violins." for n in range(7)]
     for fact in facts:
@@ -117,6 +119,7 @@ def test_all_facts_are_present_while_they_fit_half_of_the_budget(memory):
     assert {*facts} <= {*map(str, prompt_of(memory, HOTEL).facts)}
 
 
+@pytest.mark.sampled
 def test_copies_of_a_turn_take_one_line_and_hide_no_other_turn(memory):
     say(memory, "first", "The Astoria is the hotel that I liked.")
     for day in range(25):
@@ -146,6 +149,7 @@ def test_prompt_stays_equal_after_its_message_is_learned(memory):
     assert [one.reason for one in later.left_out] == ["present"]
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize(
     "message", ["Where were we?", "¿Donde nos quedamos?", "Où en étions-nous ?", "我们上次聊到哪了"]
@@ -186,6 +190,7 @@ def test_equal_facts_take_one_line(memory):
     assert [one.reason for one in prompt.left_out] == ["repeated"] * 2
 
 
+@pytest.mark.sampled
 def test_best_hit_is_cut_if_it_exceeds_the_room(memory):
     alice(memory).add(ALLERGY, kind="always")
     talk(memory)
@@ -198,6 +203,7 @@ def test_best_hit_is_cut_if_it_exceeds_the_room(memory):
     assert {ALLERGY, text} <= {*map(str, prompt.facts)}
 
 
+@pytest.mark.sampled
 def test_reply_that_answers_has_room_beside_the_users_turns(memory):
     for n in range(20):
         say(memory, f"day {n}", f"Hotel {n} has no garden, and its breakfast is cold.")
@@ -205,6 +211,7 @@ def test_reply_that_answers_has_room_beside_the_users_turns(memory):
     assert "Astoria" in prompt_of(memory, "Where was the hotel with a garden?", 160).text
 
 
+@pytest.mark.slow
 def test_audit_reproduces_a_prompt_with_an_outdated_turn_that_no_learner_read():
     async def body():
         async with Memory.open("memory:", tune_gc=False) as memory:
@@ -241,6 +248,7 @@ def meals(memory, count, *, missed=()):
     return prices
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize("missed", [(), range(0, 21, 3), range(21)])
 def test_sum_gets_all_entries_before_small_talk_whatever_the_extractor_missed(memory, missed):
@@ -252,6 +260,7 @@ def test_sum_gets_all_entries_before_small_talk_whatever_the_extractor_missed(me
     assert sections.INCOMPLETE not in text
 
 
+@pytest.mark.sampled
 def test_wish_leads_unless_the_question_is_about_the_past(memory):
     for day in range(40):
         alice(memory).add(f"The user walked through the town on day {day}.")
@@ -265,6 +274,7 @@ def test_wish_leads_unless_the_question_is_about_the_past(memory):
     assert lines_before_wish("Did I say that I dislike galleries?") == 1
 
 
+@pytest.mark.sampled
 def test_prompt_says_that_entries_of_a_sum_did_not_fit(memory):
     prices = meals(memory, 30)
     text = prompt_of(memory, "How much have I spent on meals?", 300).text
@@ -299,6 +309,7 @@ def test_turn_stands_in_for_a_fact_without_an_extractor(memory):
     assert "peanuts" in prompt_of(memory, "Order me a pad thai.").text
 
 
+@pytest.mark.sampled
 def test_new_medicine_goes_before_old_ailments_when_marks_do_not_fit(memory):
     marks = [f"The user has a disease of joint number {n}." for n in range(30)]
     for day, text in enumerate([ALLERGY, *marks, "The user was put on warfarin."]):

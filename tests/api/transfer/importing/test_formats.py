@@ -461,6 +461,7 @@ def test_large_files_are_read_without_holding_them(tmp_path: Path) -> None:
         assert peak_bytes < 8 << 20, name
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "content",
     [

@@ -133,6 +133,7 @@ def test_import_of_own_export_changes_nothing(tmp_path: Path, lacks_digests: boo
     with_memories(2, scenario, Limits(operation_ids=2))
 
 
+@pytest.mark.slow
 def test_imported_values_are_noted_together_and_name_their_origin(tmp_path: Path) -> None:
     async def scenario(memory: Memory, other: Memory, third: Memory) -> None:
         async with memory.transaction() as transaction:
@@ -353,6 +354,7 @@ def test_export_with_renamed_space_is_written_there_once(tmp_path: Path) -> None
     with_memories(1, scenario)
 
 
+@pytest.mark.slow
 def test_compacted_document_is_exported_and_imported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

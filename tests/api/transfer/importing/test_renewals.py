@@ -58,6 +58,7 @@ def copying(tmp_path: Path) -> Iterator[Copying]:
         yield Copying(regions, tmp_path)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("pause", [5, 20], ids=["live", "expired"])
 def test_later_export_gives_copies_their_later_end(copying: Copying, pause: int) -> None:
     copying.fill()

@@ -6,6 +6,8 @@ import re
 from functools import partial
 from pathlib import Path
 
+import pytest
+
 from crdtmem.client.client import connect
 from crdtmem.crdt.redaction import redact_batch
 from tests.node.http.pages.page_reader import Page, finished, look
@@ -15,6 +17,7 @@ from tests.support.serving import Served, run
 _EVIL = "<script>alert(1)</script>\"'&{text}"
 
 
+@pytest.mark.slow
 def test_activity_shows_what_authors_did_in_spaces_of_reader(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         memory = served.node.memory

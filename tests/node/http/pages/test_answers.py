@@ -26,6 +26,7 @@ async def _pages(served: Served, path: str | None, *more: str) -> list[Page]:
     return pages
 
 
+@pytest.mark.slow
 def test_summary_counts_each_kind_of_data(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         memory = served.node.memory
@@ -69,6 +70,7 @@ def test_lists_show_each_row_once_across_their_pages(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_few_budgets_among_many_spaces_are_listed_in_order(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         async with served.node.memory.transaction() as opened:
@@ -100,6 +102,7 @@ def test_renamed_file_is_found_by_its_present_path(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_stream_shows_lag_members_and_rejections_and_filters_events(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         await furnish(served.node.memory, "mail", "team")
@@ -135,6 +138,7 @@ def test_run_shows_answers_undone_steps_and_what_was_known(tmp_path: Path) -> No
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_tasks_begin_with_failed_ones_and_are_searched(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         tasks = served.node.memory.space("team").tasks

@@ -371,6 +371,7 @@ def test_overview_names_a_shard_that_is_closed_to_its_region() -> None:
     run_nodes(play)
 
 
+@pytest.mark.slow
 def test_overview_and_doctor_show_a_topic_that_a_teams_rule_has_set_aside(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         team = Team("scouts", rule=lambda fact: {"text": str(int(fact.claims[0].text))})

@@ -31,6 +31,7 @@ async def _recorded(served: Served, action: str, result: str = "done") -> dict[s
     return await eventually(found, f"record of {action}")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("state", "do", "after"), [("failed", "retry", "waiting"), ("waiting", "cancel", "cancelled")]
 )
@@ -56,6 +57,7 @@ def test_task_is_changed_after_a_question(state: str, do: str, after: str, tmp_p
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_settlements_are_recorded_without_their_keys(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         await furnish(served.node.memory, "alice", "team")

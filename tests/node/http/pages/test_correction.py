@@ -22,6 +22,7 @@ async def _send(served: Served, fact_id: str, **typed: str) -> Any:
     return await press(served, path, {**(await look(served, path)).fields, **typed})
 
 
+@pytest.mark.slow
 def test_correction_outdates_the_memories_that_its_preview_lists(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         memory = served.node.memory

@@ -42,6 +42,7 @@ async def _recorded(served: Served, result: str) -> Any:
     return await eventually(found, f"record with the result {result}")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("per_user", [False, True])
 def test_deletion_takes_the_memories_of_its_preview(per_user: bool, tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
@@ -69,6 +70,7 @@ def test_deletion_takes_the_memories_of_its_preview(per_user: bool, tmp_path: Pa
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_deletion_that_would_take_more_leads_to_a_new_preview(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         memory = served.node.memory
@@ -121,6 +123,7 @@ def test_fact_that_changed_after_the_preview_is_not_deleted(tmp_path: Path) -> N
     run(tmp_path, scene)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("choice", ["Delete this fact…", "Delete only the message…"])
 def test_message_with_several_facts_asks_what_should_go(choice: str, tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
@@ -180,6 +183,7 @@ def test_linked_message_of_higher_trust_stays_as_previewed(tmp_path: Path) -> No
     run(tmp_path, scene)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("known_by", ["marker", "history", "history of a purge"])
 def test_link_to_a_deleted_fact_says_when_it_was_deleted(
     known_by: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

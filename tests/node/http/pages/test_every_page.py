@@ -97,6 +97,7 @@ def test_key_sees_the_same_pages_whatever_other_spaces_hold(role: str, tmp_path:
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_key_finds_its_spaces_between_thousands_of_others(tmp_path: Path) -> None:
     own = [("a", "team"), ("a", "team", "notes"), ("b",), ("b", "x"), ("c", "5", "team"), ("z",)]
 

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import msgpack
+import pytest
 
 from crdtmem.client.client import connect
 from crdtmem.crdt.subjects import persons_of
@@ -26,6 +27,7 @@ async def _repeat_step(memory: Any, thread: str, writes: int, namespace: str = "
                 pending.set(["task", str(index)], value, observed=Observed(), ttl_ms=3_600_000)
 
 
+@pytest.mark.slow
 def test_each_fork_is_listed_and_counted_once_across_pages(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         memory = served.node.memory

@@ -48,6 +48,7 @@ async def _form(served: Served, author: str, choice: int) -> tuple[str, dict[str
     return path, fields
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["topic", "fact", "rivals", "register", "map", "file"])
 def test_second_of_two_forms_stores_nothing_and_names_the_first(kind: str, tmp_path: Path) -> None:
     async def scene(served: Served) -> None:

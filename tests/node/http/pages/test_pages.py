@@ -55,6 +55,7 @@ def test_pages_lead_from_spaces_to_author_of_each_claim(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_page_shows_many_spaces_of_an_adapter_as_one(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         memory = served.node.memory
@@ -193,6 +194,7 @@ def test_page_of_events_escapes_all_that_was_published(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_page_of_events_leads_from_the_first_to_the_last(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         async with served.node.memory.transaction() as opened:
@@ -290,6 +292,7 @@ def test_commit_id_in_a_form_stays_text(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("headers", "status", "code"),
     [

@@ -196,6 +196,7 @@ def test_slow_searches_are_bounded_in_lifetime(
     run(tmp_path, scene)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("path", "shown"), [("/spaces/team", "1 open"), ("/tasks/team", "mail"), ("/work", "team")]
 )
@@ -232,6 +233,7 @@ def test_search_for_words_pauses_after_few_keys(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_summary_counts_only_its_own_queue(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         async with served.node.memory.transaction() as opened:
@@ -245,6 +247,7 @@ def test_summary_counts_only_its_own_queue(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_node_sorts_its_spaces_in_slices_before_the_first_page(short_folder: Path) -> None:
     names = [(f"s{number * 7 % 1_300}",) for number in range(1_300)]
 

@@ -93,6 +93,7 @@ def test_written_settlement_keeps_the_topic_and_goes_with_an_erased_user(tmp_pat
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_findings_come_in_pages_also_those_of_an_outvoted_agent(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         memory = served.node.memory

@@ -72,6 +72,7 @@ def test_section_of_a_blob_is_read_by_its_range(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_download_is_one_version_while_the_blob_is_replaced(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         held = served.node.memory.space("team").blob("photo")
@@ -85,6 +86,7 @@ def test_download_is_one_version_while_the_blob_is_replaced(tmp_path: Path) -> N
     run(tmp_path, scene)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("reset", [False, True])
 @pytest.mark.parametrize("head", [length(bytes(9_000_000)), CHUNKED], ids=["length", "chunks"])
 def test_upload_that_is_cut_off_leaves_the_blob_as_it_was(
@@ -115,6 +117,7 @@ def test_upload_that_is_cut_off_leaves_the_blob_as_it_was(
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_upload_holds_a_few_parts_of_the_body(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         admission = served.node.admission
@@ -157,6 +160,7 @@ def test_upload_that_cannot_be_stored_is_refused(
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_upload_waits_for_the_rate_of_its_key(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         async with await connect(served.node.readiness()["control"]) as owner:

@@ -7,6 +7,8 @@ import json
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from crdtmem.api.transfer.export import from_json, record_transaction
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.version_vector import Context, Observed
@@ -58,6 +60,7 @@ def test_transaction_is_refused_completely(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_large_and_small_values_are_read_at_one_context(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         memory = served.node.memory
@@ -204,6 +207,7 @@ def test_context_is_returned_and_waited_for(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_export_can_be_imported(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         space = served.node.memory.space("team")
@@ -232,6 +236,7 @@ def test_export_can_be_imported(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_interrupted_export_is_recognisably_incomplete(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         async with served.node.memory.transaction() as transaction:

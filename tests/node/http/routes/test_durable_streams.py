@@ -87,6 +87,7 @@ def test_repeated_append_of_a_producer_counts_once_after_a_restart(tmp_path: Pat
     run(tmp_path, retry, store=store)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("lifetime", [{}, {"Stream-TTL": "3600"}])
 def test_retry_of_a_producer_at_a_cut_off_node_is_read_once(
     tmp_path: Path, lifetime: dict[str, str]

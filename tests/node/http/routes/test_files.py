@@ -18,6 +18,7 @@ _FILES = "/v1/spaces/team/files"
 _PLAN = f"{_FILES}/notes%2Fplan.md"
 
 
+@pytest.mark.slow
 def test_file_is_written_edited_and_read_now_and_in_the_past(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         async def ask(method: str, below: str = "", body: Any = None, query: str = "") -> Any:
@@ -67,6 +68,7 @@ def test_files_are_listed_in_pages(
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_repeated_changes_of_a_file_count_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

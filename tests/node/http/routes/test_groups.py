@@ -48,6 +48,7 @@ async def published(served: Served, count: int) -> list[str]:
     return [(await orders.publish(number, key="k")).dot for number in range(count)]
 
 
+@pytest.mark.slow
 def test_take_without_a_commit_returns_the_same_events_and_voids_their_batch(
     tmp_path: Path,
 ) -> None:
@@ -118,6 +119,7 @@ def test_failed_event_comes_again_before_later_ones_until_it_is_rejected(tmp_pat
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_two_consumers_get_each_event_once_between_them(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         both = Caller(served, "a"), Caller(served, "b")

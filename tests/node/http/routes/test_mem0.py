@@ -235,6 +235,7 @@ def test_deletes_over_several_users_need_an_admin(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("layout", ["policy", "moved"])
 def test_answers_are_the_same_with_a_space_for_each_user(layout: str, tmp_path: Path) -> None:
     async def talk(served: Served, space: str) -> list[Any]:
@@ -430,6 +431,7 @@ async def _listed(served: Served, host: str, filters: Any, **more: Any) -> set[s
     return {one["memory"] for one in found.value["results"]}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("host", ["/mem0", "/mem0-spread"])
 def test_filter_reaches_only_the_users_that_it_names(host: str, tmp_path: Path) -> None:
     async def scene(served: Served) -> None:

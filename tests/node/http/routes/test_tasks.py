@@ -119,6 +119,7 @@ def test_claim_is_answered_although_its_idempotency_key_cannot_be_stored(
     run(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_add_under_the_key_of_a_finished_task_says_so_also_in_its_retries(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         async def add(idempotency_key: str) -> tuple[int, bool, str]:

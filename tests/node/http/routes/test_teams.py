@@ -55,6 +55,7 @@ async def share_settle_and_undo(served, **key):
     assert (await sides(served, **key))[0] == [("B12", 2), ("D9", 1), ("A7", 1)]
 
 
+@pytest.mark.slow
 def test_agents_behind_one_key_share_settle_and_undo(tmp_path):
     async def scene(served):
         async with await connect(served.node.readiness()["control"]) as owner:

@@ -159,6 +159,7 @@ def _unstamped(value: Any) -> Any:
     return {k: v for k, v in value.items() if k not in ("dot", "recorded_at_us", "region")}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("datatype", [name for name in DATATYPES if name != "document"])
 def test_operations_over_http_and_embedded_have_equal_results(
     datatype: str, tmp_path: Path
@@ -384,6 +385,7 @@ def test_any_text_can_be_a_key(key: str, tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "value",
     [

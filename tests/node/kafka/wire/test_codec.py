@@ -119,6 +119,7 @@ def asked(name: str, version: int, /, **body: Any) -> bytes:
     return write_request(name, version, 7, "c", body)[4:]
 
 
+@pytest.mark.sampled
 @each_api
 def test_requests_are_those_of_kio(api: Api) -> None:
     chance = Random(api.key)
@@ -132,6 +133,7 @@ def test_requests_are_those_of_kio(api: Api) -> None:
         assert write_request(api.name, version, -7, "é", body) == len(frame).to_bytes(4) + frame
 
 
+@pytest.mark.sampled
 @each_api
 def test_responses_are_those_of_kio(api: Api) -> None:
     chance = Random(api.key)

@@ -121,6 +121,7 @@ def test_batches_are_read_up_to_exactly_their_bounds(compression: str) -> None:
     assert refusal(data, most_records=7).code == Code.MESSAGE_TOO_LARGE
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("compression", list(COMPRESSIONS)[1:])
 def test_bomb_is_not_unpacked(compression: str) -> None:
     bomb = compressed(compression, bytes(16 << 20))
