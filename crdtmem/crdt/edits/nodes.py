@@ -6,7 +6,10 @@ A write is a positive integer. A node has three forms: a write, if that made the
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Sequence
+from itertools import accumulate
+from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 MOST_REJECTED: Final = 8
@@ -25,7 +28,8 @@ class Long(NamedTuple):
     """A node with all its items.
 
     ``inner`` made every member that ``parts`` does not name. The ``parts`` of a dict map names to
-    nodes. Those of a list or text are the write that moved members last, and the runs.
+    nodes. Those of a list or text are the write that moved members last, and the runs. A member
+    that is no dict has no parts, and its ``inner`` differs from ``changed`` if it was moved.
 
     ``fence`` keeps versions from merging part by part if their members are not comparable. Its
     first write, or 0, dropped the marks below this node. The others made rival wholes that lost.
@@ -47,11 +51,43 @@ class Long(NamedTuple):
 
     def keyed(self, size: int) -> list[tuple[Key, Long]]:
         """Return the key and the node of each member of a sequence."""
-        found: list[tuple[Key, Long]] = []
-        for node, first, count in self.runs(size)[1]:
-            own = long(node)
-            found += [((own.born, number), own) for number in range(first, first + count)]
-        return found
+        return keyed(self.runs(size)[1])
+
+    @property
+    def moved(self) -> int:
+        """For a member that is no dict, the write that moved it; 0 if that is not known."""
+        return 0 if self.inner == self.changed else max(self.inner, self.changed)
+
+
+class Runs:
+    """The runs of a sequence, from which stretches are cut by place."""
+
+    def __init__(self, runs: Sequence[Run], size: int) -> None:
+        self._runs = runs
+        self._starts = [0, *accumulate(map(itemgetter(2), runs))]
+        if self._starts[-1] != size:
+            raise ValueError("the runs do not cover the sequence")
+
+    def between(self, start: int, end: int) -> list[Run]:
+        """Return the runs of the members from one place up to another."""
+        if start == end:
+            return []
+        starts = self._starts
+        low, high = bisect_right(starts, start) - 1, bisect_right(starts, end - 1)
+        runs = list(self._runs[low:high])
+        runs[-1] = runs[-1][0], runs[-1][1], end - starts[high - 1]
+        skipped = start - starts[low]
+        runs[0] = runs[0][0], runs[0][1] + skipped, runs[0][2] - skipped
+        return runs
+
+
+def keyed(runs: Sequence[Run]) -> list[tuple[Key, Long]]:
+    """Return the key and the node of each member of some runs."""
+    members: list[tuple[Key, Long]] = []
+    for node, first, count in runs:
+        own = long(node)
+        members += [((own.born, number), own) for number in range(first, first + count)]
+    return members
 
 
 def long(node: Node) -> Long:
@@ -71,6 +107,12 @@ def short(born: int, changed: int, inner: int, parts: Any, fence: tuple[int, ...
 def sealed(born: int, write: int) -> Node:
     """Return the node of a part whose finer marks a write drops; concurrent edits of it clash."""
     return born, write, write, None, (write,)
+
+
+def with_move(node: Node, write: int) -> Node:
+    """Return the node of a member that is no dict, after a write has moved it."""
+    born, changed, _, _, _ = long(node)
+    return short(born, changed, born if changed == write else write, None, ())
 
 
 def add_runs(runs: list[Run], more: Sequence[Run]) -> None:

@@ -35,11 +35,11 @@ UNITES: Final = "$u"
 LOST: Final = "$l"
 """The metadata name of the region and the time of the write whose parts a stub holds."""
 
-RULES: Final = 1
-"""The version of the format and of the reading rules."""
+FORMAT: Final = 1
+"""The version of the format. A reader takes marks of any other for malformed."""
 
-MOST_NODE_BYTES: Final = 32 * 1024
-"""The limit of the encoded nodes of an entry, and of the paths of a stub."""
+SPARE_BYTES: Final = 32 * 1024
+"""The encoded nodes of an entry may take this much, and twice the size of its value."""
 
 MOST_LEVELS: Final = 8
 """How many levels of a value have nodes for their parts; marks then nest less than a value may."""
@@ -93,7 +93,7 @@ def implied_marks(stamp: Stamp) -> tuple[Any, ...]:
     is_dated = type(changes) is tuple and changes and type(changes[0]) is int
     created_us = changes[0] if is_dated else stamp.recorded_us  # type: ignore[index]
     own = min(max(stamp.order, 1), LAST_ORDER) << PLACE_BITS
-    return created_us, RULES, 0, False, (stamp.replica,), (0,), own, own
+    return created_us, FORMAT, 0, False, (stamp.replica,), (0,), own, own
 
 
 def decoded(entry: Entry) -> Sibling:
@@ -106,8 +106,8 @@ def decoded(entry: Entry) -> Sibling:
 
 def _decoded(entry: Entry, marks: Any) -> Sibling:
     _, value, stamp = entry
-    created_us, rules, written_us, unites, replicas, seen, own, node = marks
-    _require(are_ints((created_us, rules, written_us)) and rules == RULES)
+    created_us, form, written_us, unites, replicas, seen, own, node = marks
+    _require(are_ints((created_us, form, written_us)) and form == FORMAT)
     _require(are_ints(replicas) and are_ints(seen) and len({*replicas}) == len(replicas))
     _require(min(replicas) >= 0 and min(seen) >= 0 and max(seen) <= LAST_ORDER)
 
@@ -160,7 +160,7 @@ def _check(node: Node, value: Any, levels: int) -> None:
 
 
 def encoded(
-    created_us: int, version: Version, node: Node, *, unites: bool, written_us: int = 0
+    created_us: int, version: Version, value: Any, node: Node, *, unites: bool, written_us: int = 0
 ) -> tuple[Any, ...]:
     """Return the marks of a version, within the limits."""
     node = _shallow(node, version.write, MOST_LEVELS)
@@ -176,14 +176,14 @@ def encoded(
         return write >> REPLICA_BITS << PLACE_BITS | places[write & REPLICA_MASK]
 
     own, orders = name(version.write), tuple([seen.get(replica, 0) for replica in replicas])
-    node = coarsened(renamed(node, name), own)
-    return created_us, RULES, written_us, unites, replicas, orders, own, node
+    node = coarsened(renamed(node, name), value, own)
+    return created_us, FORMAT, written_us, unites, replicas, orders, own, node
 
 
 def begun_anew(created_us: int, replica: int, order: int, *, unites: bool) -> tuple[Any, ...]:
     """Return marks that name one write alone, and clash with whatever has not seen it."""
     own = order << PLACE_BITS
-    return created_us, RULES, 0, unites, (replica,), (0,), own, sealed(own, own)
+    return created_us, FORMAT, 0, unites, (replica,), (0,), own, sealed(own, own)
 
 
 def _shallow(node: Node, write: int, levels: int) -> Node:
@@ -201,9 +201,14 @@ def _shallow(node: Node, write: int, levels: int) -> Node:
     return short(*own._replace(parts=parts))
 
 
-def coarsened(node: Node, write: int) -> Node:
-    """Return a node within ``MOST_NODE_BYTES``, for which a write seals its largest parts."""
-    while (size := len(pack(node))) > MOST_NODE_BYTES:
+def most_node_bytes(value_bytes: int) -> int:
+    """Return the limit of the encoded nodes of a value, which leaves room for both in a batch."""
+    return SPARE_BYTES + 2 * value_bytes
+
+
+def coarsened(node: Node, value: Any, write: int) -> Node:
+    """Return the node of a value within its limit, for which a write seals its largest parts."""
+    while (size := len(pack(node))) > SPARE_BYTES and size > most_node_bytes(len(pack(value))):
         node = _with_largest_sealed(long(node), size, write)
     return node
 
@@ -212,7 +217,7 @@ def _with_largest_sealed(node: Long, size: int, write: int) -> Node:
     _require(type(node.born) is int)
     if type(node.parts) is dict:
         largest, name = max((len(pack(part)), name) for name, part in node.parts.items())
-        if 4 * largest > size > MOST_NODE_BYTES // 8:
+        if 4 * largest > size > SPARE_BYTES // 8:
             part = _with_largest_sealed(long(node.parts[name]), largest, write)
             return short(node.born, write, node.inner, {**node.parts, name: part}, node.fence)
     return sealed(node.born, write)

@@ -1,7 +1,7 @@
 """Keeps the contested parts of a losing sibling in a *stub*, until a write rewrites them.
 
 A stub's value has the shape of the loser's, without all other parts. Its marks are
-``(created_us, RULES, (written_us, order, replica), paths)``, and each path leads to one part.
+``(created_us, FORMAT, (written_us, order, replica), paths)``, and each path leads to one part.
 """
 
 from __future__ import annotations
@@ -12,22 +12,34 @@ from itertools import groupby
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.codec import MAX_DEPTH, pack
+from crdtmem.crdt.edits.lines import Style
 from crdtmem.crdt.edits.nodes import Key, Node, long
+from crdtmem.crdt.edits.records import Naming, naming_of
 from crdtmem.crdt.edits.stored import (
+    FORMAT,
     LAST_ORDER,
     MALFORMED,
     MARKS,
-    MOST_NODE_BYTES,
-    RULES,
     STUB_ITEMS,
     are_ints,
 )
-from crdtmem.crdt.edits.values import ABSENT, id_of, is_edit, is_same, label_of, members
-from crdtmem.crdt.edits.versions import REPLICA_BITS, REPLICA_MASK, Member, Path, write_name
+from crdtmem.crdt.edits.values import ABSENT, is_edit, is_same, label_of, members
+from crdtmem.crdt.edits.versions import (
+    REPLICA_BITS,
+    REPLICA_MASK,
+    Contest,
+    Member,
+    Path,
+    Version,
+    write_name,
+)
 from crdtmem.crdt.entries import Entry
 
 MOST_STUBS: Final = 8
 """The most stubs that a write leaves at a key; those of the oldest losers go first."""
+
+MOST_PATH_BYTES: Final = 32 * 1024
+"""The limit of the encoded paths of a stub."""
 
 _RANK_ITEMS: Final = 3
 _FIELDS_OF_NEW_RECORD: Final = 3
@@ -51,6 +63,11 @@ class Loss(NamedTuple):
     pieces: Sequence[Piece]
 
 
+def pieces_of(contests: Sequence[Contest], loser: Version) -> list[Piece]:
+    """Return the pieces of the contests that one version has lost."""
+    return [Piece(path, value) for version, path, value in contests if version is loser]
+
+
 def is_stub(entry: Entry) -> bool:
     """Return whether an entry holds only the parts on which a sibling has lost."""
     return loss_of(entry) is not None
@@ -61,10 +78,10 @@ def loss_of(entry: Entry) -> Loss | None:
     marks = entry[2].metadata.get(MARKS)
     if type(marks) is not tuple or len(marks) != STUB_ITEMS:
         return None
-    created_us, rules, rank, paths = marks
-    if not (are_ints((created_us, rules)) and rules == RULES and are_ints(rank) and paths):
+    created_us, form, rank, paths = marks
+    if not (are_ints((created_us, form)) and form == FORMAT and are_ints(rank) and paths):
         return None
-    if len(rank) != _RANK_ITEMS or len(pack(paths)) > MOST_NODE_BYTES:
+    if len(rank) != _RANK_ITEMS or len(pack(paths)) > MOST_PATH_BYTES:
         return None
     try:
         lines: dict[int, Sequence[Any]] = {}
@@ -105,10 +122,7 @@ def _piece(value: Any, steps: Any, split: dict[int, Sequence[Any]]) -> Piece:
 def stub_of(loss: Loss, created_us: int) -> tuple[Any, tuple[Any, ...]]:
     """Return the value and the marks of the stub that holds a loss."""
     value, paths = gathered(loss.pieces)
-    if len(pack(paths)) > MOST_NODE_BYTES:
-        # The value keeps all pieces, and stays until most of the whole is rewritten.
-        paths = [()]
-    return value, (created_us, RULES, loss.rank, tuple(paths))
+    return value, (created_us, FORMAT, loss.rank, tuple(paths))
 
 
 def gathered(pieces: Sequence[Piece]) -> tuple[Any, list[tuple[Any, ...]]]:
@@ -160,17 +174,21 @@ class Rewrite:
         self._keyed: dict[Key, tuple[Any, Node]] = {}
         self._counts = Counter[bytes](), Counter[bytes]()
         self._records: dict[bytes | None, Any] = {}
+        self._naming = Naming()
         if self._is_same or not is_edit(old, new):
             return
         if type(old) is dict:
             parts = [(old[name], new[name]) for name in old.keys() & new.keys()]
             kept, size = sum([is_same(*two) or is_edit(*two) for two in parts]), len(old)
         else:
-            before, after = members(old), members(new)
+            before, after = (
+                map(Style.of(new, old).lines, (old, new)) if type(old) is str else (old, new)
+            )
+            self._naming = Naming() if type(old) is str else naming_of((old, new), is_text=False)
             pairs = zip(self._node.keyed(len(before)), before, strict=True)
             self._keyed = {key: (value, own) for (key, own), value in pairs}
-            self._counts = Counter(map(_name, before)), Counter(map(_name, after))
-            self._records = {id_of(item): item for item in after}
+            self._counts = Counter(map(self._name, before)), Counter(map(self._name, after))
+            self._records = {self._naming.name_of(item): item for item in after}
             kept, size = (self._counts[0] & self._counts[1]).total(), len(before)
         self._is_mostly_new = 2 * kept < size
         self._is_new_record = self._is_mostly_new and size - kept >= _FIELDS_OF_NEW_RECORD
@@ -199,14 +217,14 @@ class Rewrite:
     def _ends_at_member(self, key: Key, piece: Piece) -> bool:
         before, after = self._counts
         if not piece.path and piece.value is not ABSENT:
-            own = _name(piece.value)
+            own = self._name(piece.value)
             if after[own] < before[own] or (after[own] and not before[own]):
                 return True
         if key not in self._keyed:
             return self._is_mostly_new
         old, node = self._keyed[key]
-        if (identity := id_of(old)) is None:
-            return after[_name(old)] < before[_name(old)]
+        if (identity := self._naming.name_of(old)) is None:
+            return after[self._name(old)] < before[self._name(old)]
         return self._part(key, old, node, self._records.get(identity, ABSENT)).ends(piece)
 
     def _part(self, step: Any, old: Any, node: Node, new: Any) -> Rewrite:
@@ -214,9 +232,8 @@ class Rewrite:
             self._below[step] = Rewrite(old, node, new)
         return self._below[step]
 
-
-def _name(member: Any) -> bytes:
-    return id_of(member) or pack(member)
+    def _name(self, member: Any) -> bytes:
+        return self._naming.name_of(member) or pack(member)
 
 
 def rekeyed(pieces: Sequence[Piece], value: Any, node: Node, other: Node) -> list[Piece]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
@@ -44,8 +44,17 @@ class Held(NamedTuple):
     node: Long
 
 
-type Side = dict[Key, Held]
-"""The members of one version's list or text, in order."""
+class Side(dict[Key, Held]):
+    """The members of one version's list or text, in order.
+
+    One member may stand for a stretch that all versions share; ``members`` has every value.
+    """
+
+    def __init__(
+        self, version: Version, members: Sequence[Any], held: Iterable[tuple[Key, Held]]
+    ) -> None:
+        super().__init__(held)
+        self.version, self.members = version, members
 
 
 class Member(NamedTuple):

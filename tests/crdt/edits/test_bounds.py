@@ -17,6 +17,7 @@ from crdtmem.crdt.edits import (
     exported_marks,
     forget_merges,
     has_clash,
+    is_stub,
     marks_after,
     merged_value,
     plan_write,
@@ -24,7 +25,8 @@ from crdtmem.crdt.edits import (
 )
 from crdtmem.crdt.edits.marking import MOST_CHANGED
 from crdtmem.crdt.edits.reading import MOST_CACHED, MOST_MERGED_BYTES
-from crdtmem.crdt.edits.stored import MOST_LEVELS, MOST_NODE_BYTES, MOST_REPLICAS
+from crdtmem.crdt.edits.stored import MOST_LEVELS, MOST_REPLICAS, SPARE_BYTES
+from crdtmem.crdt.edits.stubs import MOST_PATH_BYTES
 from crdtmem.crdt.entries import Stamp
 from tests.crdt.edits.histories import History
 from tests.crdt.edits.registers import Register, exchange, healed, parted
@@ -88,8 +90,10 @@ def test_stub_of_many_contested_names_has_limited_marks() -> None:
         us.put(us.read() | dict.fromkeys(half[start : start + 600], 2), 41 + start)
     exchange(eu, us)
     eu.put(eu.read(), 2_000)
-    assert marks_bytes(eu) < MOST_NODE_BYTES + 100
-    assert [stub[half[-1]] for stub in eu.stubs] == [1]
+    (marks,) = [entry[2].metadata[MARKS] for entry in eu.entries if is_stub(entry)]
+    assert len(pack(marks)) < MOST_PATH_BYTES + 100
+    # Choosing this side must not replace the dict by its contested names.
+    assert eu.stubs == [base | dict.fromkeys(half, 1)]
 
 
 def test_edits_at_both_ends_of_long_text_merge() -> None:
@@ -173,7 +177,7 @@ def test_damaged_marks_are_read_and_overwritten(seed: int) -> None:
         plan = plan_write(value, 1, 900, 900, entries, [], base=held)
         written = [plan.marks, marks_after(broken, value, 1, 900), exported_marks(broken)]
         for marks in (*written, *[stub.marks for stub in plan.stubs]):
-            assert len(pack(marks)) < MOST_NODE_BYTES + 100
+            assert len(pack(marks)) < SPARE_BYTES + 100
 
 
 @pytest.mark.parametrize("marks", [*JUNK[:10], (1, 2, 0, False, (1,), (0,), 64, 64)])

@@ -38,7 +38,7 @@ def test_unchanged_names_merge_as_any_other(monkeypatch: pytest.MonkeyPatch) -> 
         sides = [edited(draw, base, 2, draw.choice([0.1, 0.3, 0.6])) for _ in range(2)]
         cases.append([*map(freeze, (base, *sides))])
     merged = [repr(merging.merge_edits(*case)) for case in cases]
-    monkeypatch.setattr(merging, "_shared_node", lambda *_: None)
+    monkeypatch.setattr(merging, "_changed_names", lambda live: {n for h in live for n in h.value})
     assert merged == [repr(merging.merge_edits(*case)) for case in cases]
 
 

@@ -1,0 +1,110 @@
+"""Finds merges that break what holds in each of their versions. The latest is then read whole.
+
+No parser of YAML or TOML is used: what those accept differs between their releases, and replicas
+must agree.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
+from typing import Any, Final
+
+from crdtmem.crdt.codec import pack
+from crdtmem.crdt.edits.lines import parsed, unstyled
+from crdtmem.crdt.edits.records import naming_of
+from crdtmem.crdt.edits.values import id_of
+
+_FRONT_MATTER: Final = re.compile(r"(---|\+\+\+)\n(.*?\n)\1\n", re.DOTALL)
+_SETTING: Final = re.compile(r"""( *(?:- +)*)(?:([\w.-]+|"[^"]*"|'[^']*') *(?::(?= |$)|=))?""")
+_NO_PROSE: Final = re.compile(r"$|[\s#;\]-]")
+_TABLE: Final = re.compile(r"---|\[[^\]]*\]+\s*(#|$)")
+_CONTAINERS: Final = frozenset({tuple, list, dict})
+
+
+def has_item_twice(merged: Any, versions: Sequence[Any]) -> bool:
+    """Return whether an id, a text or a record is in two lists, although none is in a version."""
+
+    def repeats(value: Any, names_in: Callable[[Any], Iterator[Any]]) -> bool:
+        names = [*filter(None, chain.from_iterable(map(names_in, _lists_in(value))))]
+        return len({*names}) < len(names)
+
+    return any(
+        repeats(merged, names_in) and not any(repeats(value, names_in) for value in versions)
+        for names_in in (_ids, _items)
+    )
+
+
+def _lists_in(value: Any) -> Iterator[Sequence[Any]]:
+    """Yield the lists at all depths that hold texts or records."""
+    parts = value.values() if type(value) is dict else value
+    kinds = {*map(type, parts)}
+    if type(value) is not dict and kinds & {str, dict}:
+        yield value
+    for part in parts if kinds & _CONTAINERS else ():
+        if type(part) in _CONTAINERS:
+            yield from _lists_in(part)
+
+
+def _ids(items: Sequence[Any]) -> Iterator[Any]:
+    return map(id_of, items if dict in map(type, items) else ())
+
+
+def _items(items: Sequence[Any]) -> Iterator[Any]:
+    return iter({i if type(i) is str else pack(i) for i in items if type(i) in (str, dict)})
+
+
+def breaks_format(merged: str, versions: Sequence[str]) -> bool:
+    """Return whether all versions are JSON, JSON Lines or settings, and their merge is not."""
+    if None not in (values := [*map(parsed, versions)]):
+        value = parsed(merged)
+        return value is None or has_item_twice(value, values)
+    merged, *versions = map(unstyled, (merged, *versions))
+    if _repeats_record(merged, versions):
+        return True
+    return not _has_each_setting_once(merged) and all(map(_has_each_setting_once, versions))
+
+
+def _repeats_record(merged: str, versions: Sequence[str]) -> bool:
+    """Return whether a merge has a name of JSON Lines twice, and more often than any version."""
+    lines = [text.split("\n") for text in versions]
+    naming = naming_of(lines, is_text=True)
+    if naming.field is None:
+        return False
+    counts = Counter(filter(None, map(naming.name_of, merged.split("\n"))))
+    repeated = {name: times for name, times in counts.items() if times > 1}
+    before = [Counter(map(naming.name_of, own)) for own in lines if repeated]
+    return any(all(own[name] < times for own in before) for name, times in repeated.items())
+
+
+def _has_each_setting_once(text: str) -> bool:
+    """Return whether a text or its front matter is like YAML, TOML or INI, with no key twice."""
+    front = _FRONT_MATTER.match(text)
+    tables, scopes = set[str](), list[tuple[int, set[str | None]]]()
+    for line in (front[2] if front else text).split("\n"):
+        setting = _SETTING.match(line)
+        assert setting, "the pattern matches the empty text"
+        indent, name = setting.groups()
+        if _TABLE.match(line):
+            if line in tables:
+                return False
+            tables.add(line)
+            scopes.clear()
+            if line.startswith(("[[", "---")):
+                # Each document, and each table of an array, may repeat the tables before it.
+                tables.clear()
+        elif name is None and not _NO_PROSE.match(line):
+            return False
+        elif name is not None or "-" in indent:
+            # A dash ends the scopes that are deeper than itself.
+            depth = (indent + "-").index("-")
+            while scopes and scopes[-1][0] > depth:
+                scopes.pop()
+            if not scopes or scopes[-1][0] < len(indent):
+                scopes.append((len(indent), set()))
+            if name in scopes[-1][1]:
+                return False
+            scopes[-1][1].add(name)
+    return True
