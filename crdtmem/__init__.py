@@ -56,6 +56,7 @@ api.versions KeyHistory Version
 api.undo.run Undone
 client.client Client connect
 crdt.limits Limits
+crdt.edits.values ABSENT
 crdt.policy Policy
 crdt.space_names parse_space space_text
 crdt.streams.event Event EventsRead

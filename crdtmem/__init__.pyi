@@ -67,6 +67,7 @@ from crdtmem.api.versions import KeyHistory as KeyHistory
 from crdtmem.api.versions import Version as Version
 from crdtmem.client.client import Client as Client
 from crdtmem.client.client import connect as connect
+from crdtmem.crdt.edits.values import ABSENT as ABSENT
 from crdtmem.crdt.limits import Limits as Limits
 from crdtmem.crdt.policy import Policy as Policy
 from crdtmem.crdt.space_names import parse_space as parse_space
