@@ -83,11 +83,11 @@ def test_edits_merge_again_after_marks_were_coarsened() -> None:
 
 def test_stub_of_many_contested_names_has_limited_marks() -> None:
     base = {f"name {at:020}": 0 for at in range(3_000)}
-    half = [*base][:1_200]
+    half = [*base][:1_400]
     eu, us = parted(base, base, base)
-    for start in (0, 600):
-        eu.put(eu.read() | dict.fromkeys(half[start : start + 600], 1), 40 + start)
-        us.put(us.read() | dict.fromkeys(half[start : start + 600], 2), 41 + start)
+    for start in (0, 700):
+        eu.put(eu.read() | dict.fromkeys(half[start : start + 700], 1), 40 + start)
+        us.put(us.read() | dict.fromkeys(half[start : start + 700], 2), 41 + start)
     exchange(eu, us)
     eu.put(eu.read(), 2_000)
     (marks,) = [entry[2].metadata[MARKS] for entry in eu.entries if is_stub(entry)]
