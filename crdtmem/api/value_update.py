@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from crdtmem.api.backend import CommitSteps
-from crdtmem.api.handles import Register, expiry_of
+from crdtmem.api.handles import Register, expiry_of, is_read_by_edits
 from crdtmem.common.backoff import Backoff
 from crdtmem.common.callbacks import run_callback
 from crdtmem.crdt.codec import freeze, pack, plain
@@ -123,8 +123,9 @@ class ValueUpdate:
             made_from=reading.context if persons else None,
         )
         place = register._space, REGISTER, register.key
+        write = Operation(*place, "set", (value,), derived)
+        if not reading.exists and is_read_by_edits(reading) and self._default is not None:
+            # As an edit of the default, it merges with the first update of another region.
+            write = Operation(*place, "change", ([], value, self._default), derived)
         # A prolongation until the time 0 changes nothing.
-        return [
-            Operation(*place, "prolong", (0,), unchanged),
-            Operation(*place, "set", (value,), derived),
-        ]
+        return [Operation(*place, "prolong", (0,), unchanged), write]
