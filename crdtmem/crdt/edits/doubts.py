@@ -5,10 +5,11 @@ Each is returned with a version that lacks it, so that choosing that version rem
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, combinations, dropwhile, takewhile
-from typing import Any
+from typing import Any, Final
 
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.edits.nodes import Key
@@ -17,36 +18,51 @@ from crdtmem.crdt.edits.versions import Row, Side, Version
 from crdtmem.crdt.edits.weaving import HEADING, WORD, insertions
 
 
+_NESTED_SETTING: Final = re.compile(r"""\s+(- )?["']?[\w.-]+["']?\s*[:=]""")
+
+
 def repetitions(
     sides: Sequence[Side], naming: Naming, *, is_text: bool
 ) -> Iterator[tuple[Version, Key]]:
-    """Yield the insertions that a later side has made too, though no side has that member twice.
+    """Yield the new members that a later side has written too, though no side has them twice.
 
     A list with any repeats may repeat more, and so may messages. In a text, only headings and the
-    first paragraph of an insertion count, since later lines belong to what stands above them.
+    first paragraph of an insertion count, since other lines belong to what stands above them. So do
+    indented settings, and a line such as "Status: done" into which two sides have changed others.
     """
 
     def content(member: Any) -> Any:
         if type(member) is dict:
             return None if "role" in member else naming.name_of(member) or pack(member)
-        return None if type(member) is str and not WORD.search(member) else pack(member)
+        if type(member) is str and (not WORD.search(member) or _NESTED_SETTING.match(member)):
+            return None
+        return pack(member)
 
-    def added(side: Side, other: Side) -> dict[Any, Key]:
+    def written(side: Side, other: Side) -> dict[Any, Key]:
         runs = insertions(side, other).values()
-        keys = chain(*[_opening(run, side) for run in runs] if is_text else runs)
-        return {content(side[key].value): key for key in keys}
+        added = chain(*[_opening(run, side) for run in runs] if is_text else runs)
+        changed = [
+            key
+            for key, (_, value, node) in side.items()
+            if type(value) is str and key in other and not other.version.sees(node.changed)
+        ]
+        return {content(side[key].value): key for key in (*changed, *added)}
 
     for later, earlier in combinations(sides, 2):
-        theirs = added(later, earlier)
+        theirs = written(later, earlier)
         twice = {
-            name: key for name, key in added(earlier, later).items() if name and name in theirs
+            name: key
+            for name, key in written(earlier, later).items()
+            if name
+            and theirs.get(name, key) != key
+            and not (is_text and key in later and theirs[name] in earlier)
         }
         for side in (later, earlier) if twice else ():
             counts = Counter(map(pack, side.members))
-            if is_text or len(counts) == len(side.members):
-                twice = {name: key for name, key in twice.items() if counts[name] <= 1}
-            else:
-                twice = {}
+            may_repeat = not is_text and len(counts) < len(side.members)
+            twice = {
+                name: key for name, key in twice.items() if counts[name] <= 1 and not may_repeat
+            }
         yield from [(later.version, key) for key in twice.values()]
 
 
