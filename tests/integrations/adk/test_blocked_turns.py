@@ -64,6 +64,7 @@ BLOCKS = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", BLOCKS)
 def test_block_at_the_end_of_a_stream_is_stored_by_neither_plugin_nor_service(shared, name):
     memory, model = CrdtMemory(shared), Replying(replies=[BLOCKS[name], "Fine."])

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
+import pytest
 from google.adk import Agent, Runner, __version__
 from google.adk.agents.context_cache_config import ContextCacheConfig
 from google.adk.apps import App
@@ -41,6 +42,7 @@ def chat(monkeypatch, cache, url, memory):
     asyncio.run(ask_all())
 
 
+@pytest.mark.slow
 def test_history_is_cached_with_a_cache_config(monkeypatch):
     caching = partial(chat, monkeypatch, ContextCacheConfig())
     if __version__.startswith("2.15."):
@@ -50,5 +52,6 @@ def test_history_is_cached_with_a_cache_config(monkeypatch):
         assert_history_is_cached(caching)
 
 
+@pytest.mark.slow
 def test_request_has_no_breakpoint_without_a_cache_config(monkeypatch):
     assert billed(partial(chat, monkeypatch, None)).most_marks == 0

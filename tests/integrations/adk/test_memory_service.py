@@ -112,6 +112,7 @@ def shared():
         yield opened
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("way", [pytest.param("run", marks=pytest.mark.smoke), *WAYS[1:]])
 def test_agent_learns_in_one_session_and_knows_it_in_the_next(shared, way):
     model = Scripted(replies=[calling("weather")])
@@ -235,6 +236,7 @@ def test_message_that_a_callback_keeps_from_the_model_is_not_stored(shared):
     assert stored(shared) == []
 
 
+@pytest.mark.sampled
 @pytest.mark.filterwarnings("ignore:Inheritance class AiohttpClientSession")
 @pytest.mark.parametrize("client", ["of ADK", "given", "given with httpx"])
 def test_agent_and_extractor_share_gemini_whose_client_keeps_connections(shared, client):
@@ -282,6 +284,7 @@ def test_run_stores_nothing_after_its_tool_erases_the_user(shared):
     assert stored(shared) == ["All right.", "I am back."]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("way", WAYS)
 def test_memories_beside_the_message_stay_for_the_turn_and_enter_no_history(shared, way):
     memory = CrdtMemory(AgentMemory(shared), place="message")

@@ -95,6 +95,7 @@ async def play(service, seed):
     return results
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(4))
 async def test_drawn_calls_give_the_results_of_adks_services(sessions, tmp_path, seed):
@@ -124,6 +125,7 @@ async def test_unusual_values_return_as_from_adks_database(sessions, tmp_path):
     assert found[0] == found[1]
 
 
+@pytest.mark.slow
 async def test_large_events_and_values_return_and_leave_with_their_session(memory, sessions):
     image = Part.from_bytes(data=random.Random(0).randbytes(5 << 20), mime_type="image/png")
     state = {"page": "x" * (5 << 20), **{f"part {n}": str(n) * 400_000 for n in range(10)}}
@@ -203,6 +205,7 @@ async def test_erasure_takes_one_users_sessions_and_stops_their_run(memory, sess
     }
 
 
+@pytest.mark.slow
 async def test_listings_and_events_span_pages(sessions, monkeypatch):
     monkeypatch.setattr("crdtmem.replica.select.selection.ITEMS_AT_MOST", 3)
     state = {f"{scope}{n}": n for scope in ("", "user:", "app:") for n in range(4)}
@@ -263,6 +266,7 @@ async def test_service_and_plugin_share_one_url(tmp_path):
         assert texts(await sessions.get_session(**MAY)) == ["I live in Oslo.", "ok"]
 
 
+@pytest.mark.slow
 async def test_sessions_survive_export_and_import(tmp_path):
     old, new = (f"sqlite:///{tmp_path}/{name}.db" for name in ("old", "new"))
     async with CrdtSessionService(old) as sessions:

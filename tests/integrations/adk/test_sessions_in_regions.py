@@ -155,6 +155,7 @@ async def test_summary_hides_no_turn_of_another_region(regions, eu, us):
     assert shop.prompts == [["one", "ok", "two", "ok", "three", "ok", "four"], ["summary", "five"]]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_reversed", [False, True])
 @pytest.mark.parametrize(
     ("in_eu", "in_us", "active"),

@@ -97,6 +97,7 @@ async def play(order, sessions, memory, run):
     return model.seen
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("order", [1, -1], ids=["memory first", "memory last"])
 @pytest.mark.parametrize("name", SITUATIONS)
 def test_memory_holds_only_the_outcome(name, order):
@@ -124,6 +125,7 @@ def work(memories, user, route, call, **options):
     return scout.model.seen
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", TEAMWORK)
 def test_agent_works_in_a_team(name):
     check_teamwork(name, work)

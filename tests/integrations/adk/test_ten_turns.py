@@ -57,6 +57,7 @@ def chat(monkeypatch, mode, cache, url, memory, steps):
     asyncio.run(play())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("place", "mode", "cache"),
     [

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
 from google.adk import Agent, Runner
 from google.adk.apps import App
 from google.adk.models import BaseLlm, LlmResponse
@@ -32,5 +33,6 @@ def visit(site: Site, user, text):
     return asyncio.run(run()), seen
 
 
+@pytest.mark.slow
 def test_users_stay_apart_and_an_erasure_takes_exactly_one(tmp_path):
     check_two_users(tmp_path, {"run": visit})

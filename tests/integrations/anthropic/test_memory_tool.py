@@ -52,6 +52,7 @@ def _answer(tool: Any, command: dict[str, Any]) -> str | None:
     return re.sub(r"(?m)^[\d.]+[BKMG]\t", "", answer)
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(3))
 def test_answers_equal_those_of_tool_for_local_files(tmp_path: Path, seed: int) -> None:
@@ -173,6 +174,7 @@ def test_page_runs(tmp_path: Path) -> None:
     assert run_page(section("claude.md", "Memory tool"), tmp_path)
 
 
+@pytest.mark.slow
 def test_view_of_the_folder_shows_the_copy_of_a_clash() -> None:
     path = "/memories/care.md"
     with Regions("eu", "us") as regions:

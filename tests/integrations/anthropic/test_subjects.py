@@ -11,6 +11,7 @@ from crdtmem.integrations.anthropic import MemoryTool
 from tests.integrations.erasure import SECRET, erase_alice
 
 
+@pytest.mark.slow
 @pytest.mark.smoke
 def test_tool_over_files_of_a_session_marks_all_that_it_writes(tmp_path: Path) -> None:
     store = tmp_path / "agents.db"

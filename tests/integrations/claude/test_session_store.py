@@ -82,6 +82,7 @@ def test_hooks_write_a_session_as_events(
     assert found[4].headers == {"tool": "Read", "agent": "reader"}
 
 
+@pytest.mark.slow
 def test_session_is_resumed_in_another_region(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -116,6 +117,7 @@ def test_page_runs(tmp_path: Path) -> None:
     assert run_page(section("claude.md", "Agent SDK"), tmp_path) > 0
 
 
+@pytest.mark.slow
 def test_unreplicated_turn_stops_only_its_session_and_the_list_of_its_project() -> None:
     with two_regions() as outage:
         store, run = CrdtSessionStore(outage.shared), outage.regions.run

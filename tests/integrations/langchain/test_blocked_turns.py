@@ -57,6 +57,7 @@ def agent_of(shared, model, *others, tools=()):
     return create_agent(model, tools, middleware=middleware, checkpointer=InMemorySaver())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_reworded", [False, True])
 @pytest.mark.parametrize(
     "metadata",
@@ -79,6 +80,7 @@ def test_block_with_status_200_stores_nothing(shared, metadata, is_reworded):
     assert stored(shared) == ["Fine.", "Hello?"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("recovery", ["none", "error as answer", "fallback"])
 def test_message_that_azure_refuses_is_stored_only_if_a_fallback_answers(shared, recovery):
     def azure(asked):

@@ -32,6 +32,7 @@ class Echo(BaseChatModel):
         return ChatResult(generations=[ChatGeneration(message=AIMessage(answer))])
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize("turns", [(1, 6), (6, 1), (5, 6)])
 def test_prompt_has_the_turns_of_both_regions_after_summaries(turns):

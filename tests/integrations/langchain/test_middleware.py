@@ -81,6 +81,7 @@ def stored(shared, user="alice"):
     return sorted(fact.text for fact in facts)
 
 
+@pytest.mark.sampled
 @pytest.mark.smoke
 @pytest.mark.parametrize("way", WAYS)
 def test_agent_learns_in_one_thread_and_knows_it_in_the_next(shared, way):
@@ -169,6 +170,7 @@ def test_retry_of_the_model_adds_no_second_task(shared):
     assert len(shared.run(lambda memory: memory.space("memories", "learning").tasks.list())) == 1
 
 
+@pytest.mark.slow
 def test_agent_works_with_a_key_for_the_space_of_one_user_and_reaches_no_other(tmp_path):
     with NodeProcess(tmp_path, "--http=127.0.0.1:0") as node, connect_sync(node.url) as owner:
         wanted = {
@@ -215,6 +217,7 @@ def test_run_stores_nothing_after_its_tool_erases_the_user():
         assert remembered.stored(shared) == ["All right.", "I am back."]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("way", WAYS)
 def test_memories_beside_the_message_stay_for_the_turn_and_enter_no_history(shared, way):
     memory = CrdtMemory(AgentMemory(shared), place="message")

@@ -49,6 +49,7 @@ def chat(model, url, memory, *, others=(), order=1, history=(), system=INSTRUCTI
     return history
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("order", [1, -1], ids=["memory first", "memory last"])
 def test_history_is_cached_beside_anthropics_middleware(order):
     caching = partial(chat, claude, others=[AnthropicPromptCachingMiddleware()], order=order)
@@ -62,12 +63,14 @@ MODELS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize("name", MODELS)
 def test_history_is_cached_by_the_models_own_settings(name):
     assert_history_is_cached(partial(chat, MODELS[name]), is_claude=name == "claude")
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize("name", MODELS)
 def test_memories_triple_the_bill_without_a_breakpoint(name, monkeypatch):
@@ -75,6 +78,7 @@ def test_memories_triple_the_bill_without_a_breakpoint(name, monkeypatch):
     assert cost_ratio(partial(chat, MODELS[name])) > 3
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize(
     "model",
@@ -89,12 +93,14 @@ def test_request_has_no_breakpoint_without_caching(model):
     assert billed(partial(chat, model)).most_marks == 0
 
 
+@pytest.mark.slow
 def test_breakpoints_of_the_program_are_kept_at_the_limit():
     marked = {"role": "user", "content": [{"type": "text", "text": "Hi", "cache_control": CACHED}]}
     history, others = [marked, ("ai", "Hello.")], [AnthropicPromptCachingMiddleware()]
     assert billed(partial(chat, claude, others=others, history=history)).most_marks == 3
 
 
+@pytest.mark.slow
 def test_fallback_gets_no_breakpoint_of_the_failed_provider_and_the_state_gets_none():
     def falling_back(url, memory):
         class Down(ChatAnthropic):
@@ -112,11 +118,13 @@ def test_fallback_gets_no_breakpoint_of_the_failed_provider_and_the_state_gets_n
     assert billed(falling_back).most_marks == 2
 
 
+@pytest.mark.slow
 def test_memories_extend_a_system_message_of_the_history():
     given = partial(chat, MODELS["completions"], history=[("system", "Be brief.")], system=None)
     assert system_messages(billed(given, place="system")) == {1}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "options",
     [{"use_previous_response_id": True}, {"model_kwargs": {"conversation": "conv_1"}}],

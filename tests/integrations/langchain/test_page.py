@@ -62,6 +62,7 @@ def test_planner_of_the_fleet_gets_both_findings_after_a_partition(short_folder:
     asyncio.run(play())
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(120)
 def test_readme_runs_as_one_story_whose_agent_knows_the_facts_and_learns(
     short_folder: Path, monkeypatch: pytest.MonkeyPatch

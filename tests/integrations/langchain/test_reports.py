@@ -17,6 +17,7 @@ class Model(GenericFakeChatModel):
         return self
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("prefix", ["a", ""], ids=["async", "blocking"])
 def test_middleware_names_its_user_and_what_it_recalled(prefix):
     with Regions("eu") as regions, AgentMemory(regions.url("eu")) as memory:

@@ -53,6 +53,7 @@ def test_turn_is_stored_if_no_middleware_follows_the_answer(mode, is_async, capl
     assert not caplog.text
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_async", [False, True], ids=["stream", "astream"])
 @pytest.mark.parametrize("hook", [after_model, after_agent], ids=["after_model", "after_agent"])
 @pytest.mark.parametrize("mode", ENDS)

@@ -97,6 +97,7 @@ def play(order, is_async, memory, run):
     return model.seen
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_async", [False, True], ids=["invoke", "ainvoke"])
 @pytest.mark.parametrize("order", [1, -1], ids=["memory first", "memory last"])
 @pytest.mark.parametrize("name", SITUATIONS)
@@ -104,6 +105,7 @@ def test_memory_holds_only_the_outcome(name, order, is_async):
     check_situation(name, partial(play, order, is_async))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_async", [False, True], ids=["invoke", "ainvoke"])
 @pytest.mark.parametrize("name", [name for name in SITUATIONS if not name.startswith("output")])
 def test_turn_is_stored_with_one_warning_without_private_hook(name, is_async, monkeypatch, caplog):
@@ -149,6 +151,7 @@ def work(is_async, memories, user, route, call):
     return model.seen
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_async", [False, True], ids=["invoke", "ainvoke"])
 @pytest.mark.parametrize("name", TEAMWORK)
 def test_agent_works_in_a_team(name, is_async):

@@ -35,6 +35,7 @@ def chat(options, url, memory, steps):
     assert all("signature" in str(one.content) for one in history if one.type == "ai")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("place", "options"),
     [(None, {}), ("system", {"streaming": True}), (None, {"output_version": "v1"})],

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+import pytest
 from langchain.agents import create_agent
 from langchain.agents.middleware import wrap_model_call
 from langchain_core.language_models import FakeListChatModel
@@ -41,6 +42,7 @@ def as_in_the_readme(site: Site, user, text):
         return visit("configurable", "user_id", site, user, text, memory)
 
 
+@pytest.mark.slow
 def test_users_stay_apart_and_an_erasure_takes_exactly_one(tmp_path):
     doors = {
         "configurable": partial(visit, "configurable", "user_id"),

@@ -61,6 +61,7 @@ class Guard(AgentMiddleware):
         return AIMessage("No.") if self.verdict == "block" else await handler(self.passed(request))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_async", [False, True], ids=["invoke", "ainvoke"])
 @pytest.mark.parametrize("has_tools", [False, True])
 @pytest.mark.parametrize(

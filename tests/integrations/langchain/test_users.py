@@ -97,6 +97,7 @@ def test_user_of_the_constructor_marks_all_checkpoints(shared, memory, is_nested
     assert marks(shared) == {("ada",)}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_async", [False, True], ids=["invoke", "ainvoke"])
 @pytest.mark.parametrize("has_own_saver", [True, False], ids=["CrdtSaver", "other saver"])
 @pytest.mark.parametrize("user", ["ada", None])

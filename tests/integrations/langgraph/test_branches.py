@@ -57,6 +57,7 @@ def conflicts(regions):
     return [one.key for one in regions.sync("eu").conflicts()]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("durability", ["sync", "exit"])
 @pytest.mark.parametrize("chat", CHATS)
 def test_turns_of_both_regions_are_read_in_order_and_continued(regions, chat, durability):
@@ -74,6 +75,7 @@ def test_turns_of_both_regions_are_read_in_order_and_continued(regions, chat, du
     assert (len(state["messages"]), conflicts(regions)) == (6 * 5, [])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("durability", ["sync", "exit"])
 @pytest.mark.parametrize("chat", ["reducer", "without ids"])
 def test_three_regions_that_join_and_go_on_apart_count_each_turn_once(chat, durability):
@@ -90,6 +92,7 @@ def test_three_regions_that_join_and_go_on_apart_count_each_turn_once(chat, dura
     assert state["turns"] == 11
 
 
+@pytest.mark.slow
 def test_read_after_many_partitions_loads_one_base(regions, monkeypatch):
     eu, us = begun(regions)
     for number in range(6):
@@ -129,6 +132,7 @@ def test_runs_that_overlap_at_one_node_are_joined(regions):
     assert (sorted(said(state)), state["turns"]) == ([*"abcd"], 4)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("chat", CHATS)
 def test_run_that_is_joined_while_it_runs_is_joined_again(regions, chat):
     eu, us = begun(regions, shop(CHATS[chat]))
@@ -194,6 +198,7 @@ def test_time_travel_joins_nothing_and_past_checkpoints_stay(regions):
     assert said(say(eu, "e")) == [*"ade"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("region", [0, 1])
 def test_naming_a_leaf_is_no_time_travel(regions, region):
     graphs = eu, us = begun(regions)
@@ -203,6 +208,7 @@ def test_naming_a_leaf_is_no_time_travel(regions, region):
     assert sorted(said(say(us, "d", leaf))) == [*"abcd"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("chat", ["reducer", "delta"])
 def test_update_of_the_state_keeps_both_branches(regions, chat):
     eu, us = begun(regions, shop(CHATS[chat]))
@@ -214,6 +220,7 @@ def test_update_of_the_state_keeps_both_branches(regions, chat):
     assert (said(state), state["notes"], state["turns"]) == ([*"abcde"], [*"abce"], 14)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("when", ["during the cut", "after it"])
 @pytest.mark.parametrize("chat", ["reducer", "delta"])
 def test_pruning_keeps_both_branches(regions, chat, when):
@@ -303,6 +310,7 @@ REDUCERS = {
 }  # fmt: skip
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", REDUCERS)
 def test_reducer_joins_its_channel(regions, name):
     kind, reducer, (first, earlier, later), joined = REDUCERS[name]
@@ -346,6 +354,7 @@ def test_erasure_of_one_branchs_user_takes_the_joined_checkpoints(regions):
 # ------------------------------------------------------------------ clocks
 
 
+@pytest.mark.slow
 def test_child_is_newest_although_its_parent_has_a_later_id(regions, monkeypatch):
     eu, us = begun(regions)
     with monkeypatch.context() as patch:
@@ -367,6 +376,7 @@ def test_child_is_newest_although_its_parent_has_a_later_id(regions, monkeypatch
 # ------------------------------------------------------------------ questions
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("chat", CHATS)
 def test_older_question_is_answered_on_its_own_state(regions, chat):
     eu, us = begun(regions, shop(CHATS[chat]))
@@ -477,6 +487,7 @@ def test_question_in_a_subgraph_is_answered_in_its_branch(regions):
     assert shown(us) == ["c", "pay"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("chat", CHATS)
 def test_question_that_both_regions_answer_alike_counts_once(regions, chat):
     eu, us = begun(regions, shop(CHATS[chat]))

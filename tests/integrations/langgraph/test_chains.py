@@ -25,6 +25,7 @@ def memory() -> Iterator[Shared]:
         yield shared
 
 
+@pytest.mark.sampled
 @pytest.mark.smoke
 @pytest.mark.parametrize("size", [5_000, 200_000])
 def test_chat_grows_by_its_messages_whichever_process_writes(memory: Shared, size: int) -> None:
@@ -172,6 +173,7 @@ def test_delta_channel_refuses_to_continue_a_deleted_checkpoint(memory: Shared) 
         graph.invoke({"notes": ["first"]}, config, durability="sync")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("once", [True, False])
 def test_thread_expires_as_a_whole_after_its_last_checkpoint(
     memory: Shared, monkeypatch: pytest.MonkeyPatch, once: bool

@@ -21,6 +21,7 @@ from tests.support.linked import LinkedNodes
 from tests.support.shard_fleet import fleet_of
 
 
+@pytest.mark.slow
 def test_chat_is_stored_once_on_another_shard_with_a_key_for_its_space() -> None:
     def chat(url: str, key: str) -> None:
         with Shared(url, key=key) as memory, Shared(url) as owner:
@@ -50,6 +51,7 @@ def test_chat_is_stored_once_on_another_shard_with_a_key_for_its_space() -> None
     run(scene)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(180)
 def test_chat_goes_on_at_another_node_when_its_node_is_killed_within_a_turn(tmp_path: Path) -> None:
     async def agree() -> None:
@@ -80,6 +82,7 @@ def test_chat_goes_on_at_another_node_when_its_node_is_killed_within_a_turn(tmp_
                 assert lengths == [n for n in range(12, 0, -1) for n in (n, n, n - 1)]
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(180)
 def test_failover_to_a_node_that_lacks_the_last_turn_leaves_every_checkpoint_whole(
     tmp_path: Path,

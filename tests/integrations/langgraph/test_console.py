@@ -92,6 +92,7 @@ def _shown(url: str, thread: str) -> str:
     return " ".join(html.unescape(re.sub(r"<[^>]*>", " ", main)).split())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("once", [False, True], ids=["whole", "once"])
 @pytest.mark.parametrize("form", _CHANNELS)
 def test_thread_reads_as_the_messages_that_the_graph_has(form: str, once: bool, url: str) -> None:
@@ -147,6 +148,7 @@ def _approving(node: NodeProcess, thread: str, given: Any) -> None:
         graph.invoke(given, config_of(thread))
 
 
+@pytest.mark.slow
 def test_thread_that_two_regions_continued_is_one_fork(tmp_path: Path) -> None:
     async def scene() -> None:
         async with linked_nodes(tmp_path, ("eu", "us"), "--http", "127.0.0.1:0") as linked:

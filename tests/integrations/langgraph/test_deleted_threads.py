@@ -32,6 +32,7 @@ def has_text(regions, word):
     return any(word in repr([*regions.sync(name).export()]) for name in regions)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("text", ["secret two", "pay secret"])
 @pytest.mark.parametrize("durability", ["sync", "exit"])
 @pytest.mark.parametrize("chat", ["reducer", "delta"])
@@ -50,6 +51,7 @@ def test_running_graph_stores_nothing_after_the_deletion(regions, chat, durabili
     assert said(say(eu, "new")) == shown(eu) == ["new"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_reused", [True, False])
 def test_pending_writes_that_land_after_the_deletion_are_removed(regions, is_reused):
     class LateSaver(CrdtSaver):
@@ -79,6 +81,7 @@ def test_checkpoint_that_was_read_before_the_deletion_is_not_put_back(regions):
     assert not has_text(regions, "secret")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("has_arrived", [True, False])
 @pytest.mark.parametrize("is_reused", [True, False])
 def test_turn_of_a_region_that_was_cut_off_is_deleted_too(regions, is_reused, has_arrived):

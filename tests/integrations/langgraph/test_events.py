@@ -165,6 +165,7 @@ def test_closed_memory_does_not_disturb_a_run(caplog: pytest.LogCaptureFixture) 
     assert len(caplog.messages) == 2
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize("place", ["configurable", "metadata", "context", "server"])
 def test_events_get_the_mark_and_author_of_checkpoints(

@@ -11,6 +11,7 @@ from crdtmem.integrations.langgraph.events import CrdtEvents
 from tests.support.unreplicated import two_regions
 
 
+@pytest.mark.slow
 def test_events_of_thread_with_unreplicated_persons_are_dropped() -> None:
     builder = StateGraph(MessagesState).add_node("answer", lambda _: {"messages": [("ai", "Yes")]})
     builder.add_edge(START, "answer")

@@ -64,11 +64,13 @@ def test_large_item_is_found_changed_and_deleted_without_a_rest() -> None:
         check_large_item(memory)
 
 
+@pytest.mark.slow
 def test_node_keeps_large_items(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as node, Shared(node.url) as memory:
         check_large_item(memory)
 
 
+@pytest.mark.slow
 @in_a_step
 def test_changes_of_tasks_to_one_large_item_are_all_kept() -> None:
     async def run(store: CrdtStore) -> None:
@@ -99,6 +101,7 @@ def test_item_that_looks_like_a_reference_is_kept_as_it_is() -> None:
         assert value_of(store) == value
 
 
+@pytest.mark.slow
 def test_batch_with_large_items_is_written_as_a_whole_or_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -135,6 +138,7 @@ def test_large_item_expires_with_its_parts() -> None:
         assert ends_us("map") == ends_us("register") == {None}
 
 
+@pytest.mark.slow
 def test_regions_that_change_and_delete_a_large_item_keep_it_whole(tmp_path: Path) -> None:
     async def scene(pair: LinkedNodes, here: Shared, there: Shared) -> None:
         stores = CrdtStore(here), CrdtStore(there)

@@ -123,6 +123,7 @@ def test_chain_is_continued_only_if_it_keeps_text(memory: Shared, is_marked: boo
     assert ids(graph) == [*range(9)]
 
 
+@pytest.mark.slow
 def test_wrapped_head_keeps_content_until_its_node_writes_again(tmp_path: Path) -> None:
     async def wrap(held: Any) -> None:
         space = held.space(*VALUES)

@@ -212,6 +212,7 @@ def test_ordinary_types_are_read_without_being_named(memory: Shared) -> None:
     assert graph_of(CrdtSaver(memory)).get_state(CONFIG).values == {"value": value}
 
 
+@pytest.mark.slow
 def test_types_for_a_serializer_that_takes_none_are_refused(memory: Shared) -> None:
     class Own:
         def dumps_typed(self, value: Any) -> tuple[str, bytes]:

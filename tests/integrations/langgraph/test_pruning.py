@@ -188,6 +188,7 @@ class Play:
         self.kept, self.was_deleted = {*here}, False
 
 
+@pytest.mark.sampled
 @pytest.mark.timeout(1_800)
 @pytest.mark.parametrize("once", [True, False])
 def test_regions_that_fork_prune_and_delete_agree_with_langgraphs_saver(
@@ -220,6 +221,7 @@ def say(graph: Any, text: str, config: Any = None, **more: Any) -> Any:
     return graph.ainvoke(said, config or config_of("a"))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("deletes", ["prune", "runs", "thread"])
 def test_export_lacks_deleted_checkpoints_that_another_region_may_still_need(
     tmp_path: Path, deletes: str
@@ -256,6 +258,7 @@ def test_export_lacks_deleted_checkpoints_that_another_region_may_still_need(
     with_regions(tmp_path, scene)
 
 
+@pytest.mark.sampled
 @pytest.mark.smoke
 @pytest.mark.parametrize("once", [True, False])
 def test_lagging_region_keeps_its_state_and_a_later_prune_takes_the_rest(
@@ -306,6 +309,7 @@ def test_writers_and_a_pruner_at_one_node_lose_no_content(once: bool) -> None:
         asyncio.run(run(memory))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("once", [True, False])
 def test_state_of_another_node_is_pruned_from_a_copy_and_after_its_eviction(
     tmp_path: Path, once: bool

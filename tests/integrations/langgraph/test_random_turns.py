@@ -148,6 +148,7 @@ KINDS = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kinds", KINDS)
 @pytest.mark.parametrize("seed", range(deep(20, usually=2)))
 def test_each_acknowledged_message_is_in_its_thread_once(seed: int, kinds: str) -> None:

@@ -29,6 +29,7 @@ async def add(store: CrdtStore, key: str, name: str) -> None:
     await store.aput(_DOCS, key, item.value)
 
 
+@pytest.mark.slow
 @pytest.mark.smoke
 def test_puts_of_two_regions_are_kept_also_during_a_cut(tmp_path: Path) -> None:
     async def scene(pair: LinkedNodes, here: Shared, there: Shared) -> None:
@@ -54,6 +55,7 @@ def test_puts_of_two_regions_are_kept_also_during_a_cut(tmp_path: Path) -> None:
     with_regions(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_concurrent_changes_of_one_item_are_all_kept(tmp_path: Path) -> None:
     async def scene(pair: LinkedNodes, here: Shared, there: Shared) -> None:
         stores = CrdtStore(here), CrdtStore(there)
@@ -75,6 +77,7 @@ def test_concurrent_changes_of_one_item_are_all_kept(tmp_path: Path) -> None:
     with_regions(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_read_that_refreshes_ttl_hides_no_write_of_another_region(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -130,6 +133,7 @@ def trip_graph(saver: CrdtSaver) -> Any:
     return builder.compile(checkpointer=saver)
 
 
+@pytest.mark.slow
 @pytest.mark.smoke
 def test_interrupted_graph_goes_on_in_another_region(tmp_path: Path) -> None:
     async def scene(pair: LinkedNodes, here: Shared, there: Shared) -> None:
@@ -149,6 +153,7 @@ def test_interrupted_graph_goes_on_in_another_region(tmp_path: Path) -> None:
     with_regions(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_thread_that_was_handed_over_waits_for_its_checkpoint(tmp_path: Path) -> None:
     async def scene(pair: LinkedNodes, here: Shared, there: Shared) -> None:
         config = {"configurable": {"thread_id": "trip", "customer": "ada"}}
@@ -171,6 +176,7 @@ def test_thread_that_was_handed_over_waits_for_its_checkpoint(tmp_path: Path) ->
     with_regions(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_answer_to_a_question_that_has_not_arrived_is_refused(tmp_path: Path) -> None:
     async def scene(pair: LinkedNodes, here: Shared, there: Shared) -> None:
         config = {"configurable": {"thread_id": "trip"}}
@@ -191,6 +197,7 @@ def test_answer_to_a_question_that_has_not_arrived_is_refused(tmp_path: Path) ->
     with_regions(tmp_path, scene)
 
 
+@pytest.mark.slow
 def test_thread_is_not_begun_anew_when_it_is_resumed_before_it_has_arrived(tmp_path: Path) -> None:
     async def scene(pair: LinkedNodes, here: Shared, there: Shared) -> None:
         config = {"configurable": {"thread_id": "trip"}}

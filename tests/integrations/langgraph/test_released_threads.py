@@ -51,6 +51,7 @@ def check_threads(saver: CrdtSaver, release: str) -> None:
             assert (type(event), event.value) == (Event, {"day": "2026-03-01"})
 
 
+@pytest.mark.sampled
 @in_all_releases
 @pytest.mark.parametrize("has_own_serde", [False, True])
 def test_threads_and_items_of_a_store_go_on(
@@ -64,6 +65,7 @@ def test_threads_and_items_of_a_store_go_on(
         assert CrdtStore(memory).get(("users", "ada"), "home").value == {"city": "Oslo"}
 
 
+@pytest.mark.sampled
 @in_all_releases
 def test_threads_of_an_export_go_on(release: str, tmp_path: Path) -> None:
     store = tmp_path / "imported.db"

@@ -38,14 +38,17 @@ def check_conformance(url: str, **options: Any) -> None:
     assert len(report.results) == 8
 
 
+@pytest.mark.slow
 def test_saver_has_all_capabilities_of_langgraph() -> None:
     check_conformance("memory:")
 
 
+@pytest.mark.slow
 def test_saver_that_stores_once_and_expires_has_all_capabilities() -> None:
     check_conformance("memory:", store_once=True, ttl_ms=3_600_000)
 
 
+@pytest.mark.slow
 def test_saver_of_node_has_all_capabilities(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as node:
         check_conformance(node.url)
@@ -89,6 +92,7 @@ def test_large_channels_are_kept_and_deleted_without_a_rest() -> None:
         assert (copied.values["last"], len(copied.values["notes"])) == (large, 4)
 
 
+@pytest.mark.slow
 def test_checkpoint_with_long_metadata_and_many_channels_is_kept() -> None:
     with Shared("memory:") as memory:
         saver = CrdtSaver(memory)

@@ -215,6 +215,7 @@ def test_put_that_failed_is_repeated_upon_the_same_reading(monkeypatch: pytest.M
         assert value_of(other, "a") == {"x": 1, "y": 1, "z": 1}
 
 
+@pytest.mark.slow
 def test_batch_beyond_a_transaction_is_written_in_parts() -> None:
     with CrdtStore("memory:", index={"dims": 26, "embed": letters}) as store:
         store.batch([PutOp(_DOCS, f"n{number}", {"n": number}) for number in range(10_500)])

@@ -34,12 +34,14 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
         yield started
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("asynchronous", [False, True])
 @pytest.mark.parametrize("name", CHECKS)
 def test_embedded_store(name: str, asynchronous: bool) -> None:
     CHECKS[name](partial(CrdtStore, "memory:"), asynchronous=asynchronous)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", CHECKS)
 def test_store_of_node(name: str, node: NodeProcess) -> None:
     def make(**options: Any) -> AbstractContextManager[BaseStore]:
@@ -55,6 +57,7 @@ def sqlite_store(**options: Any) -> Iterator[SqliteStore]:
         yield store
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", sorted(CHECKS.keys() - _NOT_OF_SQLITE))
 def test_sqlite_store_of_langgraph(name: str) -> None:
     CHECKS[name](sqlite_store, asynchronous=False)

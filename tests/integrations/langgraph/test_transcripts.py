@@ -7,6 +7,7 @@ import random
 from pathlib import Path
 from typing import Annotated, Any, TypedDict
 
+import pytest
 from langchain_core.messages import AnyMessage, HumanMessage, RemoveMessage
 from langgraph.channels.transcript import TranscriptChannel
 from langgraph.graph import START, StateGraph
@@ -56,6 +57,7 @@ def some_messages(draw: random.Random, held: list[AnyMessage], turn: int) -> lis
     return said
 
 
+@pytest.mark.slow
 def test_transcript_holds_the_messages_of_a_plain_list() -> None:
     draw = random.Random(7)
     with Shared("memory:") as memory:
@@ -111,6 +113,7 @@ def test_prune_keeps_the_origin_of_a_fork() -> None:
         assert state[0] == "first"
 
 
+@pytest.mark.slow
 def test_regions_that_go_on_with_one_transcript_both_keep_their_messages(tmp_path: Path) -> None:
     async def scene(pair: Any, here: Shared, there: Shared) -> None:
         graphs = [chat_graph(CrdtSaver(memory)) for memory in (here, there)]

@@ -76,6 +76,7 @@ PLACES: dict[str, Callable[[Any], dict[str, Any]]] = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("user", [0, UUID(int=7)], ids=["zero", "uuid"])
 @pytest.mark.parametrize("place", PLACES)
 def test_user_in_any_place_marks_all_data_of_the_run(memory: Shared, place: str, user: Any) -> None:
@@ -125,6 +126,7 @@ def test_about_adds_to_the_user(memory: Shared) -> None:
     assert marks(memory)["store"] == marks(memory)["runs"] == {("ada", "eve")}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("size", [1, 300_000], ids=["small", "large"])
 @pytest.mark.parametrize("writer", ["no run", "no user", "bob"])
 def test_later_put_keeps_the_mark(memory: Shared, writer: str, size: int) -> None:

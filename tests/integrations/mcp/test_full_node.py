@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.integrations.mcp.serving import connected, result_of, run
 from tests.support.full_node import fill
 from tests.support.inside import settings_of, started
 
 
+@pytest.mark.slow
 def test_tools_that_free_memory_work_at_a_full_node(tmp_path: Path) -> None:
     async def body() -> None:
         async with (

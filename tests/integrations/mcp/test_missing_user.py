@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from crdtmem import attach
 from tests.integrations.mcp.serving import connected, result_of, run
 
 
+@pytest.mark.slow
 def test_server_without_a_user_reaches_users_only_with_everybody(tmp_path: Path) -> None:
     store = f"sqlite:///{tmp_path}/agents.db"
     entity = {"name": "Alice", "entityType": "person", "observations": ["earns 91,000"]}

@@ -8,6 +8,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+import pytest
 from mcp import Client
 
 from crdtmem.cli.demo.cluster import REGIONS, Cluster
@@ -32,6 +33,7 @@ async def _write(client: Client, name: str) -> None:
     )
 
 
+@pytest.mark.slow
 def test_every_write_of_all_regions_is_kept_through_a_partition() -> None:
     async def body() -> None:
         with TemporaryDirectory(prefix="crdtmem-") as folder:

@@ -33,6 +33,7 @@ _GRAPH = "memory://knowledge-graph"
 _ALICE = {"name": "Alice", "entityType": "person", "observations": ["likes tea"]}
 
 
+@pytest.mark.slow
 def test_error_names_the_cause_and_a_way_out(tmp_path: Path) -> None:
     async def body() -> None:
         async with connected("--node", str(tmp_path / "node.sock")) as client:
@@ -51,6 +52,7 @@ def test_error_names_the_cause_and_a_way_out(tmp_path: Path) -> None:
     run(body)
 
 
+@pytest.mark.slow
 def test_server_without_options_keeps_memories_for_all_projects(tmp_path: Path) -> None:
     async def body() -> None:
         home = {"HOME": str(tmp_path), "XDG_DATA_HOME": ""}
@@ -100,6 +102,7 @@ def test_memories_are_shared_with_other_clients_of_the_node(tmp_path: Path) -> N
     run(body)
 
 
+@pytest.mark.slow
 def test_events_are_recorded_and_shown_to_other_agents(tmp_path: Path) -> None:
     async def body() -> None:
         with NodeProcess(tmp_path) as node:
@@ -127,6 +130,7 @@ def test_events_are_recorded_and_shown_to_other_agents(tmp_path: Path) -> None:
     run(body)
 
 
+@pytest.mark.slow
 def test_task_is_done_by_one_agent(tmp_path: Path) -> None:
     async def body() -> None:
         with NodeProcess(tmp_path) as node:
@@ -165,6 +169,7 @@ def test_task_is_done_by_one_agent(tmp_path: Path) -> None:
     run(body)
 
 
+@pytest.mark.slow
 def test_task_and_result_with_values_that_json_lacks_are_shown(tmp_path: Path) -> None:
     store = f"sqlite:///{tmp_path}/agents.db"
     value = {"picture": b"\x89PNG", "scores": [float("inf")], "text": {"$bytes": "not base64"}}
@@ -182,6 +187,7 @@ def test_task_and_result_with_values_that_json_lacks_are_shown(tmp_path: Path) -
     run(body)
 
 
+@pytest.mark.slow
 def test_conflict_is_listed_and_settled(tmp_path: Path) -> None:
     async def body() -> None:
         with NodeProcess(tmp_path) as node:
@@ -231,6 +237,7 @@ def test_server_does_no_more_than_its_key_allows(tmp_path: Path) -> None:
     run(body)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:resources/:UserWarning")
 def test_subscribers_are_notified_of_other_writers_in_both_protocols(tmp_path: Path) -> None:
     async def body() -> None:
@@ -293,6 +300,7 @@ async def _http_server(*arguments: str) -> AsyncIterator[str]:
         assert await process.wait() in (0, -15)
 
 
+@pytest.mark.slow
 def test_servers_share_a_store_and_survive_the_end_of_its_host(tmp_path: Path) -> None:
     async def body() -> None:
         store = ("--node", f"sqlite:///{tmp_path}/agents.db")
@@ -308,6 +316,7 @@ def test_servers_share_a_store_and_survive_the_end_of_its_host(tmp_path: Path) -
     run(body)
 
 
+@pytest.mark.slow
 def test_many_clients_share_a_server_over_http(tmp_path: Path) -> None:
     async def body() -> None:
         async with _http_server("--node", f"sqlite:///{tmp_path}/agents.db") as url:
@@ -326,6 +335,7 @@ def test_many_clients_share_a_server_over_http(tmp_path: Path) -> None:
     run(body)
 
 
+@pytest.mark.slow
 def test_server_ends_upon_a_signal_while_a_subscriber_is_connected(tmp_path: Path) -> None:
     async def body() -> None:
         ended = asyncio.Event()
@@ -350,6 +360,7 @@ def test_server_ends_upon_a_signal_while_a_subscriber_is_connected(tmp_path: Pat
     run(body)
 
 
+@pytest.mark.slow
 def test_proxy_reaches_the_server_under_an_allowed_name_alone(tmp_path: Path) -> None:
     greeting = {
         "protocolVersion": "2025-06-18",
@@ -382,6 +393,7 @@ def test_proxy_reaches_the_server_under_an_allowed_name_alone(tmp_path: Path) ->
     run(body)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["https://memory.example", "memory.example:443", "*"])
 def test_allowed_host_that_is_no_name_is_refused(name: str) -> None:
     command = [sys.executable, "-m", "crdtmem", "mcp", "--listen=127.0.0.1:0"]
@@ -391,6 +403,7 @@ def test_allowed_host_that_is_no_name_is_refused(name: str) -> None:
     assert (done.returncode, "expected a host name" in done.stderr) == (2, True)
 
 
+@pytest.mark.slow
 def test_taken_port_is_explained() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
@@ -407,6 +420,7 @@ def test_address_of_other_machines_is_refused() -> None:
     assert "proxy" in done.stderr
 
 
+@pytest.mark.slow
 def test_subscriber_is_notified_again_after_node_restarts(tmp_path: Path) -> None:
     async def body() -> None:
         node = NodeProcess(tmp_path).start()
@@ -445,6 +459,7 @@ def test_memory_is_corrected_and_forgotten_by_its_id(tmp_path: Path) -> None:
     run(body)
 
 
+@pytest.mark.slow
 def test_graph_follows_corrections_of_its_memories(tmp_path: Path) -> None:
     async def body() -> None:
         async with connected("--node", f"sqlite:///{tmp_path}/agents.db") as client:
@@ -479,6 +494,7 @@ def test_graph_follows_corrections_of_its_memories(tmp_path: Path) -> None:
     run(body)
 
 
+@pytest.mark.slow
 def test_answer_with_long_memories_is_cut_and_says_so(tmp_path: Path) -> None:
     async def body() -> None:
         async with connected("--node", f"sqlite:///{tmp_path}/agents.db") as client:
@@ -494,6 +510,7 @@ def test_answer_with_long_memories_is_cut_and_says_so(tmp_path: Path) -> None:
     run(body)
 
 
+@pytest.mark.slow
 def test_recall_of_costly_script_stays_within_its_tokens(tmp_path: Path) -> None:
     async def body() -> None:
         async with connected("--node", f"sqlite:///{tmp_path}/agents.db") as client:
@@ -507,6 +524,7 @@ def test_recall_of_costly_script_stays_within_its_tokens(tmp_path: Path) -> None
     run(body)
 
 
+@pytest.mark.slow
 def test_remember_marks_and_unmarks_and_prompt_has_the_memory(tmp_path: Path) -> None:
     async def body() -> None:
         async with connected("--node", f"sqlite:///{tmp_path}/a.db", "--user", "ann") as client:
@@ -527,6 +545,7 @@ def test_remember_marks_and_unmarks_and_prompt_has_the_memory(tmp_path: Path) ->
     run(body)
 
 
+@pytest.mark.slow
 def test_unknown_argument_is_refused_with_the_known_ones(tmp_path: Path) -> None:
     async def body() -> None:
         async with connected("--node", f"sqlite:///{tmp_path}/agents.db") as client:

@@ -29,6 +29,7 @@ print([name for name in {_LATE!r} if name in sys.modules])
 """
 
 
+@pytest.mark.slow
 def test_server_imports_the_memory_with_the_first_call() -> None:
     done = subprocess.run(
         [sys.executable, "-c", _PROGRAM], capture_output=True, text=True, check=True
@@ -36,6 +37,7 @@ def test_server_imports_the_memory_with_the_first_call() -> None:
     assert done.stdout == "[]\n"
 
 
+@pytest.mark.slow
 def test_server_with_other_model_than_first_one_names_way_out(tmp_path: Path) -> None:
     store = f"--node=sqlite:///{tmp_path}/agents.db"
 
@@ -54,6 +56,7 @@ def _line(**message: object) -> bytes:
     return json.dumps({"jsonrpc": "2.0", **message}).encode() + b"\n"
 
 
+@pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_server_ends_upon_a_signal_while_its_client_waits(tmp_path: Path, number: int) -> None:

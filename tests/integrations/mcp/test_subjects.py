@@ -11,6 +11,7 @@ from tests.integrations.erasure import SECRET, erase_alice
 from tests.integrations.mcp.serving import connected, result_of, run
 
 
+@pytest.mark.slow
 @pytest.mark.smoke
 def test_server_of_one_user_marks_all_that_it_writes(tmp_path: Path) -> None:
     store = tmp_path / "agents.db"
@@ -54,6 +55,7 @@ def test_server_of_one_user_marks_all_that_it_writes(tmp_path: Path) -> None:
     run(after)
 
 
+@pytest.mark.slow
 def test_tools_answer_alike_before_and_after_a_move_to_a_space_for_each_user(
     tmp_path: Path,
 ) -> None:
@@ -85,6 +87,7 @@ def test_tools_answer_alike_before_and_after_a_move_to_a_space_for_each_user(
     run(scene)
 
 
+@pytest.mark.slow
 def test_spread_server_keeps_its_user_in_that_users_group(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/agents.db"
 

@@ -15,6 +15,7 @@ def _server(store: str, user: str, *options: str) -> Any:
     return connected("--node", store, "--space", "team", "--user", user, *options)
 
 
+@pytest.mark.slow
 @pytest.mark.smoke
 def test_agent_gets_its_own_tasks_first_and_never_those_about_another_user(tmp_path: Path) -> None:
     store = f"sqlite:///{tmp_path}/agents.db"
@@ -45,6 +46,7 @@ def test_agent_gets_its_own_tasks_first_and_never_those_about_another_user(tmp_p
     run(body)
 
 
+@pytest.mark.slow
 def test_common_task_goes_to_another_user_unless_it_holds_the_error_of_one(tmp_path: Path) -> None:
     store = f"sqlite:///{tmp_path}/agents.db"
 
@@ -65,6 +67,7 @@ def test_common_task_goes_to_another_user_unless_it_holds_the_error_of_one(tmp_p
     run(body)
 
 
+@pytest.mark.slow
 def test_option_keeps_an_agent_to_its_own_queue_or_shares_all(tmp_path: Path) -> None:
     store = f"sqlite:///{tmp_path}/agents.db"
 

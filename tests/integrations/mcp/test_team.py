@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from crdtmem import AgentMemory, attach
 from tests.integrations.mcp.serving import connected, run, text_of
 
 
+@pytest.mark.slow
 def test_server_shares_findings_with_a_program_unless_it_serves_a_user(tmp_path: Path) -> None:
     store = f"sqlite:///{tmp_path}/agents.db"
     options = "--node", store, "--team", "builders", "--author", "coder"

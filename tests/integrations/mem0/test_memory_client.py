@@ -141,6 +141,7 @@ def test_query_without_a_scope_is_refused(client_of: Clients) -> None:
     assert len(texts(client.get_all(filters={"user_id": "*"}))) == 2
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("wanted", "found"),
     [
@@ -328,6 +329,7 @@ UNSERVED: dict[str, tuple[tuple[Any, ...], str]] = {
 """The methods that a node has no counterpart for: arguments, and what the error names instead."""
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("space", ["", "plans"])
 def test_method_without_counterpart_names_the_way_out(client_of: Clients, space: str) -> None:
     client = client_of(space)

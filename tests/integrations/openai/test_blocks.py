@@ -88,6 +88,7 @@ def stored_after(api, ending, is_streamed, **options):
         return stored(shared)
 
 
+@pytest.mark.sampled
 @streaming
 @both_apis
 @pytest.mark.parametrize("block", BLOCKS)
@@ -102,6 +103,7 @@ def test_refusal_that_a_handler_answers_is_still_rejected(is_streamed):
     assert kept == ["Hello.", "Hi", "The user drinks tea."]
 
 
+@pytest.mark.sampled
 @streaming
 @both_apis
 def test_outage_is_no_block(api, is_streamed):

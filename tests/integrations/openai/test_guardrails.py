@@ -54,6 +54,7 @@ def test_all_messages_that_a_guardrail_passes_are_stored(shared, is_streamed, ha
     assert stored(shared) == ["Fine.", NUTS, DINNER]
 
 
+@pytest.mark.sampled
 @streaming
 @pytest.mark.parametrize("raises", [False, True], ids=["trips", "raises"])
 @pytest.mark.parametrize("is_parallel", [False, True], ids=["before", "parallel"])
@@ -118,6 +119,7 @@ class LateVerdict(RunHooks):
         return GuardrailFunctionOutput(None, self._trips)
 
 
+@pytest.mark.sampled
 @streaming
 @pytest.mark.parametrize("trips", [False, True])
 @pytest.mark.parametrize("route", ["own", "own run"])

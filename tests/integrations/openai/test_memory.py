@@ -84,6 +84,7 @@ def shared():
         yield opened
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("way", WAYS)
 def test_agent_learns_in_one_conversation_and_knows_it_in_the_next(shared, way):
     model, memory = scripted(calling("weather")), CrdtMemory(shared, scripted())

@@ -45,11 +45,13 @@ def chat(kind, name, url, memory, *, history=(), instructions=INSTRUCTIONS):
     asyncio.run(ask_all(history))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", [OpenAIChatCompletionsModel, OpenAIResponsesModel])
 def test_history_is_cached_at_breakpoints(kind):
     assert_history_is_cached(partial(chat, kind, "gpt-5.6"), is_claude=False)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["gpt-5.5", "gpt-35-turbo", "llama3.2"])
 def test_model_without_breakpoints_gets_none(name):
     assert billed(partial(chat, OpenAIChatCompletionsModel, name)).most_marks == 0
@@ -96,6 +98,7 @@ PLACES = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PLACES)
 def test_place_follows_from_who_keeps_the_conversation(name):
     async def ask(kind=OpenAIResponsesModel, history=(), settings=None, place=None, **options):

@@ -132,6 +132,7 @@ def resume(is_streamed, agent, saved, **options):
     ran(is_streamed, agent, state, **options)
 
 
+@pytest.mark.sampled
 @streaming
 @pytest.mark.parametrize("erasure", ["none", "before", "during"])
 @pytest.mark.parametrize("route", ["tool", "as_tool"])
@@ -180,6 +181,7 @@ def test_pause_stores_no_blocked_message_of_the_programs_history(is_streamed):
         assert stored(shared) == ["Fine.", SAID]
 
 
+@pytest.mark.sampled
 @streaming
 @pytest.mark.parametrize("is_nested", [False, True])
 def test_pause_after_a_handoff_stores_the_message_once(is_streamed, is_nested):

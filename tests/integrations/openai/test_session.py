@@ -50,6 +50,7 @@ async def act(session: Session, random: Random) -> Any:
     return await session.add_items(items[: random.randrange(3)])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(3))
 def test_session_returns_what_that_of_the_sdk_returns(memory: Shared, seed: int) -> None:
     async def run() -> None:
@@ -63,6 +64,7 @@ def test_session_returns_what_that_of_the_sdk_returns(memory: Shared, seed: int)
     asyncio.run(run())
 
 
+@pytest.mark.slow
 def test_items_beyond_a_transaction_are_kept_whole_and_deleted_without_a_rest(
     memory: Shared,
 ) -> None:
@@ -150,6 +152,7 @@ def test_concurrent_pops_return_different_items(memory: Shared) -> None:
     asyncio.run(run())
 
 
+@pytest.mark.slow
 def test_items_of_two_regions_are_all_kept_and_pairs_stay_together(tmp_path: Path) -> None:
     async def talk(memory: Shared, name: str) -> None:
         session = CrdtSession("a", memory)

@@ -81,6 +81,7 @@ def play(start, memory, run):
 
 
 # The SDK has no means to redact an output; the row "store filter" stands for that.
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", [name for name in SITUATIONS if name != "output redaction"])
 @pytest.mark.parametrize("start", [Runner.run, partial(running.run, True)], ids=["run", "streamed"])
 def test_memory_holds_only_the_outcome(name, start):
@@ -114,6 +115,7 @@ def work(memories, user, route, call):
     return scout.model.last_call.system_instructions
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", TEAMWORK)
 def test_agent_works_in_a_team(name):
     check_teamwork(name, work)
@@ -124,6 +126,7 @@ def test_run_that_a_tool_starts_without_a_user_counts_as_sub_agent(name):
     check_teamwork(name, lambda memories, user, _, call: work(memories, user, "own run", call))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_traced", [True, False])
 @pytest.mark.parametrize("is_nested", [True, False])
 def test_run_in_a_custom_span_shares_only_outside_a_users_tool(is_traced, is_nested):

@@ -92,6 +92,7 @@ def chat(model_at, url, memory, steps, *, has_session, is_streamed):
                 before, history = history, runner.run(answer(history, step))
 
 
+@pytest.mark.sampled
 @streaming
 @pytest.mark.parametrize("has_session", [False, True], ids=["list", "session"])
 @pytest.mark.parametrize("place", [None, "system"])
@@ -100,6 +101,7 @@ def test_no_request_is_refused_and_the_store_is_exact(place, has_session, is_str
     check_ten_turns(partial(chat, stand_in, **options), place=place)
 
 
+@pytest.mark.sampled
 @streaming
 def test_thinking_is_accepted_around_an_agent_as_tool_and_after_a_pause(is_streamed):
     def says(body):

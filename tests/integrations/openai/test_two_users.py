@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
 from agents import Agent, Runner, set_trace_processors
 from agents.testing import ScriptedModel, assistant_message
 
@@ -25,5 +26,6 @@ def visit(site: Site, user, text):
     return model.last_call.system_instructions, model.last_call.input
 
 
+@pytest.mark.slow
 def test_users_stay_apart_and_an_erasure_takes_exactly_one(tmp_path):
     check_two_users(tmp_path, {"run": visit})

@@ -65,6 +65,7 @@ ENDINGS = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("ending", ENDINGS)
 def test_only_a_block_undoes_the_tools_of_a_run(shared, ending):
     last, kept = ENDINGS[ending]

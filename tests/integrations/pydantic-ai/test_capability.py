@@ -100,6 +100,7 @@ def shared():
         yield opened
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("way", [pytest.param("run_sync", marks=pytest.mark.smoke), *[*WAYS][1:]])
 def test_agent_learns_in_one_conversation_and_knows_it_in_the_next(shared, way):
     model = scripted(ToolCallPart("weather"), seen=(seen := []))
@@ -205,6 +206,7 @@ def test_only_the_accepted_structured_output_is_stored(shared):
     assert (asked, json.loads(answer)) == ("Where?", {"city": "Oslo"})
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("wrap", [lambda model: model, FallbackModel], ids=["plain", "fallback"])
 @pytest.mark.parametrize("is_client_given", [False, True])
 def test_agent_and_extractor_share_a_model_whose_client_keeps_connections(

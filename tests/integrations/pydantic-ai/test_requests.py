@@ -51,11 +51,13 @@ CACHED = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", CACHED)
 def test_history_is_cached(name):
     assert_history_is_cached(partial(chat, *CACHED[name]), is_claude=CACHED[name][0] is claude)
 
 
+@pytest.mark.slow
 def test_history_is_cached_beside_the_programs_own_cache_points():
     assert_history_is_cached(partial(chat, claude, {}, ending=[CachePoint()]))
 
@@ -69,18 +71,21 @@ UNCACHED = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", UNCACHED)
 def test_history_gets_no_cache_point_unless_it_is_cached(name):
     model, settings, marks = UNCACHED[name]
     assert billed(partial(chat, model, settings)).most_marks == marks
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("given", ["instructions", "system_prompt"])
 def test_memories_extend_the_system_message(given):
     older = partial(chat, partial(gpt, name="gpt-5.5"), {}, system={given: "Be brief."})
     assert system_messages(billed(older, place="system")) == {1}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("system", [{"instructions": "Be brief."}, {"system_prompt": "Be brief."}])
 @pytest.mark.parametrize(
     "settings", [{"openai_previous_response_id": "auto"}, {"openai_conversation_id": "conv_1"}]

@@ -77,6 +77,7 @@ def play(order, memory, run):
     return seen
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("order", [1, -1], ids=["memory first", "memory last"])
 @pytest.mark.parametrize("name", SITUATIONS)
 def test_memory_holds_only_the_outcome(name, order):
@@ -103,6 +104,7 @@ def work(memories, user, route, call):
     return seen
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", TEAMWORK)
 def test_agent_works_in_a_team(name):
     check_teamwork(name, work)

@@ -42,6 +42,7 @@ def chat(handler, url, memory, steps):
     assert all(one.thinking for one in history if one.kind == "response")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("place", "handler"),
     [(None, None), ("system", read_events)],

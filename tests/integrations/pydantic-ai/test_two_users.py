@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from pydantic_ai import Agent, ModelResponse, TextPart
 from pydantic_ai.models.function import FunctionModel
 
@@ -21,5 +22,6 @@ def visit(site: Site, user, text):
     return seen
 
 
+@pytest.mark.slow
 def test_users_stay_apart_and_an_erasure_takes_exactly_one(tmp_path):
     check_two_users(tmp_path, {"run": visit})
