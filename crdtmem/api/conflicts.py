@@ -3,7 +3,7 @@
 Each change of a file writes its record (see ``api.files.records``), so concurrent edits of a text
 leave several records although the text holds all the edits. These records are no disagreement. A
 file is in conflict only where one content replaced another: a binary file, a large one, a text that
-became a binary file meanwhile, or editions that clash and have no conflict copy yet. Records of
+became a binary file meanwhile, or editions that clash (see ``api.files.conflicts``). Records of
 tasks and of workers' requests are chosen by the rules of ``replica.tasks``, and a person's choice
 among them could hand a task out twice. The findings of a team need no decision if they differ only
 in spelling, or as older news. Nor do branches of a thread that differ only in their messages.
@@ -13,16 +13,19 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from crdtmem.api.langgraph.leaves import Leaves
 from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.facts.findings import FINDING
-from crdtmem.crdt.file_keys import is_file_key
+from crdtmem.crdt.file_keys import is_blob_key, is_file_key
 from crdtmem.crdt.own_records import LEAVES
 from crdtmem.crdt.table_index import REQUEST_PREFIX, TASK_PREFIX
 from crdtmem.replica.read_results import Conflict
 from crdtmem.replica.tasks import SPACE_LABEL, current_record
+
+if TYPE_CHECKING:
+    from crdtmem.api.backend import InternalBackend
 
 
 def open_conflicts(conflicts: Iterable[Conflict]) -> Iterator[Conflict]:
@@ -34,6 +37,8 @@ def open_conflicts(conflicts: Iterable[Conflict]) -> Iterator[Conflict]:
             continue
         if conflict.datatype == "multi_value" and "//" in conflict.key and _are_editions(conflict):
             continue
+        if conflict.key.startswith("//") and is_blob_key(conflict.key):
+            continue  # The key has the hash, so two regions have stored one content.
         if conflict.datatype != "register" or not (
             _is_of_queue(conflict) or ("//" in conflict.key and _merged(conflict))
         ):
@@ -101,13 +106,51 @@ def one_per_fork(conflicts: Iterable[Conflict], seen: set[tuple[str, str]]) -> I
             yield conflict
 
 
-def file_version_text(key: str, value: Any) -> str | None:
-    """Return a line that describes a competing content of a file; ``None`` for any other key."""
-    if "//" not in key:
-        return None
-    from crdtmem.api.files.records import version_text
+def is_row_of_file(conflict: Conflict) -> bool:
+    """Return whether a listed row has the address of a file's records or contents."""
+    is_of_contents = conflict.datatype in ("register", "multi_value") and conflict.field is None
+    return is_of_contents and is_file_key(conflict.key)
 
-    return version_text(key, value)
+
+def one_per_file(rows: Iterable[Conflict]) -> Iterator[Conflict]:
+    """Yield rows, but only the first of a file whose records and contents are both listed."""
+    files = set[tuple[Any, str]]()
+    for row in rows:
+        if not is_row_of_file(row):
+            yield row
+        elif (row.space, row.key) not in files:
+            files.add((row.space, row.key))
+            yield row
+
+
+async def with_file_contents(backend: InternalBackend, rows: Iterable[Conflict]) -> list[Conflict]:
+    """Return open conflicts, in which each file stands once, and with its competing contents."""
+    conflicts: list[Conflict] = []
+    for row in one_per_file(rows):
+        if is_row_of_file(row):
+            from crdtmem.api.files.conflicts import listed_conflict
+
+            conflicts += filter(None, [await listed_conflict(backend, row)])
+        else:
+            conflicts.append(row)
+    return conflicts
+
+
+async def count_open_files(backend: InternalBackend, rows: Iterable[Conflict]) -> int:
+    """Return how many files ``with_file_contents`` lists for their rows."""
+    from crdtmem.api.files.conflicts import is_open
+
+    return sum([await is_open(backend, row) for row in one_per_file(rows)])
+
+
+def content_text(content: Any) -> str:
+    """Return a line that describes a competing content of a file, as a list of conflicts has it."""
+    from crdtmem.api.files.records import content_hash
+
+    if isinstance(content, dict):
+        return f"{content['size']:,} bytes, {content['hash'][:6]}"
+    kind, data = ("text", content.encode()) if isinstance(content, str) else ("binary", content)
+    return f"{kind}, {len(data):,} bytes, {content_hash(data)[:6]}"
 
 
 def _are_editions(conflict: Conflict) -> bool:

@@ -451,11 +451,11 @@ class Space[R]:
     ) -> int:
         """Let ``rule`` settle conflicts of values as they arise, until the call is cancelled.
 
-        ``rule`` gets the ``Conflict`` of each register, multi-value and map member whose key begins
-        with ``prefix``. It returns the value that replaces the ``siblings``, or ``None`` to leave
-        the conflict open. It may be a coroutine function; any other runs in a thread. Its errors
-        end the call. With ``follow=False`` the call visits only the present conflicts, and returns
-        the number that it has settled.
+        ``rule`` gets the ``Conflict`` of each register, multi-value, map member and file whose key
+        begins with ``prefix``. It returns the value that replaces the ``siblings``, or ``None`` to
+        leave the conflict open. It may be a coroutine function; any other runs in a thread. Its
+        errors end the call. With ``follow=False`` the call visits only the present conflicts, and
+        returns the number that it has settled.
 
         If several regions settle one conflict at once, all keep the same one of their answers, and
         the rule is not asked again. The value keeps the persons and the expiry of its sources. A
@@ -463,8 +463,8 @@ class Space[R]:
 
         An answer that equals a sibling keeps that sibling's persons and expiry. Any other answer is
         about the persons of all siblings, and expires with the last of them. It is dropped if a
-        sibling is deleted or erased while the rule runs. Files, blobs, tasks and documents are not
-        settled.
+        sibling is deleted or erased while the rule runs. Blobs, tasks and documents are not
+        settled. A file's key begins with the path at which it was created; see ``Files.settle``.
 
         An answer lists the writes that it covers in the metadata ``$settles``. Of two concurrent
         answers, one that covers all writes of the other wins, unless it has less trust. If they

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from crdtmem.api.conflicts import file_version_text, forked_thread, one_per_fork
+from crdtmem.api.conflicts import content_text, forked_thread, one_per_fork
 from crdtmem.api.facts.fact import Claim
 from crdtmem.cli.base import ask, find_space, limit_option, node_options
 from crdtmem.cli.exit_codes import json_text, print_json
@@ -126,9 +126,9 @@ def _rows_of_sides(conflict: Conflict, topic: Topic) -> Iterator[tuple[str, ...]
 def _text(conflict: Conflict, value: Any) -> str:
     if conflict.datatype == _FACT:
         return str(Claim.of(value))
-    if type(value) is str:
-        return value
-    return file_version_text(conflict.key, value) or json_text(value)
+    if conflict.file is not None:
+        return content_text(value)
+    return value if type(value) is str else json_text(value)
 
 
 def _way_out(shown: list[Conflict], topics: Container[tuple[Any, str]]) -> str:

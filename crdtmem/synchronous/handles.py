@@ -1386,10 +1386,11 @@ class SyncFiles(Shell):
     ```
 
     If two writers change the same sentence, or their edits together would break a JSON text, the
-    later one leads. The other version is kept as a *conflict copy*, ``NAME (conflict HASH).EXT``.
+    later one leads. The merge with the other's lines is kept as a *conflict copy*,
+    ``NAME (conflict HASH).EXT``, and ``conflict`` and ``settle`` decide the clash line by line.
 
     A content is ``str`` or ``bytes``, of at most 64 MiB, else ``LimitExceeded`` is raised. Binary
-    files and texts above the limit of a value do not merge: the latest write is read. Folders exist
+    files and texts above 8 MiB do not merge: the latest write is read. Folders exist
     as long as a file is in them. ``/notes/a.md`` and ``./notes//a.md`` both mean ``notes/a.md``; a
     path above the root raises ``InvalidValue``.
 
@@ -1414,6 +1415,14 @@ class SyncFiles(Shell):
 
     def history(self, path: str) -> FileHistory:
         """Return every change of the files that are or were at a path, oldest first."""
+
+    def conflict(self, path: str) -> Conflict | None:
+        """Return the open conflict of a file, or ``None``; this call makes no conflict copy.
+
+        Its ``value`` is the content as it is read, and each sibling's is the merge with that
+        writer's contested lines. Unlike ``space.conflicts``, it has whole contents of any size, and
+        also shows a clash of files that were created apart at one path.
+        """
 
     def as_of(self, moment: AnyContext) -> SyncFiles:
         """Return the files as they were at a moment, to read only.
@@ -1456,6 +1465,13 @@ class SyncFiles(Shell):
         A file that another region changes concurrently survives. For that, the content stays in
         memory until ``purge``. With ``expect``, the ``hash`` of a ``FileInfo``, it raises
         ``ConditionFailed`` if the file has changed.
+        """
+
+    def settle(self, conflict: Conflict, content: str | bytes) -> FileInfo:
+        """End the conflict of a file with a content, and delete its unchanged conflict copies.
+
+        Pass a sibling's ``value`` to choose a side, or ``conflict.answer(…)`` to decide line by
+        line. Raises ``ConditionFailed`` if the file has changed since the conflict was read.
         """
 
     def purge(self, folder: str = "") -> int:
@@ -2390,11 +2406,11 @@ class SyncSpace[R](Shell):
     ) -> int:
         """Let ``rule`` settle conflicts of values as they arise, until the call is cancelled.
 
-        ``rule`` gets the ``Conflict`` of each register, multi-value and map member whose key begins
-        with ``prefix``. It returns the value that replaces the ``siblings``, or ``None`` to leave
-        the conflict open. It may be a coroutine function; any other runs in a thread. Its errors
-        end the call. With ``follow=False`` the call visits only the present conflicts, and returns
-        the number that it has settled.
+        ``rule`` gets the ``Conflict`` of each register, multi-value, map member and file whose key
+        begins with ``prefix``. It returns the value that replaces the ``siblings``, or ``None`` to
+        leave the conflict open. It may be a coroutine function; any other runs in a thread. Its
+        errors end the call. With ``follow=False`` the call visits only the present conflicts, and
+        returns the number that it has settled.
 
         If several regions settle one conflict at once, all keep the same one of their answers, and
         the rule is not asked again. The value keeps the persons and the expiry of its sources. A
@@ -2402,8 +2418,8 @@ class SyncSpace[R](Shell):
 
         An answer that equals a sibling keeps that sibling's persons and expiry. Any other answer is
         about the persons of all siblings, and expires with the last of them. It is dropped if a
-        sibling is deleted or erased while the rule runs. Files, blobs, tasks and documents are not
-        settled.
+        sibling is deleted or erased while the rule runs. Blobs, tasks and documents are not
+        settled. A file's key begins with the path at which it was created; see ``Files.settle``.
 
         An answer lists the writes that it covers in the metadata ``$settles``. Of two concurrent
         answers, one that covers all writes of the other wins, unless it has less trust. If they

@@ -1,15 +1,15 @@
 """Reads the records and contents of a space's files, now or as of an earlier context.
 
 Several files may lie at one path after concurrent changes: two machines created it with different
-contents, or renamed two files to one name. They are read as one file, which holds the lines of all
-texts (``merging``). Of binary files the latest is read. The next write makes them one.
+contents, or renamed two files to one name. They are read as one file, in which their texts merge
+(``merging``). Of binary files the latest is read. The next write makes them one.
 
 The document of a file is its text as long as the file has one record. After concurrent edits it is
 a weave of letters, and the text is the merge of the writers' ``editions``. If one of them stored
 none, their texts are taken from the history; if that has expired too, the document is read.
 
-In a ``trust_ordered`` space, only the most trusted files of a path count, and of each file only the
-most trusted records and binary contents.
+Unless ``trust_ordered`` is false, only the most trusted files of a path count, and of each file
+only the most trusted records and contents.
 """
 
 from __future__ import annotations
@@ -26,8 +26,13 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from cachetools import FIFOCache
 
 from crdtmem.api.backend import InternalBackend
-from crdtmem.api.files.editions import Edition, MergedText, editions_in, merge_editions
-from crdtmem.api.files.merging import merge_edits, merge_unrelated, with_woven_order
+from crdtmem.api.files.editions import Edition, MergedText, Side, editions_in, merge_editions
+from crdtmem.api.files.merging import (
+    merge_edits,
+    merge_unrelated,
+    off_loop_if_long,
+    with_woven_order,
+)
 from crdtmem.api.files.paths import is_below
 from crdtmem.api.files.records import (
     FileRecord,
@@ -68,7 +73,8 @@ class StoredRecord(NamedTuple):
 
     ``dots`` identify the register's entries, for a conditional write. ``about`` names the persons
     whose data the file is, and ``trust`` is the highest of its entries. ``restored`` are the
-    record's ``editions`` if an undo wrote one of its entries.
+    record's ``editions`` if an undo wrote one of its entries. ``outranked`` are the less trusted
+    files at its path.
     """
 
     record: FileRecord
@@ -76,24 +82,13 @@ class StoredRecord(NamedTuple):
     about: frozenset[str]
     trust: int = 0
     restored: frozenset[str] | None = None
+    outranked: tuple[StoredRecord, ...] = ()
 
 
 _well_woven: Final = FIFOCache[tuple[StoredRecord, str], None](_MOST_CHECKED)
 """The concurrent records, with the hash of their document, that merge into just that text."""
 
 _well_woven_lock: Final = threading.Lock()
-
-
-class CompetingContent(NamedTuple):
-    """One of the competing contents of a file, and the entry that wrote it."""
-
-    content: str | bytes
-    entry: EntryView
-
-    @property
-    def hash(self) -> str:
-        """The hash of the content."""
-        return content_hash(self.content)
 
 
 class FileReader:
@@ -106,6 +101,7 @@ class FileReader:
         self._space = space
         self._as_of = as_of
         self._busy = asyncio.Semaphore(_READS_AT_ONCE)
+        self._last_merge: tuple[Sequence[Edition], MergedText] = (), MergedText("")
 
     async def joined(self, awaited: Context | None = None) -> Context:
         """Return the context that the memory has joined, after a short wait for another one."""
@@ -120,11 +116,11 @@ class FileReader:
     # ------------------------------------------------------------------ records
 
     async def orders_trust(self) -> bool:
-        """Return whether the policy of the space is ``trust_ordered``."""
+        """Return whether the policy of the space protects trusted files."""
         policy, _ = await find_policy(self._backend, self._space)
         return policy.trust_ordered is True
 
-    async def _trusted[Written: (StoredRecord, EntryView)](
+    async def trusted[Written: (StoredRecord, EntryView)](
         self, competing: Sequence[Written]
     ) -> Sequence[Written]:
         """Return the competing entries or files that count under the policy of the space."""
@@ -137,7 +133,7 @@ class FileReader:
         """Return a file's record by its id."""
         async with self._busy:
             reading = await self._backend.read(self._space, REGISTER, file, as_of=self._as_of)
-        trusted = await self._trusted(reading.siblings)
+        trusted = await self.trusted(reading.siblings)
         record = resolve(file, [RecordEntry(one.order, one.dot, one.value) for one in trusted])
         if record is None:
             return None
@@ -147,7 +143,8 @@ class FileReader:
         restored = record.editions if any(UNDOES in one.metadata for one in trusted) else None
         if _is_concurrent_with_undo(trusted):
             # An undo restores an earlier edition, which a concurrent edit would outdate.
-            record = replace(record, editions=None)
+            blobs = tuple([large._replace(marks=None) for large in record.blobs])
+            record = replace(record, editions=None, blobs=blobs)
         dots = frozenset([entry[0] for entry in reading.entries])
         trust = max(one.trust for one in trusted)
         return StoredRecord(record, dots, persons_of(reading.entries), trust, restored)
@@ -175,8 +172,13 @@ class FileReader:
         """Return the files at a path, deleted ones too, sorted by id."""
         found = await asyncio.gather(*[self.held(file) for file in await self.ids_at(path)])
         here = [held for held in found if held is not None and held.record.path == path]
-        trusted = await self._trusted([held for held in here if held.record.exists])
-        return [held for held in here if not held.record.exists or held in trusted]
+        trusted = await self.trusted([held for held in here if held.record.exists])
+        outranked = tuple([held for held in here if held.record.exists and held not in trusted])
+        return [
+            held._replace(outranked=outranked) if held in trusted[:1] else held
+            for held in here
+            if held not in outranked
+        ]
 
     async def existing_at(self, path: str) -> list[StoredRecord]:
         """Return the files that exist at a path, sorted by id."""
@@ -276,27 +278,48 @@ class FileReader:
         """Return the content of the files at one path, of which there is at least one."""
         listed = list(records)
         latest = max(listed, key=lambda record: record.place)
-        if latest.blobs:
-            return await self._blob(latest.id, latest.blobs[-1], is_text=latest.is_text)
         if latest.is_text:
             return (await self.merged(listed)).text
-        if found := await self.binary_versions(latest.id):
-            return found[-1].content
+        for large in reversed(latest.blobs if latest.is_large else ()):
+            if (data := await self.blob(latest, large.hash)) is not None:
+                return data.decode() if large.is_text else data
+        if binary := await self.trusted(await self.binary_entries(latest.id)):
+            return as_bytes(binary[-1].value)
         # The latest record is of a rename, and a concurrent write has made the file a text.
         return (await self._merged_text(latest)).text if latest.hash is None else b""
 
     async def merged(self, records: Sequence[FileRecord]) -> MergedText:
-        """Return the text of the files at one path, and the versions that lost a clash."""
-        texts = [record for record in records if record.is_text]
-        found = await asyncio.gather(*map(self._merged_text, texts))
-        if not found:
-            return MergedText("")
-        latest = max(range(len(texts)), key=lambda at: texts[at].place)
-        text, losers = merge_unrelated([one.text for one in found], found[latest].text)
-        return MergedText(text, (*losers, *[lost for one in found for lost in one.losers]))
+        """Return the text of the files at one path, with the sides of its clash."""
+        ordered = sorted([record for record in records if record.is_text], key=lambda r: r.place)
+        files = await asyncio.gather(*map(self._merged_text, ordered))
+        if len(files) < 2:
+            return files[0] if files else MergedText("")
+        return await off_loop_if_long([file.text for file in files], partial(_as_one, files))
+
+    async def _merge(self, editions: Sequence[Edition]) -> MergedText:
+        """Return the merge of editions, which one call often needs several times."""
+        if (last := self._last_merge)[0] != editions:
+            texts = [edition.text for edition in editions]
+            last = editions, await off_loop_if_long(texts, partial(merge_editions, editions))
+            self._last_merge = last
+        return last[1]
+
+    async def _merged_with_blobs(self, record: FileRecord) -> MergedText:
+        """Return the text of a file that at least one of its writers has left as a blob."""
+        editions = None if record.hash else await self.editions(record)
+        if not editions:
+            editions = await self._large_editions(record)
+            if record.has_short_text or not editions:
+                # Its writer stored no edition, so this text is only in the document.
+                written_us = 0 if record.is_large else record.place[0]
+                short = Edition.of(await self.text(record.id), None, written_us)
+                editions = sorted([*editions, short], key=_edition_order)
+        return await self._merge(editions)
 
     async def _merged_text(self, record: FileRecord) -> MergedText:
         """Return the text of one file."""
+        if any(large.is_text for large in record.blobs):
+            return await self._merged_with_blobs(record)
         woven = MergedText(await self.text(record.id))
         if record.hash == content_hash(woven.text):
             return woven
@@ -315,7 +338,7 @@ class FileReader:
         if merged is None and held.restored:
             editions = await self.editions(replace(held.record, editions=held.restored))
         if merged is None and editions:
-            merged = merge_editions(editions)
+            merged = await self._merge(editions)
         if merged == woven:
             with _well_woven_lock:
                 _well_woven[checked] = None
@@ -331,44 +354,35 @@ class FileReader:
         """Return the editions of a text, the leading one last; ``None`` if a writer stored none."""
         if record.editions is None:
             return None
-        found = editions_in([(one.trust, one.value) for one in await self.contents(record.id)])
-        return found if record.editions <= {content_hash(one.text) for one in found} else None
+        stored = [
+            one for one in await self.contents(record.id) if edition_text(one.value) is not None
+        ]
+        editions = editions_in([(one.trust, one.value) for one in await self.trusted(stored)])
+        if not record.editions <= {content_hash(edition.text) for edition in editions}:
+            return None
+        large = await self._large_editions(record)
+        return sorted([*editions, *large], key=_edition_order) if large else editions
 
-    async def binary_versions(self, file: str) -> list[CompetingContent]:
+    async def _large_editions(self, record: FileRecord) -> list[Edition]:
+        texts = [large for large in record.blobs if large.is_text]
+        # Every edit descends from the text with which the file was created.
+        edited = [large for large in texts if not large.is_new]
+        return [
+            Edition.of(data.decode(), large.marks, large.order)
+            for large in (edited if edited or record.has_short_text else texts)
+            if (data := await self.blob(record, large.hash)) is not None
+        ]
+
+    async def binary_entries(self, file: str) -> list[EntryView]:
         """Return the concurrent versions of a file's binary content, the latest last."""
-        binary = [one for one in await self.contents(file) if edition_text(one.value) is None]
-        return [CompetingContent(_as_bytes(one.value), one) for one in await self._trusted(binary)]
+        return [entry for entry in await self.contents(file) if edition_text(entry.value) is None]
 
-    async def versions(self, file: str) -> list[CompetingContent]:
-        """Return the competing contents of a file, or none; the last one is the one that is read.
-
-        Texts merge, so they compete with binary and large contents, and where they clash.
-        """
+    async def record_entries(self, file: str) -> list[EntryView]:
+        """Return the concurrent records of a file, whatever their trust, the latest last."""
         reading = await self._backend.read(self._space, REGISTER, file, as_of=self._as_of)
-        entries = sorted(await self._trusted(reading.siblings), key=_order_key)
-        record = resolve(file, [RecordEntry(one.order, one.dot, one.value) for one in entries])
-        if record is None:
-            return []
-        found: list[CompetingContent] = []
-        merged: MergedText | None = None
-        for entry in entries:
-            value = entry.value
-            if not is_record(value) or not value.get("exists", True):
-                continue
-            if value.get("large"):
-                hashed, is_text = str(value.get("hash")), bool(value.get("text", True))
-                found.append(
-                    CompetingContent(await self._blob(file, hashed, is_text=is_text), entry)
-                )
-            elif value.get("text", True):
-                merged = merged or await self._merged_text(record)
-                found += [CompetingContent(one, entry) for one in (*merged.losers, merged.text)]
-            else:
-                found += await self.binary_versions(file)
-        latest: dict[str, CompetingContent] = {}
-        for one in reversed(found):
-            latest.setdefault(one.hash, one)
-        return [*reversed(latest.values())] if len(latest) > 1 else []
+        return [
+            entry for entry in sorted(reading.siblings, key=_order_key) if is_record(entry.value)
+        ]
 
     async def superseded_by_edit(self, file: str, base: str) -> frozenset[int]:
         """Return the dots of the entries that are replaced when one version of a file is edited.
@@ -376,28 +390,20 @@ class FileReader:
         ``base`` is the content hash of that version. The entries are the file records with this
         hash, and the binary contents to which no record with another hash refers.
         """
-        reading = await self._backend.read(self._space, REGISTER, file, as_of=self._as_of)
-        hashes = {
-            one.dot: one.value.get("hash") for one in reading.siblings if is_record(one.value)
-        }
+        hashes = {entry.dot: entry.value.get("hash") for entry in await self.record_entries(file)}
         dots = [dot for dot, hashed in hashes.items() if hashed == base]
         others = {*hashes.values()} - {base}
         dots += [
-            one.entry.dot for one in await self.binary_versions(file) if one.hash not in others
+            entry.dot
+            for entry in await self.binary_entries(file)
+            if content_hash(as_bytes(entry.value)) not in others
         ]
         return frozenset([dot for dot in map(parse_dot, dots) if dot is not None])
-
-    async def record_hashes(self, file: str) -> dict[str, str | None]:
-        """Return a dict from the dot of each concurrent record of a file to its content hash."""
-        reading = await self._backend.read(self._space, REGISTER, file, as_of=self._as_of)
-        said = [one for one in sorted(reading.siblings, key=_order_key) if is_record(one.value)]
-        return {one.dot: one.value.get("hash") for one in said}
 
     async def _merged_from_history(self, held: StoredRecord, woven: str) -> MergedText | None:
         """Merge the texts of concurrent writers; ``None`` if the history does not have them."""
         file = held.record.id
-        reading = await self._backend.read(self._space, REGISTER, file, as_of=self._as_of)
-        said = [one for one in sorted(reading.siblings, key=_order_key) if is_record(one.value)]
+        said = await self.record_entries(file)
         # The records that one undo restores share a moment: only their originals tell the texts.
         is_mixed = _is_concurrent_with_undo(said)
         dots = [
@@ -426,7 +432,7 @@ class FileReader:
         # Other programs may have edited the document alone.
         if joined != woven:
             return None
-        merged = merge_edits(base, written)
+        merged = await off_loop_if_long(written, partial(merge_edits, base, written))
         return merged if held.record.editions else with_woven_order(merged, woven)
 
     async def _written_text(self, file: str) -> str:
@@ -435,17 +441,39 @@ class FileReader:
         editions = await self.editions(held.record) if held and held.restored else None
         return merge_editions(editions).text if editions else await self.text(file)
 
-    async def _blob(self, file: str, hashed: str, *, is_text: bool) -> str | bytes:
-        """Return a content that is a blob."""
+    async def blob(self, record: FileRecord, hashed: str) -> bytes | None:
+        """Return a content that is a blob; ``None`` if a concurrent edit has replaced it.
+
+        The record of a rename still names such a content.
+        """
         # Imported here, as few files are large.
         from crdtmem.api.blob import Blob
 
-        key = blob_key(file, hashed)
+        key = blob_key(record.id, hashed)
         data = await Blob(self._backend, self._space, key, _read_only).read(as_of=self._as_of)
         if data is None:
-            path = file.rpartition("//")[0]
-            raise ConditionFailed(f"{path!r:.80} is being replaced", hint="read it again")
-        return data.decode() if is_text else data
+            held = await self.held(record.id)
+            if record.hash is not None or held is None or held.record.blobs != record.blobs:
+                raise ConditionFailed(
+                    f"{record.path!r:.80} is being replaced", hint="read it again"
+                )
+        return data
+
+
+def _as_one(files: Sequence[MergedText]) -> MergedText:
+    """Return the merge of the files at one path, the latest last, with the clashes of all."""
+    texts = [file.text for file in files]
+    merged = merge_unrelated(texts)
+    within = [
+        Side(side.written, merge_unrelated([*texts[:at], side.text, *texts[at + 1 :]]).text)
+        for at, file in enumerate(files)
+        for side in file.sides
+    ]
+    return merged._replace(sides=(*merged.sides, *within))
+
+
+def _edition_order(edition: Edition) -> tuple[Any, ...]:
+    return edition[:3]
 
 
 def _is_concurrent_with_undo(entries: Sequence[EntryView]) -> bool:
@@ -481,7 +509,7 @@ def _order_key(entry: EntryView) -> tuple[int, str]:
     return entry.order, entry.dot
 
 
-def _as_bytes(value: Any) -> bytes:
+def as_bytes(value: Any) -> bytes:
     """Return the bytes of a binary file; other programs may have written a text there."""
     return value.encode() if isinstance(value, str) else bytes(value)
 

@@ -16,6 +16,7 @@ several records, and these rules, the same on every replica, read them as one:
 - ``size`` and ``hash`` of a single record describe the content exactly. With several records the
   content is a merge that no writer has seen, and both are unknown; unless all are of writers that
   created the file with one content (``new``).
+- The record of a text that is a blob holds the ``marks`` of its edition.
 - Editions describe the text if each record says so: its write stored one (``edition`` is ``own``),
   or left the text as it was (``earlier``), or created the file.
 """
@@ -28,7 +29,7 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.files.paths import clean_path
-from crdtmem.crdt.file_keys import HASH_LETTERS, ID_LETTERS, is_file_key
+from crdtmem.crdt.file_keys import HASH_LETTERS, ID_LETTERS
 from crdtmem.errors import InvalidValue
 
 OWN_EDITION: Final = "own"
@@ -41,6 +42,16 @@ class RecordEntry(NamedTuple):
     order: int
     dot: str
     value: Any
+
+
+class LargeContent(NamedTuple):
+    """A content that is a blob, as one entry of a record describes it."""
+
+    hash: str
+    is_text: bool
+    marks: bytes | None
+    order: int
+    is_new: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,8 +86,12 @@ class FileRecord:
     hash: str | None
     place: tuple[int, str]
     """The latest entry's place in the canonical order."""
-    blobs: tuple[str, ...] = ()
-    """The hashes of contents that are blobs; the last one is the latest."""
+    blobs: tuple[LargeContent, ...] = ()
+    """The contents that are blobs, the latest last."""
+    is_large: bool = False
+    """Whether the latest entry's content is a blob."""
+    has_short_text: bool = False
+    """Whether an entry's content is a text that is no blob."""
     editions: frozenset[str] | None = None
     """The hashes of the texts that its entries stored as editions; ``None`` if one lacks it."""
 
@@ -96,9 +111,10 @@ class FileRecord:
             "moves": self.moves,
             "text": self.is_text,
             "size": self.size,
-            "hash": self.blobs[-1] if self.blobs else self.hash,
+            "hash": self.blobs[-1].hash if self.is_large else self.hash,
             "exists": self.exists,
-            "large": True if self.blobs else None,
+            "large": True if self.is_large else None,
+            "marks": self.blobs[-1].marks if self.is_large else None,
             "edition": _EARLIER_EDITION if self.editions is not None and self.merges else None,
             **changes,
         }
@@ -124,6 +140,11 @@ def file_id(path: str, hashed: str, attempt: int = 0) -> str:
 def is_first_content(file: str, hashed: object) -> bool:
     """Return whether a hash is the one from which the id of a file was made."""
     return isinstance(hashed, str) and file.endswith(f"//{hashed[:ID_LETTERS]}")
+
+
+def is_unchanged(record: FileRecord) -> bool:
+    """Return whether a file still has the path and the content with which it was created."""
+    return record.exists and record.id == file_id(record.path, record.hash or "")
 
 
 def edition_text(value: Any) -> str | None:
@@ -156,23 +177,6 @@ def described_file(key: str, value: Any) -> tuple[bool, FileInfo | None]:
     return record is not None, record.info() if record is not None and record.exists else None
 
 
-def version_text(key: str, value: Any) -> str | None:
-    """Return a line that describes a competing content of a file; ``None`` for any other value.
-
-    It ends with the digits of the hash that are also in the name of the conflict copy.
-    """
-    if not is_file_key(key):
-        return None
-    if isinstance(value, bytes):
-        return f"binary, {len(value):,} bytes, {content_hash(value)[:6]}"
-    if (text := edition_text(value)) is not None:
-        return f"text, {len(text.encode()):,} bytes, {content_hash(text)[:6]}"
-    if not is_record(value):
-        return None
-    kind = "text" if value.get("text", True) else "binary"
-    return f"{kind}, {value.get('size', 0):,} bytes, {value.get('hash', '')[:6]}"
-
-
 def resolve(file: str, said: Iterable[RecordEntry]) -> FileRecord | None:
     """Return a file's record out of its entries; ``None`` if none of them is a file's."""
     entries = sorted([entry for entry in said if is_record(entry.value)])
@@ -194,7 +198,9 @@ def resolve(file: str, said: Iterable[RecordEntry]) -> FileRecord | None:
         size=value.get("size") if is_exact else None,
         hash=value.get("hash") if is_exact else None,
         place=(latest.order, latest.dot),
-        blobs=_blobs([*entries, latest]) if latest.value.get("large") else (),
+        blobs=_blobs(alive or entries),
+        is_large=bool(value.get("large")),
+        has_short_text=any(e.value.get("text", True) and not e.value.get("large") for e in alive),
         editions=_editions(file, [entry.value for entry in entries]),
     )
 
@@ -211,11 +217,18 @@ def _editions(file: str, values: Iterable[Mapping[str, Any]]) -> frozenset[str] 
     return frozenset(own)
 
 
-def _blobs(entries: Iterable[RecordEntry]) -> tuple[str, ...]:
-    """Return the hashes of the contents that are blobs."""
-    hashes = [str(one.value.get("hash")) for one in entries if one.value.get("large")]
-    # Each once, where it occurs last.
-    return tuple(reversed(dict.fromkeys(reversed(hashes))))
+def _blobs(entries: Iterable[RecordEntry]) -> tuple[LargeContent, ...]:
+    return tuple([
+        LargeContent(
+            str(value.get("hash")),
+            bool(value.get("text", True)),
+            value["marks"] if type(value.get("marks")) is bytes else None,
+            order,
+            bool(value.get("new")),
+        )
+        for order, _, value in entries
+        if value.get("large")
+    ])  # fmt: skip
 
 
 def is_record(value: Any) -> bool:

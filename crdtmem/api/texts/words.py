@@ -213,31 +213,3 @@ def apply_edits(text: str, changes: Iterable[Edit]) -> str:
         parts += text[at:start], inserted
         at = end
     return "".join([*parts, text[at:]])
-
-
-def union(texts: Iterable[str]) -> str:
-    """Return one text with every line of several: lines that they share stand once."""
-    different = [*dict.fromkeys(texts)]
-    if len(different) < 2:
-        return "".join(different)
-    joined = ""
-    for text in map(_with_newline, different):
-        common = _common(joined, text)
-        inserted: dict[int, str] = {}
-        for one in (joined, text):
-            for start, _, first, last in _differences(lines_of(common), lines_of(one)):
-                inserted[start] = inserted.get(start, "") + one[first:last]
-        joined = apply_edits(common, [Edit(at, at, inserted[at]) for at in sorted(inserted)])
-    is_ended = any(text.endswith("\n") for text in different)
-    return joined if is_ended else joined.removesuffix("\n")
-
-
-def _common(text: str, other: str) -> str:
-    """Return the lines that two texts share."""
-    gone = [Edit(p.start, p.end, "") for p in _differences(lines_of(text), lines_of(other))]
-    return apply_edits(text, gone)
-
-
-def _with_newline(text: str) -> str:
-    """Return a text that ends with a newline, unless it is empty."""
-    return text if not text or text.endswith("\n") else f"{text}\n"

@@ -22,7 +22,7 @@ from crdtmem.api.files.paths import (
     parents_of,
 )
 from crdtmem.api.files.reader import FileReader
-from crdtmem.api.files.records import FileRecord, RecordEntry, is_first_content, is_record, resolve
+from crdtmem.api.files.records import FileRecord, RecordEntry, is_record, is_unchanged, resolve
 from crdtmem.api.files.writer import FileWriter
 from crdtmem.api.undo.writes import AuthorWrites, UndoPlan, writes_undone_by
 from crdtmem.api.versions import KeyHistory
@@ -101,7 +101,7 @@ class ReturningFiles:
         back = {(one["path"], str(one.get("hash"))) for one in left if len(left) == 1}
         for path, hashed in sorted((own - of_others) | back):
             for copy in await reader.at(conflict_path(path, hashed)):
-                if copy.record.exists and copy.record.hash == hashed:
+                if is_unchanged(copy.record):
                     if not (await self._plan_key(space, copy.record.id, REGISTER)).undone:
                         found += FileWriter(self._memory, space, None, reader).deleted(copy)
         return found
@@ -123,10 +123,10 @@ class ReturningFiles:
         for original in await FileReader(self._memory, space, None).ids_at(original_path(path)):
             plan = await self._plan_key(space, original, REGISTER)
             back = await self._records_after(space, original, plan) if plan.undone else []
-            if len(back) == 1 and _has_first_content_of(file, back[0]):
+            if len(back) == 1 and _is_copy_of(path, back[0]):
                 return False
             async for page in self._history(space, original):
-                same = [one for one in page.versions if _has_first_content_of(file, one.value)]
+                same = [one for one in page.versions if _is_copy_of(path, one.value)]
                 is_needed |= not all(map(self._writes.include, same))
                 is_needed |= bool(page.missing) and not same
         return is_needed
@@ -195,8 +195,8 @@ def _restored_values(plan: UndoPlan) -> list[Any]:
     return [step.operation.arguments[0] for step in plan.steps if step.operation.name == "set"]
 
 
-def _has_first_content_of(file: str, record: Any) -> bool:
-    return is_record(record) and is_first_content(file, record.get("hash"))
+def _is_copy_of(path: str, record: Any) -> bool:
+    return is_record(record) and path == conflict_path(path, str(record.get("hash")))
 
 
 def _path_of(record: FileRecord | None) -> str:

@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from crdtmem.api.conflicts import one_per_fork, open_conflicts
+from crdtmem.api.conflicts import count_open_files, is_row_of_file, one_per_fork, open_conflicts
 from crdtmem.api.shards.one_store import one_shard_fields
 from crdtmem.common.event_loops import retrieve_error
 from crdtmem.crdt.batch import SpaceName
@@ -249,7 +249,8 @@ async def memory_status(
     footprint = footprint or Footprint(memory)
     await footprint.measure()
     tasks = await counts_by_space(memory) or {}
-    conflicts = await memory.slicer.run(_count_conflicts(memory, grant))
+    conflicts, of_files = await memory.slicer.run(_count_conflicts(memory, grant))
+    conflicts += await count_open_files(memory, of_files) if of_files else 0
     runtime, engine = memory.runtime, memory.engine
     replica, epoch = engine.replica, engine.epoch
     state = replica.state
@@ -287,16 +288,22 @@ async def memory_status(
     }
 
 
-def _count_conflicts(memory: Memory, grant: Grant | None) -> Generator[None, None, int]:
-    """Update the census and count the open conflicts, in slices."""
+def _count_conflicts(
+    memory: Memory, grant: Grant | None
+) -> Generator[None, None, tuple[int, list[Conflict]]]:
+    """Update the census and count the open conflicts, in slices; return those of files as rows."""
     replica = memory.engine.replica
     yield from replica.census.catch_up()
     yield from replica.document_conflicts.catch_up()
-    count, forks = 0, set[tuple[str, str]]()
+    count, forks, of_files = 0, set[tuple[str, str]](), list[Conflict]()
     for row in replica.conflicts(None, memory.now_us(), among=partial(may_see, grant)):
-        count += len(list(one_per_fork(open_conflicts([Conflict(*row)]), forks)))
+        for conflict in one_per_fork(open_conflicts([Conflict(*row)]), forks):
+            if is_row_of_file(conflict):
+                of_files.append(conflict)
+            else:
+                count += 1
         yield
-    return count
+    return count, of_files
 
 
 def _spaces_status(replica: Replica, grant: Grant | None, *, brief: bool) -> dict[str, Any]:

@@ -15,6 +15,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from crdtmem.api.backend import ChangeFeed, InternalBackend
+from crdtmem.api.conflicts import one_per_file, with_file_contents
 from crdtmem.api.covered_spaces import with_held_groups
 from crdtmem.api.facts.turn_step import Step, StepOutcome
 from crdtmem.api.listing import system_spaces
@@ -175,6 +176,24 @@ async def page_of_conflicts(
 
     The page ends at ``limit``, or once it has the size of a part.
     """
+    page: list[Conflict] = []
+    size_bytes = 0
+    # The rows of large files may all turn out to have merged.
+    while not page:
+        rows, after = await _page_of_rows(memory, space, after, limit, groups=groups)
+        for row in one_per_file(rows):
+            page += (shown := await with_file_contents(memory, [row]))
+            size_bytes += sum([weigh(encode_conflict(file)) for file in shown if file.file])
+            if size_bytes > PART_BYTES and row is not rows[-1]:
+                return page, (row.space, DATATYPES[row.datatype].code, row.key, row.field)
+        if after is None:
+            break
+    return page, after
+
+
+async def _page_of_rows(
+    memory: VerbReads, space: SpaceName | None, after: Any, limit: int, *, groups: bool
+) -> tuple[list[Conflict], Any]:
     if space is None or not groups:
         return await memory._items("conflicts", space, after, limit)
     begun = () if after is None else composed(conflict_position(after)[0])

@@ -15,7 +15,7 @@ from aiohttp import web
 from pydantic import Field
 
 from crdtmem.api.call_keys import CallKey
-from crdtmem.api.conflicts import file_version_text, forked_thread, one_per_fork
+from crdtmem.api.conflicts import content_text, forked_thread, one_per_fork
 from crdtmem.api.facts import Claim
 from crdtmem.api.facts.claim_order import entries_of
 from crdtmem.api.files.records import content_hash, described_file
@@ -56,7 +56,6 @@ from crdtmem.teams.conflicts import support_text, topic_at
 
 if TYPE_CHECKING:
     from crdtmem.api.files import Files
-    from crdtmem.api.files.reader import CompetingContent
 
 _LISTED: Final = 10
 _FURTHER_READS, _PER_READ = 10, 200
@@ -225,12 +224,9 @@ def _listed(conflict: Conflict) -> ListedConflict:
         user = first.get("user") if isinstance(first, dict) else None
         name = f"fact of user {user}" if user else "fact"
         return ListedConflict(space, name, path_to("facts", space, key), sides)
-    versions = [file_version_text(key, one["value"]) for one in conflict.siblings]
-    sides = {
-        version or literal_text(one["value"]): one
-        for version, one in zip(versions, conflict.siblings, strict=True)
-    }
-    name = f"file {key.rpartition('//')[0]}" if any(versions) else f"{datatype} {key}"
+    text = content_text if conflict.file else literal_text
+    sides = {text(one["value"]): one for one in conflict.siblings}
+    name = f"file {conflict.file}" if conflict.file else f"{datatype} {key}"
     path = path_to("conflicts", space, key, datatype=datatype)
     return ListedConflict(space, ", ".join((name, *conflict.path)), path, sides)
 
@@ -284,15 +280,19 @@ def _choice(siblings: Sequence[Mapping[str, Any]], shown: Any, field: Any = None
     )
 
 
-def _file_choice(versions: Sequence[CompetingContent]) -> _Choice:
+def _file_choice(conflict: Conflict) -> _Choice:
     """Return the conflict between contents of a file; each is chosen by its hash."""
 
-    def text(one: CompetingContent) -> str:
-        content = one.content
-        return content if isinstance(content, str) else f"{len(content):,} bytes, {one.hash[:6]}"
+    def text(content: str | bytes) -> str:
+        if isinstance(content, str):
+            return content
+        return f"{len(content):,} bytes, {content_hash(content)[:6]}"
 
-    siblings = [{**one.entry.as_value(), "value": one.hash, "text": text(one)} for one in versions]
-    return _choice(siblings, versions[-1].hash)
+    siblings = [
+        {**one, "value": content_hash(one["value"]), "text": text(one["value"])}
+        for one in conflict.siblings
+    ]
+    return _choice(siblings, content_hash(conflict.value))
 
 
 def _parsed_json(text: str) -> Any:
@@ -308,7 +308,7 @@ async def _file_under_key(visit: Visit, options: WriteOptions) -> tuple[Files, s
         return None
     files = visit.opened(options).files
     held = await files.reader.held(visit.key)
-    return None if held is None else (files, held.record.path)
+    return (files, held.record.path) if held and held.record.exists else None
 
 
 async def _under_key(visit: Visit) -> list[Conflict]:
@@ -324,8 +324,8 @@ async def _conflicts(visit: Visit) -> web.StreamResponse:
     """Return the page with the conflicts under a key."""
     space, key, datatype = visit.space, visit.key, visit.query().datatype
     if (file := await _file_under_key(visit, WriteOptions())) is not None:
-        versions = await file[0].reader.versions(key)
-        choices = [_file_choice(versions)] if versions else []
+        conflict = await file[0].conflict(file[1])
+        choices = [_file_choice(conflict)] if conflict else []
     elif datatype == "map":
         choices = [_choice(one.siblings, one.value, one.field) for one in await _under_key(visit)]
     elif datatype == "document":
@@ -419,9 +419,8 @@ async def _settle_file(visit: Visit, sent: SettleValue, files: Files, path: str)
     # Browsers send the line breaks of a form as CRLF.
     written = sent.written.replace("\r\n", "\n")
     wanted = content_hash(written) if sent.is_written else sent.value()
-    versions = await files.reader.versions(visit.key)
-    dots = [parse_dot(one.entry.dot) for one in versions]
-    if Observed(dot for dot in dots if dot is not None) != Observed.parse(sent.observed):
+    conflict = await files.conflict(path)
+    if conflict is None or _file_choice(conflict).observed != Observed.parse(sent.observed):
         # The write of a file has no operation id, so its record shows a form that was sent twice.
         record = (await _read(visit, "register", "")).siblings
         stored = [(one.author, described_file(visit.key, one.value)[1]) for one in record]
@@ -430,10 +429,11 @@ async def _settle_file(visit: Visit, sent: SettleValue, files: Files, path: str)
         ]:
             return
         raise Overtaken
-    contents = [written] if sent.is_written else [v.content for v in versions if v.hash == wanted]
+    offered = [one["value"] for one in conflict.siblings if content_hash(one["value"]) == wanted]
+    contents = [written] if sent.is_written else offered
     if not contents:
         raise InvalidValue("this content is not among those of the file", hint="reload the page")
-    await files.write(path, contents[0])
+    await files.settle(conflict, contents[0])
 
 
 ROUTES: Final = (
