@@ -109,6 +109,8 @@ class Contest[C]:
     """Whether the settler has too little trust to end the conflict."""
     is_one_place: bool = True
     """False if the sides are separate facts, of which a settlement removes none."""
+    is_merged: bool = False
+    """Whether each side holds the edits of the others too."""
 
 
 class Settler[P, C](Follower[Any]):

@@ -31,7 +31,7 @@ def spaces(memory: SyncMemory, name: str = "shop") -> list[Any]:
     return [memory.session(author=by, trust=n).space(name) for by, n in (("owner", 5), ("bot", 0))]
 
 
-@pytest.mark.parametrize("chosen", [{}, {"quota_keys": 99}, {"resolver": "latest"}])
+@pytest.mark.parametrize("chosen", [{}, {"quota_keys": 99}, {"resolver": "edits"}])
 @pytest.mark.parametrize("write", WRITES)
 def test_less_trusted_write_is_a_listed_conflict(
     memory: SyncMemory, write: str, chosen: dict[str, Any]
@@ -47,6 +47,29 @@ def test_less_trusted_write_is_a_listed_conflict(
     assert [one.value for one in bot.register("k0").read().siblings] == [100]
     WRITES[write](owner, 200)
     assert [one.value for one in bot.register("k0").read().siblings] == [200]
+
+
+@pytest.mark.parametrize(
+    ("resolver", "of_all", "of_trusted"),
+    [
+        ("keep_all", [100, 999], [100]),
+        ("latest", 999, 100),
+        ("maximum", 999, 100),
+        ("manual", None, 100),
+    ],
+)
+def test_chosen_resolver_sees_less_trusted_siblings_unless_trust_orders_the_space(
+    memory: SyncMemory, resolver: str, of_all: Any, of_trusted: Any
+) -> None:
+    owner, bot = spaces(memory)
+    owner.set_policy(Policy(resolver=resolver))
+    for space, value in ((owner, 100), (bot, 999)):
+        space.put("k0", value)
+        space.map("limits").set("refund", value)
+    assert bot.get("k0") == bot.map("limits").get("refund") == of_all
+    assert [sibling.value for sibling in bot.register("k0").read().siblings] == [100, 999]
+    owner.set_policy(Policy(trust_ordered=True))
+    assert bot.get("k0") == bot.map("limits").get("refund") == of_trusted
 
 
 @pytest.mark.parametrize("write", WRITES)

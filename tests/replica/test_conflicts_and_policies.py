@@ -20,7 +20,7 @@ from crdtmem.crdt.version_vector import Observed
 from crdtmem.engine import Engine
 from crdtmem.errors import InvalidValue, SiblingLimit, UnknownName
 from crdtmem.memory.memory import Memory
-from crdtmem.replica import reader
+from crdtmem.replica import read_results
 from crdtmem.replica.effects import Persist
 from crdtmem.replica.paging import PART_BYTES
 from crdtmem.replica.read_results import describe
@@ -228,7 +228,7 @@ def test_page_of_conflicts_describes_only_its_own_entries(
     async def scene(served: Served) -> None:
         keys = [f"key-{number:03}" for number in range(300)]
         await _contest(served.node.memory, keys, "Rome")
-        monkeypatch.setattr(reader, "describe", count)
+        monkeypatch.setattr(read_results, "describe", count)
         pages = await _pages(served, 20)
         assert [len(page) for page in pages] == [20] * 15
         assert [one["key"] for page in pages for one in page] == keys

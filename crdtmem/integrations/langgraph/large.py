@@ -22,7 +22,7 @@ from crdtmem.api.backend import NodeTime
 from crdtmem.api.handles import Map
 from crdtmem.api.session import MemoryProtocol, OpenTransaction
 from crdtmem.crdt.batch import SpaceKey
-from crdtmem.crdt.codec import pack, unpack
+from crdtmem.crdt.codec import freeze, pack, unpack
 from crdtmem.crdt.datatypes.codes import MAP
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.slices import sliced
@@ -215,7 +215,8 @@ class Parts:
                 break
             # Another writer removed them before this write ended, or added them since it began.
             await self.write(lacking, ttl_ms)
-        named = {one for entry in reading.entries for one in _references(entry[1])}
+        values = [merged_item(reading), *[freeze(sibling.value) for sibling in reading.siblings]]
+        named = {name for value in values for name in _references(value)}
         for name, mark in marks.items():
             if name not in named and await self._has_ended(_single(mark.value)):
                 await self._remove(name, mark)

@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from crdtmem.api.conflicts import count_open_files, is_row_of_file, one_per_fork, open_conflicts
+from crdtmem.api.conflicts import count_open_files, is_row_of_file, one_per_fork
 from crdtmem.api.shards.one_store import one_shard_fields
 from crdtmem.common.event_loops import retrieve_error
 from crdtmem.crdt.batch import SpaceName
@@ -23,6 +23,7 @@ from crdtmem.crdt.redaction import previous_hash_of
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ConditionFailed, InvalidValue, MalformedFrame, StoreCorrupt
+from crdtmem.memory.open_places import open_places
 from crdtmem.node.access.grant import Grant, may_see
 from crdtmem.node.footprint import Footprint
 from crdtmem.node.handlers.request import Handler, VerbRequest, handlers_of
@@ -296,12 +297,14 @@ def _count_conflicts(
     yield from replica.census.catch_up()
     yield from replica.document_conflicts.catch_up()
     count, forks, of_files = 0, set[tuple[str, str]](), list[Conflict]()
-    for row in replica.conflicts(None, memory.now_us(), among=partial(may_see, grant)):
-        for conflict in one_per_fork(open_conflicts([Conflict(*row)]), forks):
-            if is_row_of_file(conflict):
-                of_files.append(conflict)
-            else:
-                count += 1
+    places = replica.contested_places(None, memory.now_us(), among=partial(may_see, grant))
+    for place in open_places(replica.memo, places):
+        if place is not None and place.stands_alone:
+            count += 1
+        elif place is not None and is_row_of_file(place.conflict()):
+            of_files.append(place.conflict())
+        elif place is not None:
+            count += len([*one_per_fork([place.conflict()], forks)])
         yield
     return count, of_files
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import (
     Generator,
+    Iterable,
     Iterator,
     Sequence,
 )
@@ -20,6 +21,7 @@ from crdtmem.crdt.datatypes.log import LogType
 from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.member import lone_name
 from crdtmem.crdt.datatypes.set import AddWinsSet, RemoveWinsSet
+from crdtmem.crdt.edits import are_marked
 from crdtmem.crdt.entries import (
     NO_METADATA,
     ORIGIN,
@@ -87,7 +89,7 @@ def require_observed(
         raise ConditionFailed(
             f"{operation.key!r} does not hold exactly the observed entries",
             hint="decide again from the attached siblings, and write with their Observed",
-            siblings=_described(held),
+            siblings=_described(held, _slots_among(kind, view, held), view.reader()),
             observed=str(Observed(dots)),
         )
 
@@ -200,9 +202,22 @@ def is_limited(held: tuple[Entry, ...], options: Options | None) -> bool:
     return options.observed.isdisjoint(entry[0] for entry in held)
 
 
-def _described(held: Sequence[Entry]) -> list[dict[str, Any]]:
-    """Return siblings for an error."""
-    return [describe(entry).as_value() for entry in SpaceReader(0).as_listed(tuple(held))]
+def _slots_among(kind: DataType, view: StagedView, held: Sequence[Entry]) -> list[Sequence[Entry]]:
+    """Return the siblings of each place of a key that may merge some of the ``held`` entries."""
+    if len(held) < 2 or not are_marked(held):
+        return []
+    if not kind.nested:
+        return [held]
+    dots = {entry[0] for entry in held}
+    return [slot for _, slot in view.fields() if len(slot) > 1 and slot[0][0] in dots]
+
+
+def _described(
+    held: Sequence[Entry], slots: Iterable[Sequence[Entry]], reader: SpaceReader
+) -> list[dict[str, Any]]:
+    """Return entries for an error; those of ``slots`` as a reading shows them."""
+    listed = {e[0]: e for slot in slots for e in reader.as_listed(reader.live(Siblings(slot)))}
+    return [describe(listed.get(entry[0], entry)).as_value() for entry in held]
 
 
 def sibling_limit_error(key: str, held: Sequence[Entry]) -> SiblingLimit:
@@ -210,6 +225,6 @@ def sibling_limit_error(key: str, held: Sequence[Entry]) -> SiblingLimit:
     return SiblingLimit(
         f"{key!r} holds {len(held)} concurrent values, which is the limit",
         hint="read them, and write with their Observed to settle them",
-        siblings=_described(held),
+        siblings=_described(held, [held], SpaceReader(0)),
         observed=str(Observed(entry[0] for entry in held)),
     )
