@@ -22,6 +22,7 @@ from crdtmem.cli.times import find_moment, local_time, moment_field
 from crdtmem.client.client import Client
 from crdtmem.crdt.codec import freeze
 from crdtmem.crdt.datatypes import DATATYPES
+from crdtmem.crdt.datatypes.base import DISPLACED
 from crdtmem.crdt.datatypes.codes import MAP, REGISTER
 from crdtmem.crdt.datatypes.member import check_path
 from crdtmem.crdt.edits import has_parts, is_stub
@@ -162,12 +163,12 @@ def get_command(
         return
     if as_of is not None:
         click.echo(f"as of {reading.context}", err=True)
-    _show(reading, datatype)
+    _show(reading)
     if siblings:
         _show_siblings(reading)
 
 
-def _show(reading: Reading, datatype: str) -> None:
+def _show(reading: Reading) -> None:
     """Print a value, and notes on standard error: more pages, other datatypes, conflicts."""
     click.echo(json_text(reading.value))
     if reading.before is not None:
@@ -176,7 +177,7 @@ def _show(reading: Reading, datatype: str) -> None:
         click.echo("nothing is held under this key", err=True)
     for other in reading.also:
         click.echo(f"also held under this key: a {other}", err=True)
-    if reading.contested and datatype == "document":
+    if any(other.startswith(DISPLACED) for other in reading.also):
         click.echo("contested: crdtmem conflicts shows the displaced values", err=True)
     elif reading.contested:
         click.echo(

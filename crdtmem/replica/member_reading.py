@@ -7,17 +7,18 @@ The members of a stream are its consumer groups: see ``crdt.streams.groups.selec
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import Any, Final
+from collections.abc import Iterable
+from typing import Any, Final, cast
 
 from crdtmem.crdt.codec import freeze, plain
 from crdtmem.crdt.datatypes import DATATYPES
-from crdtmem.crdt.datatypes.base import element_field
+from crdtmem.crdt.datatypes.base import Reader, element_field
 from crdtmem.crdt.datatypes.codes import MAP, REGISTER
+from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.member import (
     Path,
     member_field,
-    parse_field,
+    prefixes_at,
     prefixes_below,
 )
 from crdtmem.crdt.entries import Field, Slot
@@ -29,6 +30,7 @@ from crdtmem.crdt.text.spelling import held_form, other_forms
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.read_results import Reading
 
+MAP_TYPE: Final = cast("MapType", DATATYPES["map"])
 _SETS: Final = frozenset(DATATYPES[name].code for name in ("set", "set_remove_wins"))
 
 
@@ -51,14 +53,8 @@ def check_member(datatype: int, member: Any) -> Any:
     )
 
 
-def fields_of_member(
-    table: Table, key: str, member: Any, is_live: Callable[[Slot], bool]
-) -> list[Field] | None:
-    """Return the fields that determine a member's reading; some may have been removed.
-
-    ``None`` if the whole map has to be read, because the path may name one of several competing
-    values: see ``_may_be_label``.
-    """
+def fields_of_member(table: Table, key: str, member: Any, reader: Reader) -> list[Field]:
+    """Return the fields that determine a member's reading."""
     held: dict[Field, Slot] = table.slots.get(key, {})
     if table.datatype != MAP:
         element = (
@@ -66,29 +62,28 @@ def fields_of_member(
             if (type(member) is str)
             else member
         )
-        return [element_field(element)]
+        return [field] if (field := element_field(element)) in held else []
     for path in (member, *other_forms(member)):
-        plain, below = member_field(path, REGISTER), table.fields_below(key, prefixes_below(path))
-        found = [*below, plain]
-        if len(found) > 1 or plain in held:
-            return found
-    for size in range(len(member) - 1, 0, -1):
-        above = member[:size]
-        found = [member_field(above, REGISTER)]
-        for field in table.fields_below(key, prefixes_below(above)):
-            if field in held and is_live(held[field]):
-                if (place := parse_field(field)) is not None and place.path != above:
-                    # The name above has members of its own, so it holds no dict to look into.
-                    return None if _may_be_label(member) else []
-                found.append(field)
-        if any(field in held and is_live(held[field]) for field in found):
-            return found
-    return None if _may_be_label(member) else []
+        # A value above the path may hold the member as a part, or displace it.
+        above = [path[:size] for size in range(1, len(path))]
+        top = next((one for one in above if holds_value(table, key, one, reader)), path)
+        if fields := fields_at_and_below(table, key, top):
+            return fields
+    return []
 
 
-def _may_be_label(path: Path) -> bool:
-    """Return whether a name looks like ``"name (counter)"``, the label of a competing value."""
-    return any(" (" in name for name in path)
+def fields_at_and_below(table: Table, key: str, path: Path) -> list[Field]:
+    """Return the fields of a map's members at a path and below it."""
+    held = table.slots.get(key, {})
+    fields = [*table.fields_below(key, prefixes_below(path)), member_field(path, REGISTER)]
+    return [field for field in fields if field in held]
+
+
+def holds_value(table: Table, key: str, path: Path, reader: Reader) -> bool:
+    """Return whether a map has a visible plain or typed member at a path."""
+    held = table.slots.get(key, {})
+    fields = [member_field(path, REGISTER), *table.fields_below(key, prefixes_at(path))]
+    return MAP_TYPE.exists({field: held[field] for field in fields if field in held}, reader)
 
 
 def value_at(value: Any, path: Iterable[str]) -> tuple[Any, bool]:

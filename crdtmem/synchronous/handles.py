@@ -421,8 +421,9 @@ class SyncMap[R](SyncExpiring[R]):
         after so many milliseconds, and renews the members that were written with the same
         ``ttl_ms``.
 
-        If one region writes ``"hotel"`` as a dict while another writes members below it, the map
-        shows the dict as ``hotel (register)``, until ``"hotel"`` is written again.
+        If the name holds members and the value is a dict, only the members that differ are written,
+        so concurrent edits merge as in a dict. Where concurrent writes leave a name with values
+        that cannot be united, such as a text and a counter, ``Space.conflicts`` lists them.
         """
 
     def update(self, members: dict[str, Any], *, ttl_ms: int | None = None) -> R:

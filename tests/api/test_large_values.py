@@ -120,7 +120,7 @@ def test_member_reads_as_in_the_whole_map() -> None:
         transaction = Transaction()
         transaction.add(Operation(("s",), MAP, "k", "apply", counted, repeated))
         await memory.commit(transaction)
-        assert await tree.get("visits (counter)") == 2
+        assert await tree.get("visits (counter)") is None
         await tree.apply(["deep", "er"], "set", "update", ["x", "y"])
         for number in range(100):
             await tree.set(["deep", str(number)], number)

@@ -40,6 +40,7 @@ from crdtmem.crdt.entries import (
     pack_dot,
 )
 from crdtmem.crdt.field_order import begins_with
+from crdtmem.crdt.policy import DEFAULT_POLICY
 from crdtmem.crdt.resolvers.pick_one import latest
 from crdtmem.crdt.table import Overlay, State, Table
 from crdtmem.crdt.version_vector import VersionVector
@@ -53,6 +54,7 @@ class HarnessReader:
     """A ``Reader`` at one moment, with the default resolver."""
 
     lists_one = False
+    policy = DEFAULT_POLICY
     team = None
     trust_ordered = False
     outsiders = frozenset[int]()

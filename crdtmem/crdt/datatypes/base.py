@@ -39,8 +39,15 @@ from crdtmem.crdt.batch import Segment
 from crdtmem.crdt.codec import freeze, pack, thaw, unpack
 from crdtmem.crdt.entries import Entry, Field, Siblings, Slot, without_copies
 from crdtmem.crdt.folds import Folds
+from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.prolonging import PROLONGS, any_prolongs, prolonged
 from crdtmem.errors import InvalidValue, UnknownName
+
+DISPLACED: Final = "displaced value at "
+"""In ``also`` of a reading, this precedes the path of a value that lost its name to another."""
+
+MOST_DISPLACED: Final = 100
+"""The most paths of displaced values that a reading names."""
 
 Rest = Callable[[], Iterable[Entry]]
 Places = Iterable[tuple[Field, Slot]]
@@ -259,6 +266,10 @@ class Reader(Protocol):
         """Whether readers see only the siblings of the highest trust."""
 
     @property
+    def policy(self) -> Policy:
+        """The policy of the space."""
+
+    @property
     def team(self) -> TopicRule | None:
         """The rule for the facts of a team's space, else ``None``."""
 
@@ -444,7 +455,7 @@ class DataType(ABC):
         return self.expiring
 
     def also(self, place: Any, reader: Reader) -> tuple[str, ...]:
-        """Return the names under which ``value`` shows values that compete for another name."""
+        """Return the places at which ``value`` displaces a value that is no sibling."""
         return ()
 
     def leaves_behind(self, segment: Segment) -> bool:
@@ -521,7 +532,8 @@ class NestedType(DataType):
 
     def is_contested(self, several: Mapping[Field, Slot], reader: Reader, also: list[str]) -> bool:
         """Return whether a reading is contested, given its fields with siblings and ``also``."""
-        return any(True for _ in self.conflicts(several, reader))
+        is_displaced = any(name.startswith(DISPLACED) for name in also)
+        return is_displaced or any(True for _ in self.conflicts(several, reader))
 
     def touches(
         self, view: WriteView, operation: str, arguments: tuple[Any, ...]

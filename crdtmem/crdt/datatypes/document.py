@@ -30,6 +30,8 @@ from typing import Any, ClassVar, Final
 
 from crdtmem.crdt.batch import REMOVED
 from crdtmem.crdt.datatypes.base import (
+    DISPLACED,
+    MOST_DISPLACED,
     OWN_DOT,
     NestedType,
     Places,
@@ -58,11 +60,6 @@ COMPACT_MOST_COUNT: Final = 1_000
 
 COMPACT_LIMIT_BYTES: Final = 256 * 1024
 """The largest compacted update: far below the limit on values, so that every node accepts it."""
-
-_DISPLACED: Final = "displaced value at "
-
-_MOST_PATHS: Final = 100
-"""The most paths of displaced values that a reading names."""
 
 
 class DocumentType(NestedType):
@@ -159,12 +156,8 @@ class DocumentType(NestedType):
         document = yield from materialise_in_slices(updates)
         displaced = yield from displaced_values(updates, document)
         paths = {"/".join(map(str, one.path)) for one in displaced if one.is_conflict}
-        also += [_DISPLACED + path for path in sorted(paths)[:_MOST_PATHS]]
+        also += [DISPLACED + path for path in sorted(paths)[:MOST_DISPLACED]]
         return plain_value(document)
-
-    def is_contested(self, several: Mapping[Field, Slot], reader: Reader, also: list[str]) -> bool:
-        """Return whether a value is displaced; updates themselves never compete."""
-        return any(name.startswith(_DISPLACED) for name in also)
 
     def _shown(self, place: Mapping[Field, Slot] | None, reader: Reader) -> list[Entry]:
         if place is None:

@@ -7,13 +7,10 @@ removes the observed entries at a path and below it, each member by the delete o
 that concurrent and unobserved changes survive.
 
 A write leaves each name in one form: it replaces the members below its path, and a path into a dict
-changes that dict (see ``member_forms``).
+changes that dict, and a dict over members changes these members (see ``member_forms``).
 
-After concurrent writes, one name may hold several things: members below it, a plain value, a
-counter. All are kept and shown.
-The name shows members below it first, then the datatype with the lowest code (plain values
-have the lowest). The rest appears as ``"name (counter)"``, with a prime where that name is taken,
-and ``also`` lists these names.
+After concurrent writes, one name may hold several forms: members below it, a plain value, a
+counter. ``member_clashes`` says how they are read.
 
 A delete without ``Observed`` removes the entries that its replica held. A map without members
 is absent.
@@ -23,12 +20,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from dataclasses import replace
-from itertools import repeat
+from itertools import chain, repeat
 from typing import Any, ClassVar, Final, cast
 
 from crdtmem.crdt.batch import Segment
 from crdtmem.crdt.codec import SCALARS, freeze, thaw
 from crdtmem.crdt.datatypes.base import (
+    DISPLACED,
+    MOST_DISPLACED,
     DataType,
     MapView,
     NestedType,
@@ -36,6 +35,8 @@ from crdtmem.crdt.datatypes.base import (
     Reader,
     WriteView,
     is_conflict,
+    live_entries,
+    most_trusted,
 )
 from crdtmem.crdt.datatypes.document import DocumentType
 from crdtmem.crdt.datatypes.member import (
@@ -49,10 +50,14 @@ from crdtmem.crdt.datatypes.member import (
     parse_field,
     prefixes_below,
 )
+from crdtmem.crdt.datatypes.member_clashes import MAP, Clashes, Form, read_name
 from crdtmem.crdt.datatypes.member_forms import Forms, put_plain
 from crdtmem.crdt.datatypes.register import RegisterType
+from crdtmem.crdt.edits import ABSENT
+from crdtmem.crdt.edits.reading import stamp_among
 from crdtmem.crdt.entries import Entry, Field, FieldSlots, Siblings, Slot, as_siblings
 from crdtmem.crdt.field_order import are_lone
+from crdtmem.crdt.resolvers import EDITS
 from crdtmem.crdt.slices import SLICE, finish, sliced, sorted_in_slices
 from crdtmem.crdt.text.spelling import held_form, other_forms
 from crdtmem.errors import InvalidValue, UnknownName
@@ -62,15 +67,15 @@ _FIELDS_LOOKED_AT: Final = 200
 
 
 class _Node:
-    """One name of a reading under construction: its own values, and the names below it.
+    """One name of a reading under construction: its typed members' values, and the names below it.
 
     Plain values below it are in ``plain``, by name, since most names hold nothing else.
     """
 
-    __slots__ = ("below", "plain", "values")
+    __slots__ = ("below", "plain", "typed")
 
     def __init__(self) -> None:
-        self.values: dict[int, Any] = {}
+        self.typed: list[Any] = []
         self.plain: dict[str, Any] = {}
         self.below: dict[str, _Node] = {}
 
@@ -79,7 +84,7 @@ class MapType(NestedType):
     """A map of named members; ``members`` are the datatypes that it may hold, by name."""
 
     name = "map"
-    code = 10
+    code = MAP
     conflicting = True
     collectible = True
     operations: ClassVar[Mapping[str, str]] = {
@@ -215,6 +220,8 @@ class MapType(NestedType):
             forms = Forms(view, self.members_by_code)
             if (dot := forms.write_into_dict(names[:-1], {names[-1]: frozen})) is not None:
                 return dot
+            self._remove_empty_dicts(view, names)
+            return forms.write_into_members(names, frozen) or put_plain(view, names, frozen)
         if len(names) > 1:
             self._remove_empty_dicts(view, names)
         return put_plain(view, names, frozen)
@@ -231,15 +238,16 @@ class MapType(NestedType):
         With ``path`` the names are written below it. Raises before any value is written.
         """
         paths = self.update_paths(values, path)
-        frozen = [freeze(value) for value in values.values()]
+        frozen = dict(zip(paths, map(freeze, values.values()), strict=True))
         if paths and (len(paths[0]) > 1 or view.holds_paths) and not view.restores:
-            named = {names[-1]: value for names, value in zip(paths, frozen, strict=True)}
-            if Forms(view, self.members_by_code).write_into_dict(paths[0][:-1], named) is not None:
-                return len(frozen)
+            forms = Forms(view, self.members_by_code)
+            named = {names[-1]: value for names, value in frozen.items()}
+            if forms.write_into_dict(paths[0][:-1], named) is not None:
+                return len(paths)
+            frozen = {at: v for at, v in frozen.items() if not forms.write_into_members(at, v)}
         self._remove_empty_dicts(view, paths[0] if paths else ())
-        fields = [member_field(names, RegisterType.code) for names in paths]
-        view.put_each(dict(zip(fields, frozen, strict=True)))
-        return len(frozen)
+        view.put_each({member_field(at, RegisterType.code): v for at, v in frozen.items()})
+        return len(paths)
 
     @staticmethod
     def update_paths(values: Any, path: Any = ()) -> list[Path]:
@@ -410,8 +418,10 @@ class MapType(NestedType):
             datatype = None if member is None else self.members_by_code.get(member.datatype)
             if datatype is not None and datatype.conflicting:
                 entries = reader.live(slot)
-                is_plain = datatype.code == RegisterType.code
-                if reader.hides_any(entries) if is_plain else is_conflict(entries):
+                if datatype.code != RegisterType.code:
+                    if is_conflict(entries):
+                        yield field, entries
+                elif reader.hides_any(entries) and _stamp(member.path, entries, reader) is ABSENT:
                     yield field, entries
 
     def value(self, place: FieldSlots | None, reader: Reader) -> dict[str, Any]:
@@ -419,10 +429,18 @@ class MapType(NestedType):
         return finish(self.value_in_slices((place or {}).items(), reader, []))
 
     def also(self, place: FieldSlots | None, reader: Reader) -> tuple[str, ...]:
-        """Return the names that show competing values, as paths joined by ``/``."""
-        renamed: list[str] = []
-        finish(self.value_in_slices((place or {}).items(), reader, renamed))
-        return tuple(renamed)
+        """Return the paths at which forms clash, each joined by ``/``."""
+        displaced: list[str] = []
+        finish(self.value_in_slices((place or {}).items(), reader, displaced))
+        return tuple(displaced)
+
+    def clashes(
+        self, place: FieldSlots, path: Path, reader: Reader
+    ) -> Generator[None, None, Clashes]:
+        """Return the clashes at and below a path; ``place`` has the fields there."""
+        clashes: Clashes = {}
+        yield from self._read_shared({path: {}}, place.items(), reader, clashes)
+        return clashes
 
     def value_in_slices(
         self, place: Places, reader: Reader, also: list[str]
@@ -432,7 +450,9 @@ class MapType(NestedType):
         plain, lists_one = root.plain, reader.lists_one
         others: dict[tuple[Path, int], Any] = {}
         held: Iterable[tuple[Field, Any]] = place
+        parts: list[Iterable[tuple[Field, Slot]]] = []
         for part in sliced(held):
+            parts.append(part)
             for field, slot in part:
                 name = lone_name(field)
                 if name is None:
@@ -448,7 +468,13 @@ class MapType(NestedType):
             for (path, code), inner in members:
                 yield from self._put_in(root, path, self.members_by_code[code], inner, reader)
             yield
-        return (yield from self._render(root, (), also))
+        shared: dict[Path, dict[str, Any]] = {}
+        value = yield from self._render(root, (), shared)
+        if shared:
+            clashes: Clashes = {}
+            yield from self._read_shared(shared, chain.from_iterable(parts), reader, clashes)
+            also += [DISPLACED + "/".join(path) for path in sorted(clashes)[:MOST_DISPLACED]]
+        return value
 
     def _put_in(
         self, root: _Node, path: Path, datatype: DataType, inner: Any, reader: Reader
@@ -459,22 +485,20 @@ class MapType(NestedType):
         node = root
         for name in path[:-1]:
             node = node.below.setdefault(name, _Node())
+        value = yield from _member_value(path, datatype, inner, reader)
         if datatype.code == RegisterType.code:
-            node.plain[path[-1]] = datatype.value(inner, reader)
-            return
-        value: Any
-        if isinstance(datatype, NestedType) and len(inner) > SLICE:
-            value = yield from datatype.value_in_slices(inner.items(), reader, [])
+            node.plain[path[-1]] = value
         else:
-            value = datatype.value(inner, reader)
-        node.below.setdefault(path[-1], _Node()).values[datatype.code] = value
+            node.below.setdefault(path[-1], _Node()).typed.append(value)
 
     def _render(
-        self, node: _Node, path: Path, renamed: list[str]
+        self, node: _Node, path: Path, shared: dict[Path, dict[str, Any]]
     ) -> Generator[None, None, dict[str, Any]]:
-        """Return the names below a node as a dict; adds renamed ones to ``renamed``."""
+        """Return the names below a node as a dict.
+
+        A name with several forms is left as ``None``; ``shared`` gets its path and that dict.
+        """
         shown: dict[str, Any] = {}
-        yielded: list[tuple[str, str, Any]] = []
         below, plain = node.below, node.plain
         names = yield from sorted_in_slices(list(plain | below if below else plain))
         for part in sliced(names):
@@ -482,27 +506,58 @@ class MapType(NestedType):
                 child = below.get(name)
                 if child is None:
                     shown[name] = plain[name]
-                    continue
-                if name in plain:
-                    child.values[RegisterType.code] = plain[name]
-                held = [
-                    (self.members_by_code[code].name, child.values[code])
-                    for code in sorted(child.values)
-                ]
-                if child.below or child.plain:
-                    lower = yield from self._render(child, (*path, name), renamed)
-                    held.insert(0, (self.name, lower))
-                shown[name] = held[0][1]
-                yielded += [(name, type_name, value) for type_name, value in held[1:]]
+                elif (name in plain) + len(child.typed) + bool(child.below or child.plain) > 1:
+                    shown[name], shared[*path, name] = None, shown
+                elif child.typed:
+                    shown[name] = child.typed[0]
+                else:
+                    shown[name] = yield from self._render(child, (*path, name), shared)
             if len(part) == SLICE:
                 yield
-        for name, type_name, value in yielded:
-            label = f"{name} ({type_name})"
-            while label in shown:
-                label += "'"
-            shown[label] = value
-            renamed.append("/".join((*path, label)))
         return shown
+
+    def _read_shared(
+        self, shared: Mapping[Path, dict[str, Any]], place: Places, reader: Reader, clashes: Clashes
+    ) -> Generator[None]:
+        """Read the names with several forms into the dicts that ``shared`` has for their paths."""
+        members: dict[tuple[Path, int], Any] = {}
+        for part in sliced(place):
+            for field, slot in part:
+                self._add_slot(members, field, slot)
+            yield
+        forms: dict[Path, list[Form]] = {path: [] for path in shared}
+        for some in sliced(members.items()):
+            for (path, code), inner in some:
+                datatype = self.members_by_code[code]
+                tops = [path[:size] for size in range(1, len(path) + 1) if path[:size] in shared]
+                if tops and datatype.exists(inner, reader):
+                    value = yield from _member_value(path, datatype, inner, reader)
+                    slots = [*inner.values()] if datatype.nested else [inner]
+                    entries = live_entries(slots, reader)
+                    forms[tops[0]].append(Form(path, code, value, entries, len(path)))
+            yield
+        by_trust = reader.policy.trust_ordered is not False
+        for path, parent in shared.items():
+            parent[path[-1]] = yield from read_name(path, forms[path], clashes, by_trust=by_trust)
+
+
+def _member_value(
+    path: Path, datatype: DataType, inner: Any, reader: Reader
+) -> Generator[None, None, Any]:
+    """Return the value of a visible member; ``inner`` is its slot, or its slots by field."""
+    if isinstance(datatype, NestedType) and len(inner) > SLICE:
+        return (yield from datatype.value_in_slices(inner.items(), reader, []))
+    if datatype.code == RegisterType.code and type(inner) is Siblings:
+        if (stamp := _stamp(path, reader.live(inner), reader)) is not ABSENT:
+            return stamp
+    return datatype.value(inner, reader)
+
+
+def _stamp(path: Path, entries: tuple[Entry, ...], reader: Reader) -> Any:
+    """Return the merge of a nested member such as ``updated_at``, as in a dict; else ``ABSENT``."""
+    if len(path) < 2 or len(entries) < 2 or reader.policy.resolver != EDITS:
+        return ABSENT
+    return stamp_among(path[-1], entries) if most_trusted(entries) == entries else ABSENT
 
 
 def _prefix(path: Any = ()) -> Path:

@@ -2,14 +2,15 @@
 
 A name holds a plain value, or a typed member, or the members below it. A plain write replaces the
 other forms at and below its path, and those above it that are no dicts. A path that leads into a
-dict changes that dict. An operation of a typed member replaces no value: it is refused instead.
+dict changes that dict, and a dict over members writes the members that differ, so concurrent edits
+merge in either form. An operation of a typed member replaces no value: it is refused instead.
 
 One entry has one expiry and one list of subjects, and holds no typed member. Where a write into a
 dict would break that, the dict is *split*: each of its other parts becomes a member of its own,
 with the expiry and the subjects of the dict.
 
 Only the writer applies these rules. Concurrent writes, and writes that an undo, a rescue or an
-import repeats, can still leave several forms, all of which a reading shows: see ``map``.
+import repeats, can still leave several forms, which ``member_clashes`` reads.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import lru_cache, partial
 from typing import Any, Final
 
+from crdtmem.crdt.codec import freeze
 from crdtmem.crdt.datatypes.base import DataType, MapView
 from crdtmem.crdt.datatypes.member import (
     MemberView,
@@ -29,13 +31,17 @@ from crdtmem.crdt.datatypes.member import (
     prefixes_inside,
 )
 from crdtmem.crdt.datatypes.register import RegisterType
-from crdtmem.crdt.edits import ABSENT
+from crdtmem.crdt.edits import ABSENT, is_same
 from crdtmem.crdt.entries import Entry, Field, as_slot
+from crdtmem.crdt.resolvers import EDITS
 from crdtmem.crdt.text.spelling import held_form
-from crdtmem.errors import Forbidden, InvalidValue
+from crdtmem.errors import Forbidden, InvalidValue, LimitExceeded
 
 _REGISTER: Final = RegisterType()
 _PLAIN: Final = RegisterType.code
+
+_MOST_NEW_NAMES: Final = 1_000
+"""A dict that adds more names replaces the members, since each name would take a delta."""
 
 _Member = tuple[DataType, MemberView]
 
@@ -93,7 +99,7 @@ class Forms:
     def write_into_dict(self, above: Path, values: Mapping[str, Any]) -> int | None:
         """Write frozen values below a path that leads into a dict; return the dot of that dict.
 
-        Returns ``None`` if the caller has to write them as members. Nothing hides them then.
+        Returns ``None`` if the caller has to write them as members: see ``write_into_members``.
         """
         for member in self._above(above):
             _, held = member
@@ -108,28 +114,135 @@ class Forms:
             if whole and self._view.is_like(held.live()):
                 return _REGISTER.set(held, _with_parts(whole, steps, values))
             self._split(held, whole, steps, values)
-        if self._view.holds_paths:
-            for name in values:
-                for member in self._rivals((*above, name), _PLAIN):
-                    self._replace(member)
         return None
+
+    def write_into_members(self, path: Path, value: Any) -> int | None:
+        """Write a frozen value into the nested or typed members at a path; return a dot of it.
+
+        Returns ``None`` if the caller has to write it as a plain member. No other form is left at
+        the path then.
+        """
+        if not self._view.holds_paths:
+            return None
+        was_in_dict, rivals = self._make_room(path), self._rivals(path, _PLAIN)
+        if not rivals:
+            return None
+        members = [*rivals, *self._shown((), path)]
+        for member in rivals:
+            self._require_trust(member)
+        is_clash = (was_in_dict or len(members) > 1) and all(h.path == path for _, h in members)
+        if is_clash and self._shows(rivals[0], value):
+            # The write chooses this typed member. If any could be kept, and not only the first,
+            # two regions could each remove the other's choice.
+            return self._keep_only(rivals[0], members)
+        if (dot := self._write_names(path, value, members)) is not None:
+            return dot
+        for member in rivals:
+            self._replace(member)
+        return None
+
+    def _write_names(self, path: Path, value: Any, members: list[_Member]) -> int | None:
+        """Write a dict over the members below its path, name by name; return a dot of it.
+
+        Returns ``None``, and writes nothing, if the value has to be stored whole.
+        """
+        by_name: dict[str, list[_Member]] = {}
+        for member in members:
+            if len(member[1].path) > len(path):
+                by_name.setdefault(member[1].path[len(path)], []).append(member)
+        if not by_name or not self._merges_names or not _fits_members(path, value, by_name):
+            return None
+        # A dict may have one name in two Unicode forms.
+        absent = by_name.keys() - value.keys()
+        parts = {
+            name if name in by_name else held_form(name, absent.__contains__): part
+            for name, part in value.items()
+        }
+        for member in members:
+            if len(member[1].path) == len(path) or member[1].path[len(path)] not in parts:
+                self._replace(member)
+        return max([self._write_part((*path, n), parts[n], by_name.get(n, [])) for n in parts])
+
+    def _write_part(self, path: Path, value: Any, members: list[_Member]) -> int:
+        """Write one name of a dict over the members at and below it, unless it is unchanged."""
+        if (dot := self._write_names(path, value, members)) is not None:
+            return dot
+        for member in members:
+            if member[1].path == path and self._is_unchanged(member, value):
+                return self._keep_only(member, members)
+        for kind, held in members:
+            if kind.code != _PLAIN or held.path != path:
+                self._replace((kind, held))
+        return put_plain(self._view, path, value)
+
+    def _keep_only(self, kept: _Member, members: list[_Member]) -> int:
+        """Remove all members but one, and return a dot of that one."""
+        for member in members:
+            if member is not kept:
+                self._replace(member)
+        return max(entry[0] for entry in self._live(kept))
+
+    def _is_unchanged(self, member: _Member, value: Any) -> bool:
+        """Return whether a write of a value would leave a member as it is, and settle nothing."""
+        view, live = self._view, tuple(self._live(member))
+        if member[0].conflicting and view.observed is not None and len(member[1].slot()) > 1:
+            return False
+        is_trusted = all(stamp.trust >= view.trust for _, _, stamp in live)
+        return is_trusted and view.is_like(live) and self._shows(member, value)
+
+    def _shows(self, member: _Member, value: Any) -> bool:
+        return is_same(freeze(member[0].value(_place_of(member), self._view.reader())), value)
+
+    @staticmethod
+    def _live(member: _Member) -> list[Entry]:
+        kind, held = member
+        fields = [field for field, _ in held.fields()] if kind.nested else [None]
+        return [entry for field in fields for entry in held.live(field)]
+
+    @property
+    def _merges_names(self) -> bool:
+        """Whether concurrent edits of a dict merge; other resolvers choose among whole values."""
+        return self._view.reader().policy.resolver == EDITS
+
+    def _dicts_beside_members(self, above: Path) -> list[tuple[MemberView, dict[str, Any]]]:
+        """Return the dicts along a path that are read together with members below them."""
+        members = [one for size in range(len(above)) for one in self._shown((), above[: size + 1])]
+        return [
+            (member[1], whole)
+            for member in members
+            if (whole := self._dict_of(member)) and self._shown(prefixes_inside(member[1].path))
+        ]
+
+    def _make_room(self, path: Path) -> bool:
+        """Clear a member's place in the dicts beside members; return whether any held its path."""
+        dicts = self._dicts_beside_members(path[:-1])
+        for held, whole in dicts:
+            size = len(held.path) + 1
+            while size < len(path) and type(_part(whole, path[len(held.path) : size])) is dict:
+                size += 1
+            # A value that clashes with members already stays listed.
+            if size == len(path) or not self._shown(prefixes_inside(path[:size])):
+                self._remove_from_dict(held.path, path[len(held.path) : size])
+        return any(_part(whole, path[len(held.path) :]) is not ABSENT for held, whole in dicts)
 
     def remove_from_dicts(self, path: Path) -> None:
         """Remove a path from the dicts that hold it, if the writer has observed them."""
         for size in range(1, len(path)):
-            held = MemberView(self._view, path[:size], _PLAIN)
-            whole, steps = self._dict_of((_REGISTER, held)), path[size:]
-            if whole is None or _part(whole, steps) is ABSENT:
-                continue
-            self._require_trust((_REGISTER, held))
-            live, rest = held.live(), _with_parts(whole, steps[:-1], {steps[-1]: ABSENT})
-            if len(held.supersede(live)) < len(live):
-                continue
-            if self._view.is_like(live):
-                _REGISTER.set(held, rest)
-            else:
-                field = member_field(held.path, _PLAIN)
-                self._view.put_like(live, rest, held.supersede(held.slot()), field)
+            self._remove_from_dict(path[:size], path[size:])
+
+    def _remove_from_dict(self, path: Path, steps: Path) -> None:
+        held = MemberView(self._view, path, _PLAIN)
+        whole = self._dict_of((_REGISTER, held))
+        if whole is None or _part(whole, steps) is ABSENT:
+            return
+        self._require_trust((_REGISTER, held))
+        live, rest = held.live(), _with_parts(whole, steps[:-1], {steps[-1]: ABSENT})
+        if len(held.supersede(live)) < len(live):
+            return
+        if self._view.is_like(live):
+            _REGISTER.set(held, rest)
+        else:
+            self._view.put_like(live, rest, held.supersede(held.slot()), member_field(path, _PLAIN))
 
     def apply(self, kind: DataType, path: Path, operation: str, arguments: tuple[Any, ...]) -> Any:
         """Carry out an operation of a typed member, and return its result.
@@ -138,12 +251,13 @@ class Forms:
         """
         own = MemberView(self._view, path, kind.code)
         others = [*self._above(path[:-1]), *self._rivals(path, kind.code)]
-        if not others or self._is_shown((kind, own)):
+        beside = [(_REGISTER, held) for held, _ in self._dicts_beside_members(path[:-1])]
+        if not (others or beside) or self._is_shown((kind, own)):
             return kind.apply(own, operation, arguments)
         result = kind.apply(own, operation, arguments)
         if not self._is_shown((kind, own)):
             return result
-        for other, held in others:
+        for other, held in (*beside, *others):
             steps = path[len(held.path) :]
             value = self._value_of(held) if other.code == _PLAIN else ABSENT
             if len(held.path) > len(path) or not _has_room(value, steps):
@@ -152,6 +266,9 @@ class Forms:
                     + ("a plain value" if other.code == _PLAIN else f"a {other.name}"),
                     hint="remove that member first, or use another name",
                 )
+            if (other, held) in beside:
+                self._make_room(path)
+                continue
             self._require_trust((other, held))
             whole = value if steps and type(value) is dict else {}
             self._split(_Unobserved(self._view, held.path, _PLAIN), whole, steps[:-1], steps[-1:])
@@ -173,7 +290,7 @@ class Forms:
         ]
 
     def _above(self, above: Path) -> Iterator[_Member]:
-        """Yield the members that readers see along a path, unless members below them hide them."""
+        """Yield the members that readers see along a path, unless there are members below them."""
         for size in range(1, len(above) + 1):
             path = above[:size]
             found = self._shown(prefixes_at(path), path)
@@ -182,13 +299,15 @@ class Forms:
 
     def _rivals(self, path: Path, datatype: int) -> list[_Member]:
         """Return the members below a path, and those of other datatypes at it, that readers see."""
-        prefixes = _rival_prefixes(path, datatype, tuple(self._kinds))
+        prefixes = rival_prefixes(path, datatype, tuple(self._kinds))
         return self._shown(prefixes, None if datatype == _PLAIN else path)
 
     def _shown(self, prefixes: tuple[bytes, ...], plain: Path | None = None) -> list[_Member]:
         """Return the visible members whose fields have a prefix, and the plain one at a path."""
         view = self._view
-        fields = [field for field, _ in view.fields(prefixes)] if view.holds_paths else []
+        fields = (
+            [field for field, _ in view.fields(prefixes)] if prefixes and view.holds_paths else []
+        )
         if plain is not None and view.slot(field := member_field(plain, _PLAIN)):
             fields.append(field)
         if not fields:
@@ -201,11 +320,8 @@ class Forms:
         return [member for member in members if self._is_shown(member)]
 
     def _is_shown(self, member: _Member) -> bool:
-        kind, held = member
-        place: Any = as_slot(list(held.slot())) if not kind.nested else None
-        if kind.nested:
-            place = {field: as_slot(list(entries)) for field, entries in held.fields()}
-        return bool(place) and kind.exists(place, self._view.reader())
+        place = _place_of(member)
+        return bool(place) and member[0].exists(place, self._view.reader())
 
     def _value_of(self, held: MemberView) -> Any:
         """Return the frozen value of a plain member.
@@ -268,12 +384,31 @@ class Forms:
 
 
 @lru_cache(maxsize=256)
-def _rival_prefixes(path: Path, datatype: int, codes: tuple[int, ...]) -> tuple[bytes, ...]:
+def rival_prefixes(path: Path, datatype: int, codes: tuple[int, ...]) -> tuple[bytes, ...]:
     """Return the prefixes of the fields below a path, and of other typed members at it."""
     if datatype == _PLAIN:
         return prefixes_inside(path) + prefixes_at(path)
     others = [prefixes_at(path, code) for code in codes if code not in (datatype, _PLAIN)]
     return sum(others, prefixes_inside(path))
+
+
+def _place_of(member: _Member) -> Any:
+    """Return the slot of a member, or its slots by field."""
+    kind, held = member
+    if kind.nested:
+        return {field: as_slot(list(entries)) for field, entries in held.fields()}
+    return as_slot(list(held.slot()))
+
+
+def _fits_members(path: Path, value: Any, held: Collection[str]) -> bool:
+    """Return whether a value is a dict whose names can be members below a path."""
+    if type(value) is not dict or not 0 < len(value) <= len(held) + _MOST_NEW_NAMES:
+        return False
+    try:
+        return all(check_path((*path, name)) for name in value)
+    except InvalidValue, LimitExceeded:
+        # The names of a dict are free: for example, one may be empty.
+        return False
 
 
 def _name_in(whole: dict[str, Any], name: str) -> str:

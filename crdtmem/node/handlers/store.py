@@ -295,7 +295,7 @@ def _count_conflicts(
     """Update the census and count the open conflicts, in slices; return those of files as rows."""
     replica = memory.engine.replica
     yield from replica.census.catch_up()
-    yield from replica.document_conflicts.catch_up()
+    yield from replica.prepare_conflicts()
     count, forks, of_files = 0, set[tuple[str, str]](), list[Conflict]()
     places = replica.contested_places(None, memory.now_us(), among=partial(may_see, grant))
     for place in open_places(replica.memo, places):

@@ -163,13 +163,13 @@ def test_member_of_several_slices_is_read_whole():
     assert node.value("k", "map") == {"l": lines}
 
 
-def test_competing_member_is_listed_by_its_path_with_a_prime_if_the_name_is_taken():
+def test_competing_member_is_listed_by_its_path_and_takes_no_other_name():
     node, other = KernelNode(1), KernelNode(2)
     node.commit(operation("map", "k", "update", {"n": 1, "n (counter)": 2}, "a"))
     other.commit(operation("map", "k", "apply", ["a", "n"], "counter", "increment", 3))
     node.join(other)
-    assert node.value("k", "map") == {"a": {"n": 1, "n (counter)": 2, "n (counter)'": 3}}
-    assert node.read("k", "map").also == ("a/n (counter)'",)
+    assert node.value("k", "map") == {"a": {"n": 1, "n (counter)": 2}}
+    assert node.read("k", "map").also == ("displaced value at a/n",)
 
 
 def test_second_delete_of_a_total_replaces_the_baseline_of_the_first():

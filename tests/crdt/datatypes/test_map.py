@@ -103,7 +103,7 @@ def test_delete_spares_member_whose_name_begins_alike() -> None:
     assert value(fleet) == {"ab": 2}
 
 
-def test_reading_shows_and_lists_all_values_of_one_name() -> None:
+def test_reading_shows_one_form_of_a_name_and_names_the_clash() -> None:
     fleet = Fleet(4)
     fleet.act(0, "map", "apply", "n", "counter", "increment", 5)
     assert also(fleet) == ()
@@ -111,14 +111,10 @@ def test_reading_shows_and_lists_all_values_of_one_name() -> None:
     fleet.act(2, "map", "apply", "n", "set", "add", "x")
     fleet.act(3, "map", "set", ["n", "below"], 1)
     fleet.settle()
-    others = {"n (register)": "plain", "n (counter)": 5, "n (set)": ["x"]}
-    assert value(fleet) == {"n": {"below": 1}, **others}
-    assert also(fleet) == tuple(others)
-    fleet.act(0, "map", "set", "n (register)", "taken")
-    assert value(fleet)["n"] == {"below": 1}
-    assert value(fleet)["n (register)"] == "taken"
-    assert value(fleet)["n (register)'"] == "plain"
+    assert (value(fleet), also(fleet)) == ({"n": {"below": 1}}, ("displaced value at n",))
     # A member that goes leaves its name to the next.
+    fleet.act(0, "map", "delete", ["n", "below"])
+    assert (value(fleet), also(fleet)) == ({"n": "plain"}, ("displaced value at n",))
     fleet.act(0, "map", "delete")
     assert value(fleet) == {}
 

@@ -185,19 +185,3 @@ def test_fields_of_a_dict_keep_their_subjects(erased: str, left: Any, is_marked:
         regions.converge()
         stays = {} if is_marked else {"host": "Ada"}
         assert regions.sync("us").space("s").map("k").get("v") == {**left, **stays}
-
-
-def test_concurrent_forms_are_all_shown_until_the_name_is_written() -> None:
-    with Regions("eu", "us") as regions:
-        eu, us = (regions.sync(name).space("s").map("k") for name in regions)
-        regions.cut("eu")
-        eu.set("hotel", HOTEL)
-        us.set(["hotel", "stars"], 4)
-        regions.heal()
-        regions.converge()
-        eu.set(["hotel", "stars"], 5)
-        regions.converge()
-        assert eu.get() == us.get() == {"hotel": {"stars": 5}, "hotel (register)": HOTEL}
-        us.set("hotel", {"name": "Ritz"})
-        regions.converge()
-        assert eu.get() == us.get() == {"hotel": {"name": "Ritz"}}

@@ -654,10 +654,11 @@ def test_import_keeps_every_form_of_a_member(tmp_path: Path) -> None:
         await imported(other, await exported(memory, tmp_path / "one.jsonl"))
         await imported(third, await exported(other, tmp_path / "both.jsonl"))
         assert await third.space(*NOTES).map("trip").get() == {
-            "hotel": {"stars": 5},
-            "hotel (register)": {"name": "Ritz"},
+            "hotel": {"name": "Ritz", "stars": 5},
             "visits": "many",
-            "visits (counter)": 2,
         }
+        (conflict,) = await third.space(*NOTES).conflicts()
+        sides = {side["datatype"]: side["value"] for side in conflict.siblings}
+        assert (conflict.path, sides) == (("visits",), {"register": "many", "counter": 2})
 
     with_memories(3, scenario)
