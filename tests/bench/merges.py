@@ -12,6 +12,10 @@ are a register with the resolver ``latest``, and ``git merge-file``. A result is
 - *silently wrong* if it is neither equal nor flagged, and is incomplete or has a sentence that
   nobody wrote.
 
+``shapes`` replays the drawn edits of ``merge_shapes`` through a register. A result is *flagged* if
+a conflict is listed after the value was written back. Otherwise it is *right* if it is valid and
+shows every edit, *lost* if it is valid and lacks an edit, or else *invalid*.
+
 ``costs`` is the processor time of writes in an embedded memory without a disk, in a space that
 merges and in one with the resolver ``latest``. Both write by turns; the figure is the median.
 """
@@ -36,6 +40,7 @@ from typing import Any, Final, NamedTuple, Self
 
 from crdtmem import Memory, Policy
 from crdtmem.testing import Regions
+from tests.bench.merge_shapes import SHAPES, Case, drawn_case
 from tests.bench.report import Row, show_progress
 from tests.support.capabilities import SHARED_DATA
 
@@ -48,16 +53,17 @@ _MOST_WRONG_PERCENT: Final = 0.5
 
 @dataclass(frozen=True)
 class Plan:
-    """The parts to run, every how many merges one is replayed, and the rounds of each timing."""
+    """The parts to run, the step between replayed merges, cases per shape, and rounds per timing."""
 
-    only: str = "rates,costs"
+    only: str = "rates,shapes,costs"
     step: int = 1
+    cases: int = 40
     rounds: int = 21
 
     @classmethod
     def quick(cls) -> Self:
         """Return a plan that takes some seconds."""
-        return cls(step=20, rounds=1)
+        return cls(step=20, cases=1, rounds=1)
 
 
 class Merge(NamedTuple):
@@ -209,6 +215,45 @@ def _rows(name: str, found: dict[str, float], *limit: Any) -> Iterator[Row]:
         yield Row(f"{name}: {rate}", found[rate], "%")
 
 
+def _replay_shapes(cases: list[Case], policy: Policy | None) -> Iterator[tuple[Any, bool]]:
+    """Yield the value that each case reads as, and whether a conflict is listed."""
+    with Regions("eu", "us") as regions:
+        eu, us = spaces = [regions.sync(name).space("state") for name in regions]
+        if policy is not None:
+            eu.set_policy(policy)
+        eu.put_many({str(at): case.first for at, case in enumerate(cases)})
+        regions.converge()
+        regions.cut("eu")
+        for side, space in enumerate(spaces):
+            for at, case in enumerate(cases):
+                for value in case.writes[side]:
+                    space.put(str(at), value)
+            regions.advance(ms=10)
+        regions.heal()
+        regions.converge()
+        values = {str(at): eu.get(str(at)) for at in range(len(cases))}
+        eu.put_many(values)
+        regions.converge()
+        listed = {conflict.key for conflict in us.conflicts()}
+        for key, value in values.items():
+            yield value, key in listed
+
+
+def _shapes(plan: Plan) -> Iterator[Row]:
+    cases = [drawn_case(name, seed) for name in SHAPES for seed in range(plan.cases)]
+    for name, policy in (("register", None), ("latest", _LATEST)):
+        outcomes = Counter[str]()
+        for case, (value, is_listed) in zip(cases, _replay_shapes(cases, policy), strict=True):
+            is_valid = case.shape.is_valid(value)
+            is_right = is_valid and all(shows(value) for shows in case.edits)
+            outcomes["right" if is_right else "lost" if is_valid else "invalid"] += not is_listed
+            outcomes["flagged"] += is_listed
+        for outcome in ("right", "flagged", "lost", "invalid"):
+            yield Row(
+                f"shapes, {name}: {outcome}", round(100 * outcomes[outcome] / len(cases), 2), "%"
+            )
+
+
 _Writes = Callable[[Memory, str, int], Awaitable[None]]
 """Makes ``_BULK`` writes into a space, given the number of the round."""
 
@@ -270,8 +315,8 @@ def _costs(plan: Plan) -> Iterator[Row]:
 
 def run(plan: Plan) -> tuple[list[Row], dict[str, Any]]:
     """Run the parts of a plan."""
-    parts, rows = {"rates": _rates, "costs": _costs}, list[Row]()
+    parts, rows = {"rates": _rates, "shapes": _shapes, "costs": _costs}, list[Row]()
     for name in plan.only.split(","):
         show_progress(name)
         rows += parts[name](plan)
-    return rows, {"step": plan.step, "rounds": plan.rounds}
+    return rows, {"step": plan.step, "cases": plan.cases, "rounds": plan.rounds}
