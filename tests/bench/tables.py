@@ -120,6 +120,21 @@ def _merges() -> Lines:
         yield label, *(figure(row["value"], "%") for row in rows)
 
 
+def _merged_shapes() -> Lines:
+    """Yield the share of drawn edits with each outcome, in a register and under ``latest``."""
+    yield "result", "a register", "last write wins"
+    for outcome, label in {
+        "right": "valid, with all edits, and no conflict",
+        "flagged": "flagged as a conflict",
+        "lost": "an edit is silently lost",
+        "invalid": "silently invalid",
+    }.items():
+        rows = [
+            row_of("merges-shapes", f"shapes, {by}: {outcome}") for by in ("register", "latest")
+        ]
+        yield label, *(figure(row["value"], "%") for row in rows)
+
+
 def _locomo() -> Lines:
     tops = 1, 5, 10, 20
     yield "search by", *(f"top {top}" for top in tops)
@@ -301,6 +316,7 @@ FIGURES: Final[dict[str, Callable[[], Lines]]] = {
     "suites": _suites,
     "disagreements": _disagreements,
     "merges": _merges,
+    "merged_shapes": _merged_shapes,
     "locomo": _locomo,
     "changing": _changing,
     "languages": partial(_languages, "recall", "static"),

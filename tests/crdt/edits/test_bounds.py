@@ -20,6 +20,7 @@ from crdtmem.crdt.edits import (
     is_stub,
     marks_after,
     merged_value,
+    merging,
     plan_write,
     three_way,
 )
@@ -190,3 +191,31 @@ def test_entry_with_malformed_marks_clashes_as_whole(marks: Any) -> None:
 def test_import_does_not_load_diff_library() -> None:
     program = "import sys, crdtmem.crdt.edits; sys.exit('rapidfuzz' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0
+
+
+def test_dict_of_long_names_keeps_merging_beyond_the_spare_bytes() -> None:
+    eu, us = parted({}, {}, {})
+    for turn in range(4):
+        for side, register in enumerate((eu, us)):
+            names = [f"https://example.com/{side}/{turn}/{at:060}" for at in range(100)]
+            register.put(register.read() | dict.fromkeys(names, 1), 40 + 2 * turn + side)
+        exchange(eu, us)
+    assert marks_bytes(eu) > SPARE_BYTES
+    assert (len(eu.read()), eu.is_listed) == (800, False)
+
+
+def test_long_log_of_repeated_lines_merges_at_both_ends() -> None:
+    lines = random.Random(1).choices(["ok", "miss", "retry"], k=8_000)
+    texts = ["\n".join(own) for own in (lines, [*lines[1:], "full"], [*lines[1:], "expired"])]
+    assert three_way(*texts) == ("\n".join([*lines[1:], "full", "expired"]), False)
+
+
+def test_merge_of_long_lists_weighs_only_the_members_near_a_change(monkeypatch) -> None:
+    weighed, row = [], merging._row
+    monkeypatch.setattr(merging, "_row", lambda *a, **k: weighed.append(a[0]) or row(*a, **k))
+    ids = tuple(range(20_000))
+    assert three_way(ids, (-1, *ids), (*ids[:9_000], *ids[9_001:], -2)) == (
+        (-1, *ids[:9_000], *ids[9_001:], -2),
+        False,
+    )
+    assert len(weighed) < 16

@@ -6,9 +6,9 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from crdtmem.crdt.codec import freeze
-from crdtmem.crdt.edits import three_way
-from tests.crdt.edits.registers import NOTHING, healed
+from crdtmem.crdt.codec import freeze, thaw
+from crdtmem.crdt.edits import alternatives_of, three_way
+from tests.crdt.edits.registers import NOTHING, Register, exchange, healed
 
 
 class Case(NamedTuple):
@@ -21,6 +21,14 @@ class Case(NamedTuple):
 
 def todo(text: str, status: str = "open") -> dict[str, str]:
     return {"content": text, "status": status}
+
+
+def said(role: str, text: str) -> dict[str, str]:
+    return {"role": role, "content": text}
+
+
+def scores(*numbers: int) -> list[dict[str, int]]:
+    return [{"score": number} for number in numbers]
 
 
 ANN = {"name": "Ann", "city": "Rome", "allergies": []}
@@ -180,6 +188,112 @@ CASES = {
         '{\n"a": 1,\n"b": 2,\n"z": 1\n}',
         '{\n"b": 1,\n"a": 1,\n"z": 1\n}',
     ),
+    "two chats with one reply": Case(
+        [said("user", "hi")],
+        [said("user", "hi"), said("bot", "Pay?"), said("user", "yes")],
+        [said("user", "hi"), said("bot", "Book?"), said("user", "yes")],
+        [
+            said("user", "hi"),
+            said("bot", "Pay?"),
+            said("user", "yes"),
+            said("bot", "Book?"),
+            said("user", "yes"),
+        ],
+    ),
+    "one item in two places": Case(["a"], ["nuts", "a"], ["a", "nuts"], ["nuts", "a", "nuts"], []),
+    "one record by its name": Case(
+        [{"name": "Eve", "notes": []}],
+        [{"name": "Eve", "notes": ["nuts"]}],
+        [{"name": "Eve", "notes": ["cello"]}],
+        [{"name": "Eve", "notes": ["nuts", "cello"]}],
+    ),
+    "one new name": Case(
+        [{"name": "Eve"}],
+        [{"name": "Eve"}, {"name": "Dan", "age": 3}],
+        [{"name": "Eve"}, {"name": "Dan", "pet": "cat"}],
+        [{"name": "Eve"}, {"name": "Dan", "age": 3, "pet": "cat"}],
+        [{"name": "Dan", "age": 3}],
+    ),
+    "an id that repeats": Case(
+        [{"id": 1, "paid": 1}, {"id": 1, "paid": 2}],
+        [{"id": 1, "paid": 1}, {"id": 1, "paid": 2}, {"id": 1, "paid": 4}],
+        [{"id": 1, "paid": 1}, {"id": 1, "paid": 2}, {"id": 1, "paid": 3}],
+        [{"id": 1, "paid": 1}, {"id": 1, "paid": 2}, {"id": 1, "paid": 4}, {"id": 1, "paid": 3}],
+    ),
+    "a ranking": Case(
+        scores(9, 7, 3, 1), scores(9, 7, 4, 3, 1), scores(9, 7, 6, 3, 1), scores(9, 7, 6, 4, 3, 1)
+    ),
+    "seats": Case([0, 0, 2, 0, 0], [1, 0, 2, 0, 1], [1, 0, 2, 1, 0], [1, 0, 2, 1, 1]),
+    "seats that seem shifted": Case(
+        [1, 0, 1, 0, 0], [0, 1, 0, 0, 1], [1, 1, 1, 0, 0], [1, 1, 1, 0, 0], [0, 1, 0, 0, 1]
+    ),
+    "a window": Case([*"abc"], [*"bcx"], [*"bcy"], [*"bcy"], [*"bcx"]),
+    "two items moved": Case([*"abcde"], [*"dabce"], [*"abdec"], [*"dabec"]),
+    "a card in two columns": Case(
+        {"todo": ["x"], "doing": [], "done": []},
+        {"todo": [], "doing": ["x"], "done": []},
+        {"todo": [], "doing": [], "done": ["x"]},
+        {"todo": [], "doing": [], "done": ["x"]},
+        {"todo": [], "doing": ["x"], "done": []},
+    ),
+    "one allergy of two people": Case(
+        {"ann": [], "bob": []},
+        {"ann": ["nuts"], "bob": []},
+        {"ann": [], "bob": ["nuts"]},
+        {"ann": ["nuts"], "bob": ["nuts"]},
+    ),
+    "the greater version": Case(
+        {"a": 1, "version": 7},
+        {"a": 2, "version": 9},
+        {"a": 1, "version": 8},
+        {"a": 2, "version": 9},
+    ),
+    "two versions of a program": Case(
+        {"a": 1, "b": 1, "version": "1.0"},
+        {"a": 1, "b": 1, "version": "2.0"},
+        {"a": 1, "b": 1, "version": "1.1"},
+        {"a": 1, "b": 1, "version": "1.1"},
+        {"version": "2.0"},
+    ),
+    "a date line": Case(
+        "Last updated: 2027-01-01\n\n- a\n",
+        "Last updated: 2027-01-09\n\n- a\n- b\n",
+        "Last updated: 2027-01-08\n\n- a\n- c\n",
+        "Last updated: 2027-01-09\n\n- a\n- b\n- c\n",
+    ),
+    "other line ends": Case("a\nb\n", "a\nc\n", "\ufeffx\r\nb\r\n", "\ufeffx\r\nc\r\n"),
+    "two appends to JSON": Case(
+        "[\n 1\n]\n", "[\n 1,\n 2\n]\n", "[\n 1,\n 3\n]\n", "[\n 1,\n 2,\n 3\n]\n"
+    ),
+    "two tables of TOML": Case(
+        "[[a]]\nb = 1\n",
+        "[[a]]\nb = 1\n[[a]]\nb = 2\n",
+        "[[a]]\nb = 1\n[[a]]\nb = 3\n",
+        "[[a]]\nb = 1\n[[a]]\nb = 2\n[[a]]\nb = 3\n",
+    ),
+    "one key of YAML": Case(
+        "a: 1\n", "b: 2\na: 1\n", "a: 1\nb: 3\n", "a: 1\nb: 3\n", "b: 2\na: 1\n"
+    ),
+    "one id of JSON Lines": Case(
+        '{"id":1}\n{"id":2}\n',
+        '{"id":3,"a":1}\n{"id":1}\n{"id":2}\n',
+        '{"id":1}\n{"id":2}\n{"id":3,"a":2}\n',
+        '{"id":1}\n{"id":2}\n{"id":3,"a":2}\n',
+        '{"id":3,"a":1}',
+    ),
+    "two tasks done": Case(
+        "# Open\n- a\n- b\n- c\n\n# Done\n- x\n",
+        "# Open\n- b\n- c\n\n# Done\n- x\n- a\n",
+        "# Open\n- a\n- b\n\n# Done\n- x\n- c\n",
+        "# Open\n- b\n\n# Done\n- x\n- a\n- c\n",
+    ),
+    "a line below a new heading": Case(
+        "# Open\n- a\n- b\n",
+        "# Open\n- a\n- b\n- c\n",
+        "# Open\n- a\n# Done\n- b\n",
+        "# Open\n- a\n# Done\n- b\n- c\n",
+        "",
+    ),
     "unseen: amount and currency": Case(
         {"amount": 100, "currency": "EUR"},
         {"amount": 120, "currency": "EUR"},
@@ -235,3 +349,41 @@ def test_uniting_records_that_clash_stay_whole() -> None:
     later = {"city": "Oslo", "street": "B"}
     register = healed(NOTHING, {"city": "Rome", "door": 1}, later, unites=True)
     assert (register.read(), register.is_listed) == (later, True)
+
+
+def test_line_that_both_sides_move_and_reword_is_listed_under_one_heading() -> None:
+    text = "# Open\n- call Bob\n{}- buy milk\n\n# Waiting\n- a\n{}\n# Done\n- b\n{}"
+    waiting = text.format("", "- pay the rent once Ann replies\n", "")
+    done = text.format("", "", "- [x] pay the rent today\n")
+    register = healed(text.format("- pay the rent\n", "", ""), waiting, done)
+    assert (register.read(), register.is_listed) == (done, True)
+    assert {side.value for side in alternatives_of(register.entries)[1].values()} == {waiting, done}
+
+
+def test_side_of_a_lost_order_has_that_order_with_later_edits() -> None:
+    a, b, c, d = [{"id": number, "title": f"task {number}"} for number in range(4)]
+    register = healed([a, b, c], [b, a, c], [a, c, b])
+    register.put([a | {"title": "new"}, c, b, d], 40)
+    orders = [thaw(side.value) for side in alternatives_of(register.entries)[1].values()]
+    assert orders == [[a | {"title": "new"}, c, b, d], [b, a | {"title": "new"}, c, d]]
+
+
+def test_edit_of_a_named_record_leaves_the_conflict_of_its_other_field() -> None:
+    eve = {"name": "Eve", "city": "Rome", "age": 30}
+    register = healed([eve], [eve | {"city": "Bern"}], [eve | {"city": "Oslo"}])
+    register.put([eve | {"city": "Oslo", "age": 31}], 40)
+    parts = [side.parts for side in alternatives_of(register.entries)[1].values()]
+    assert parts == [{(0, "city"): "Oslo"}, {(0, "city"): "Bern"}]
+
+
+def test_move_that_two_of_three_siblings_share_is_read() -> None:
+    first, second, third = regions = [Register(number) for number in (1, 2, 3)]
+    first.put({"list": [*"abcd"], "n": 0}, 1)
+    exchange(*regions)
+    first.put({"list": [*"dabc"], "n": 0}, 2)
+    second.pull(first)
+    first.put({"list": [*"dabcx"], "n": 0}, 3)
+    second.put({"list": [*"dybc"], "n": 0}, 4)
+    third.put({"list": [*"abzcd"], "n": 0}, 5)
+    exchange(*regions)
+    assert first.read()["list"] == [*"dybzcx"]
