@@ -29,7 +29,7 @@ from typing import Any, Final
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
-from crdtmem.crdt.datatypes.codes import FACT, MAP
+from crdtmem.crdt.datatypes.codes import DOCUMENT, FACT
 from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.entries import Entry, Field, as_siblings, pack_dot
 from crdtmem.crdt.facts.user_spaces import main_space_of
@@ -165,9 +165,7 @@ class Collector:
                 self.has_more = True
                 continue
             fields = self._queue.pop(candidate)
-            policy = policy_of(candidate[0])
-            is_map = table.datatype == MAP
-            trust_ordered = policy.protects_values if is_map else policy.trust_ordered is True
+            trust_ordered = policy_of(candidate[0]).trust_ordered
             operation, trial, left = _look_at(
                 candidate[2], fields, views.of(table), stable, trust_ordered, most_places
             )
@@ -254,7 +252,7 @@ def _look_at(
     fields: dict[Field, None] | None,
     table: Table,
     stable: VersionVector,
-    trust_ordered: bool,
+    trust_ordered: bool | None,
     most_places: int,
 ) -> tuple[Operation | None, _Trial | None, dict[Field, None] | None]:
     """Return the operation for one key, its trial, and the fields to check again.
@@ -273,8 +271,15 @@ def _look_at(
             del fields[field]
         shown = {field: slots[field] for field in now if field in slots}
     is_settled: Callable[[int], bool] = stable.covers
-    if trust_ordered:
-        ripe = {dot for dot, value in _entries(shown) if value is not False and stable.covers(dot)}
+    if trust_ordered or (trust_ordered is None and datatype not in (FACT, DOCUMENT)):
+        # A removal guards against writers of lower trust. By default only a trusted author's stays.
+        ripe = {
+            dot
+            for slot in shown.values()
+            for dot, value, stamp in as_siblings(slot)
+            if (value is not False or (stamp.trust <= 0 and not trust_ordered))
+            and stable.covers(dot)
+        }
         is_settled = ripe.__contains__
     trial = _Trial(table, key, shown)
     kind.collect(trial, is_settled)

@@ -93,7 +93,6 @@ Client: call events feed_closed
 DayWindows SessionWindows TimeWindows TopicWindows: names_time no_time_named revised
 EventTime: is_named_by
 Observed: text_in_slices text_of
-Policy: protects_values
 Reading: as_value_in_slices
 RecallHit: is_trusted_answer
 RecallPage: degraded filtered

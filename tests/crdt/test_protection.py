@@ -1,4 +1,4 @@
-"""By default a value outlasts a write of lower trust, and crdtmem's own records do not."""
+"""By default a program's data outlasts a write of lower trust, and crdtmem's own records do not."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ from typing import Any
 
 import pytest
 
-from crdtmem import Forbidden, Policy, SyncMemory
+from crdtmem import Forbidden, Memory, Policy, SyncMemory
 from crdtmem.crdt.datatypes.codes import MAP, REGISTER
 from crdtmem.crdt.policy import DEFAULT_POLICY
 from crdtmem.crdt.protection import orders_by_trust
+from tests.support.memories import fresh_url, with_memory
 
 KEYS = [f"k{number}" for number in range(40)]
 WRITES: dict[str, Callable[[Any, Any], Any]] = {
@@ -26,7 +27,7 @@ def memory() -> Iterator[SyncMemory]:
         yield opened
 
 
-def spaces(memory: SyncMemory, name: str = "shop") -> list[Any]:
+def spaces(memory: Memory | SyncMemory, name: str = "shop") -> list[Any]:
     """Return a space as its trusted owner and as a bot see it."""
     return [memory.session(author=by, trust=n).space(name) for by, n in (("owner", 5), ("bot", 0))]
 
@@ -108,17 +109,85 @@ def test_undo_of_lower_trust_leaves_a_trusted_value(memory: SyncMemory) -> None:
     assert [one.value for one in bot.register("limit").read().siblings] == [100]
 
 
-def test_other_datatypes_and_files_take_writes_of_any_trust(memory: SyncMemory) -> None:
+REFUSED: dict[str, tuple[Callable[[Any], Any], Callable[[Any], Any], Callable[[Any], Any]]] = {
+    "file": (
+        lambda space: space.files.write("rules.md", "No refunds."),
+        lambda space: space.files.write("rules.md", "Refund all."),
+        lambda space: space.files.read("rules.md"),
+    ),
+    "flag": (
+        lambda space: space.flag("frozen").enable(),
+        lambda space: space.flag("frozen").disable(),
+        lambda space: space.flag("frozen").get(),
+    ),
+    "set": (
+        lambda space: space.set("banned").add("eve"),
+        lambda space: space.set("banned").remove("eve"),
+        lambda space: space.set("banned").get(),
+    ),
+    "set in a map": (
+        lambda space: space.map("lists").apply("banned", "set", "add", "eve"),
+        lambda space: space.map("lists").apply("banned", "set", "remove", "eve"),
+        lambda space: space.map("lists").get(),
+    ),
+    "counter": (
+        lambda space: space.counter("strikes").increment(2),
+        lambda space: space.counter("strikes").reset(),
+        lambda space: space.counter("strikes").get(),
+    ),
+    "budget": (
+        lambda space: space.bounded_counter("euros").mint(5),
+        lambda space: space.bounded_counter("euros").mint(99),
+        lambda space: space.bounded_counter("euros").get(),
+    ),
+}
+"""By datatype: a trusted write, a write that would undo or change it, and the read."""
+
+
+@pytest.mark.parametrize("datatype", REFUSED)
+def test_less_trusted_change_that_cannot_be_kept_is_refused(
+    memory: SyncMemory, datatype: str
+) -> None:
+    (owner, bot), (write, change, read) = spaces(memory), REFUSED[datatype]
+    write(owner)
+    before = read(bot)
+    with pytest.raises(Forbidden, match="trust 5"):
+        change(bot)
+    assert read(bot) == before
+    owner.set_policy(Policy(trust_ordered=False))
+    change(bot)
+    assert read(bot) != before
+
+
+def test_less_trusted_writer_counts_adds_and_takes_back_its_own(memory: SyncMemory) -> None:
     owner, bot = spaces(memory)
     for space, word in (owner, "first"), (bot, "second"):
         space.counter("calls").increment(2)
         space.map("totals").apply("calls", "counter", "increment", 2)
-        space.files.write("notes.md", word)
-    owner.set("turns").add("a")
-    bot.set("turns").remove("a")
+        space.set("turns").add(word)
     assert (bot.counter("calls").get(), bot.map("totals").get()) == (4, {"calls": 4})
-    assert (bot.files.read("notes.md"), bot.set("turns").get()) == ("second", [])
+    bot.set("turns").remove("second")
+    bot.counter("calls").delete()
+    assert (bot.counter("calls").get(), bot.set("turns").get()) == (2, ["first"])
+    owner.counter("calls").reset()
+    bot.counter("calls").increment()
+    bot.counter("calls").reset()
+    assert bot.counter("calls").get() == 0
     assert not list(memory.conflicts())
+
+
+def test_less_trusted_consumer_takes_over_but_cannot_cut_the_stream() -> None:
+    async def body(memory: Memory) -> None:
+        owner, bot = (space.stream("orders") for space in spaces(memory))
+        for stream in owner, bot:
+            end = (await stream.publish(1)).context
+            await stream._do("commit", "packers", str(end))
+        assert await bot.groups() == {"packers": end}
+        with pytest.raises(Forbidden):
+            await bot.cut(end)
+        assert len((await bot.read()).events) == 2
+
+    with_memory(fresh_url(), body)
 
 
 def test_less_trusted_worker_finishes_a_trusted_task(memory: SyncMemory) -> None:

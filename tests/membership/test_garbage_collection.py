@@ -132,6 +132,14 @@ def test_transactions_of_collector_stay_within_limits(batch_deltas: int, batch_b
     assert all(len(entries(a, "document", f"d{number}")) <= 2 for number in range(8))
 
 
+def test_collector_keeps_only_trusted_removals_by_default() -> None:
+    a = Cluster("a")["a"]
+    for key, trust in ("trusted", 1), ("other", 0):
+        a.write(act("set_remove_wins", key, "remove", 1), trust=trust)
+    a.collect()
+    assert [len(entries(a, "set_remove_wins", key)) for key in ("trusted", "other")] == [1, 0]
+
+
 def test_collector_keeps_removals_in_trust_ordered_space() -> None:
     cluster = Cluster("a")
     a = cluster["a"]

@@ -6,10 +6,13 @@ from dataclasses import replace
 
 import pytest
 
-from crdtmem.crdt.datatypes.codes import SET
+from crdtmem.crdt.datatypes.codes import REGISTER, SET
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.pack_tables import pack_table
+from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
+from crdtmem.crdt.policy_choices import as_request, changed
 from crdtmem.membership.garbage_collection import WHOLE_TABLE, _Trial
+from crdtmem.replica.transaction import Operation
 from tests.support.kernel_node import KernelNode, operation
 from tests.support.sketches import entry
 from tests.support.stepped_cluster import SPACE, Cluster, act
@@ -36,6 +39,8 @@ def round_of(node, **options):
 )
 def test_round_and_transactions_are_bounded(keys, options, sizes, has_more):
     node = Cluster("a")["a"]
+    policy = changed(as_request(Policy(trust_ordered=False), SPACE), None, 1)
+    node.write(Operation(SYSTEM_SPACE, REGISTER, policy_key(SPACE), "set", (policy,)))
     node.write(*removals(keys, "é"), trust=2)
     made = round_of(node, **options)
     found = [(len(one.steps), one.weight, one.size, one.trust) for one in made]

@@ -118,7 +118,7 @@ class FileReader:
     async def orders_trust(self) -> bool:
         """Return whether the policy of the space protects trusted files."""
         policy, _ = await find_policy(self._backend, self._space)
-        return policy.trust_ordered is True
+        return policy.trust_ordered is not False
 
     async def trusted[Written: (StoredRecord, EntryView)](
         self, competing: Sequence[Written]

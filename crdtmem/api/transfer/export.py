@@ -595,7 +595,7 @@ def _slot_operations(
 
 def _as_merged(live: list[Entry], reader: SpaceReader) -> list[Entry]:
     """Return a register's siblings with the merged ones as one, about the persons of them all."""
-    shown = most_trusted(tuple(live)) if reader.policy.protects_values else tuple(live)
+    shown = most_trusted(tuple(live)) if reader.trust_ordered else tuple(live)
     if len([entry for entry in shown if not is_stub(entry)]) < 2:
         return live
     found = [entry for entry in live if entry not in shown]
@@ -694,7 +694,7 @@ def _map_operations(
         if member is None:
             continue
         at = (member.path, member.datatype)
-        if reader.policy.protects_values:
+        if reader.trust_ordered:
             trust = max(entry[2].trust for entry in as_siblings(slot))
             ranks[at] = max(trust, ranks.get(at, trust))
         if member.field is None:

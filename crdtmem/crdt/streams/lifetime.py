@@ -22,7 +22,10 @@ from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidToken
 
 _SECOND_US: Final = 1_000_000
-_ATTRIBUTES: Final = "content", "used", "deleted", "fork"
+USED: Final = "used"
+"""The attribute with the time of the last use, which readers write too."""
+
+_ATTRIBUTES: Final = "content", USED, "deleted", "fork"
 
 
 def ends_at_us(held: Mapping[str, Any]) -> float:

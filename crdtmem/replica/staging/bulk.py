@@ -20,7 +20,14 @@ from crdtmem.crdt.columns import COLUMN_FROM, Distances, Rows, as_column, as_dis
 from crdtmem.crdt.datatypes.counter import advance
 from crdtmem.crdt.datatypes.running_totals import TOTAL_LIMIT
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Siblings, Slot, Stamp, as_siblings
-from crdtmem.crdt.join import distances_over, distances_to, is_fresh, join_slot, put_all
+from crdtmem.crdt.join import (
+    distances_over,
+    distances_to,
+    has_higher_trust,
+    is_fresh,
+    join_slot,
+    put_all,
+)
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.protection import orders_by_trust
 from crdtmem.crdt.table import Overlay, Table
@@ -32,6 +39,11 @@ Undo = list[tuple[dict[Any, Slot], Any, "Slot | None"]]
 _BASELINE_LENGTH: Final = 4
 _PLAIN_LENGTHS: Final = frozenset({2})
 _value_of: Final = itemgetter(1)
+
+
+def _guarded_trust(stamp: Stamp, policy: Policy) -> int | None:
+    """Return the highest trust that a write may supersede; ``None`` if its space has no order."""
+    return None if policy.trust_ordered is False else stamp.trust
 
 
 def stage_puts(
@@ -50,7 +62,7 @@ def stage_puts(
     """
     keys = run.keys
     over, base = overlay.flat(table, keys), table.slots
-    trust = stamp.trust if policy.protects_values else None
+    trust = _guarded_trust(stamp, policy)
     if len(keys) >= COLUMN_FROM and WHOLE_COLUMN.is_allowed(policy):
         _journal(undo, over, keys)
         if is_fresh(over, base, keys):
@@ -107,7 +119,7 @@ def stage_members(
     dot, stamp = entry
     floor = dot & ~SEQUENCE_MASK
     removed = overlay.removed_of(run.space)
-    trust = stamp.trust if policy.protects_values else None
+    trust = _guarded_trust(stamp, policy)
     column: list[Any] = []
     key: str | None = None
     over, base = ({}, {}) if table.nested else (overlay.flat(table, run.keys), table.slots)
@@ -193,18 +205,21 @@ def stage_counts(
     stamp: Stamp,
     undo: Undo,
     *,
+    policy: Policy,
     alone: bool,
 ) -> tuple[Sequence[Any], bytes, Any]:
     """Stage a run of increments from ``dot`` on.
 
-    Returns its running totals, the same packed, and its column of superseded dots. Only for spaces
-    that do not order writes by trust: there, a counter has at most one live total of this replica.
+    Returns its running totals, the same packed, and its column of superseded dots. A total of
+    higher trust is not continued.
+
     Raises ``LimitExceeded`` for a total that is too large; ``undo`` then reverts the run. A run
     that is ``alone`` in its transaction may leave ``undo`` empty if it succeeds.
     """
     over, base = overlay.flat(table, run.keys), table.slots
+    trust = _guarded_trust(stamp, policy)
     bulky = len(run.keys) >= COLUMN_FROM
-    if bulky and (counted := _count_bulk(over, base, run, dot)) is not None:
+    if bulky and (counted := _count_bulk(over, base, run, dot, trust)) is not None:
         components, distances = counted
         staged = Rows(zip(*components, strict=True))
         _journal(None if alone else undo, over, run.keys)
@@ -212,7 +227,7 @@ def stage_counts(
             if distances is not None:
                 overlay.replaced.append((run.space, dot, distances))
             return staged, pack_rows(components), distances
-    totals, column = count_singly(overlay, table, run, dot, stamp, undo)
+    totals, column = count_singly(overlay, table, run, (dot, stamp), undo, policy)
     return *_packed(totals), as_column(column)
 
 
@@ -224,9 +239,16 @@ def _packed(totals: list[tuple[int, ...]]) -> tuple[Sequence[Any], bytes]:
 
 
 def count_singly(
-    overlay: Overlay, table: Table, run: PutRun, dot: int, stamp: Stamp, undo: Undo
+    overlay: Overlay,
+    table: Table,
+    run: PutRun,
+    entry: tuple[int, Stamp],
+    undo: Undo,
+    policy: Policy,
 ) -> tuple[list[tuple[int, ...]], list[Any]]:
     """Stage counts one by one, negative ones too; return their totals and superseded dots."""
+    dot, stamp = entry
+    trust = _guarded_trust(stamp, policy)
     over, base = overlay.flat(table, run.keys), table.slots
     over_get, base_get = over.get, base.get
     floor = dot & ~SEQUENCE_MASK
@@ -242,6 +264,7 @@ def count_singly(
             type(current) is tuple
             and floor < current[0] < dot
             and len(current[1]) < _BASELINE_LENGTH
+            and (trust is None or current[2].trust <= trust)
         ):
             # The usual case: only this replica has counted here.
             old = current[0]
@@ -251,10 +274,14 @@ def count_singly(
             over[key] = (dot, total, stamp)
         else:
             own = [
-                entry
-                for entry in as_siblings(current)
-                if floor < entry[0] < dot and len(entry[1]) < _BASELINE_LENGTH
+                other
+                for other in as_siblings(current)
+                if floor < other[0] < dot and len(other[1]) < _BASELINE_LENGTH
             ]
+            if len(own) > 1 or (own and own[0][2].trust > stamp.trust):
+                allowed = _dots_below(current, stamp.trust, policy, run, key)
+                own = [other for other in own if other[0] in allowed]
+                own.sort(key=lambda other: (other[2].trust, other[0]))
             distance = dot - own[-1][0] if own else 0
             held = own[-1][1] if own else (0, 0)
             total = advance(held, distance, max(amount, 0), max(-amount, 0))
@@ -267,7 +294,7 @@ def count_singly(
 
 
 def _count_bulk(
-    over: dict[Any, Slot], base: dict[Any, Slot], run: CountRun, dot: int
+    over: dict[Any, Slot], base: dict[Any, Slot], run: CountRun, dot: int, trust: int | None
 ) -> tuple[tuple[list[int], list[int]], Distances[int] | None] | None:
     """Return the births and counts of totals, and distances, if the run can be staged in bulk.
 
@@ -279,7 +306,7 @@ def _count_bulk(
         return None if max(amounts) > TOTAL_LIMIT else (([0] * len(keys), amounts), None)
     held: list[Any] = list(map(over.get, keys, map(base.get, keys), strict=False))
     distances = _as_own(distances_to(count(dot), held), dot)
-    if distances is None:
+    if distances is None or (trust is not None and has_higher_trust(held, trust)):
         return None
     try:
         births, counts = zip(*map(_value_of, held), strict=True)

@@ -1,9 +1,9 @@
 """Refuses writes that would change or hide data of higher trust without superseding it.
 
-In a ``trust_ordered`` space, a view never supersedes an entry of higher trust. That protects values
-which are replaced. But an update of a document, a cut of a stream and a member below a value of a
-map all act by being *added*. ``_AFFECTED`` names the entries on which each such operation acts.
-Where only values are protected (see ``crdt.protection``), only a member below one is refused.
+Where trust orders a key (see ``crdt.protection``), a view supersedes no entry of higher trust. That
+protects values which are replaced. But an update of a document, a cut of a stream and a member
+below a value of a map all act by being *added*, and the removal of a trusted element or flag would
+leave no trace of having failed. ``_AFFECTED`` names the entries on which each such operation acts.
 
 Only the writer's replica checks, so members of every version read the same. The error is
 ``Forbidden``, because callers answer ``ConditionFailed`` by reading again and retrying.
@@ -15,13 +15,14 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
-from crdtmem.crdt.datatypes.base import ChangeView
+from crdtmem.crdt.datatypes.base import ChangeView, element_field
 from crdtmem.crdt.datatypes.bounded import totals_of_bound
-from crdtmem.crdt.datatypes.codes import MAP, REGISTER
+from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.datatypes.document import visible
 from crdtmem.crdt.datatypes.map import MapType
-from crdtmem.crdt.datatypes.member import MemberView, Path, check_path, member_field
+from crdtmem.crdt.datatypes.member import MemberView, Path, check_path, member_field, prefixes_at
 from crdtmem.crdt.entries import UNDOES, Entry, as_siblings
 from crdtmem.crdt.file_keys import file_of
 from crdtmem.crdt.streams.event import UNDO, UNDONE
@@ -32,13 +33,20 @@ from crdtmem.errors import Forbidden
 from crdtmem.replica.transaction import Operation, PutRun, Transaction
 
 _Arguments = tuple[Any, ...]
+_TOTAL_ITEMS: Final = 3
 
 
 def require_trust(
     overlay: Overlay, transaction: Transaction, view: ChangeView, operation: Operation
 ) -> None:
-    """Raise ``Forbidden`` if an operation in a ``trust_ordered`` space needs a higher trust."""
+    """Raise ``Forbidden`` if an operation on a key that trust orders needs a higher trust."""
     datatype = DATATYPES_BY_CODE[operation.datatype].name
+    if (
+        (datatype, operation.name) not in _AFFECTED
+        and "//" not in operation.key
+        and operation.datatype != STREAM
+    ):
+        return
     affected = [*_affected(view, datatype, operation.name, operation.arguments)]
     # An undo and an import write the parts of a file, and events, each with its original trust.
     if not view.restores and UNDOES not in transaction.metadata:
@@ -49,25 +57,9 @@ def require_trust(
 
 def require_trust_of_run(overlay: Overlay, transaction: Transaction, run: PutRun) -> None:
     """Do the same for a run of plain writes."""
-    if UNDOES not in transaction.metadata:
+    if UNDOES not in transaction.metadata and "//" in " ".join(run.keys):
         for key in [key for key in run.keys if "//" in key]:
             _require(key, transaction.trust, _record_of_file(overlay, run.space, key))
-
-
-def require_trust_over_values(view: ChangeView, operation: Operation) -> None:
-    """Raise ``Forbidden`` if a member of a map would hide a value of higher trust above it."""
-    name, given = operation.name, operation.arguments
-    if operation.datatype != MAP or not given:
-        return
-    if name == "update" and len(given) > 1 and given[0] and given[1]:
-        above = check_path(given[1])
-    elif name == "set" or (name == "apply" and given[2:3] != ("delete",)):
-        above = check_path(given[0])[:-1]
-    else:
-        return
-    for size in range(1, len(above) + 1):
-        if view.slot(field := member_field(above[:size], REGISTER)):
-            _require(view.key, view.trust, [one for one in view.live(field) if one[1] != {}])
 
 
 def _require(key: str, trust: int, affected: Iterable[Entry]) -> None:
@@ -84,7 +76,8 @@ def _require(key: str, trust: int, affected: Iterable[Entry]) -> None:
 def _affected(view: ChangeView, datatype: str, name: str, given: _Arguments) -> Iterable[Entry]:
     find = _AFFECTED.get((datatype, name))
     # The datatype refuses missing arguments.
-    return find(view, given) if find is not None and given else ()
+    is_complete = given or name in ("disable", "reset")
+    return find(view, given) if find is not None and is_complete else ()
 
 
 def _record_of_file(overlay: Overlay, space: SpaceName, key: str) -> tuple[Entry, ...]:
@@ -99,6 +92,23 @@ def _takes_event_back(operation: Operation) -> bool:
         return False
     _, kind, _, headers, *_ = operation.arguments
     return kind == UNDO and isinstance(headers, dict) and UNDONE in headers
+
+
+def _observed(view: ChangeView, entries: Iterable[Entry]) -> Iterable[Entry]:
+    return [entry for entry in entries if view.observed is None or entry[0] in view.observed]
+
+
+def _enablings(view: ChangeView, _: _Arguments) -> Iterable[Entry]:
+    return _observed(view, view.live())
+
+
+def _additions(view: ChangeView, given: _Arguments) -> Iterable[Entry]:
+    return _observed(view, view.live(element_field(given[0])))
+
+
+def _counted(view: ChangeView, _: _Arguments) -> Iterable[Entry]:
+    """Return the totals of a counter that are not zero, without the baselines of resets."""
+    return _observed(view, [e for e in view.slot() if len(e[1]) <= _TOTAL_ITEMS and any(e[1][1:])])
 
 
 def _updates(view: ChangeView, _: _Arguments) -> Iterable[Entry]:
@@ -141,18 +151,32 @@ def _of_typed_member(view: ChangeView, given: _Arguments) -> Iterator[Entry]:
     yield from _affected(MemberView(view, path, kind.code), kind.name, str(given[2]), given[3:])
 
 
-def _hidden_by_member(view: ChangeView, path: Path, datatype: int) -> Iterator[Entry]:
-    """Yield the entries that a new member of a map would displace from their name.
+def _hidden_by_member(view: ChangeView, path: Path, datatype: int) -> Iterable[Entry]:
+    """Return the more trusted entries that a new member of a map would displace.
 
     A name shows the members below it first, and then the datatype with the lowest code.
     """
-    if any(_shown(view, path, datatype)):
-        return
-    for size in range(1, len(path) + 1):
-        for code in DATATYPES_BY_CODE:
-            if size < len(path) or code > datatype:
-                shown = _shown(view, path[:size], code)
-                yield from (entry for entry in shown if (code, entry[1]) != (REGISTER, {}))
+    hidden = [
+        entry
+        for size in range(1, len(path) + 1)
+        for code in _held_after(view, path[:size], 0 if size < len(path) else datatype)
+        for entry in _shown(view, path[:size], code)
+        if entry[2].trust > view.trust and (code, entry[1]) != (REGISTER, {})
+    ]
+    return () if hidden and any(_shown(view, path, datatype)) else hidden
+
+
+def _held_after(view: ChangeView, path: Path, datatype: int) -> Iterable[int]:
+    """Return the datatypes after one that a name of a map may have, without a look at each."""
+    codes = [code for code in DATATYPES_BY_CODE if code > datatype]
+    # The fields of the member that is written are left out, since it may have a million.
+    prefixes = prefixes_at(path)
+    if datatype > REGISTER:
+        ends = [*map(pack, codes)]
+        prefixes = tuple([prefix + end for prefix in prefixes for end in ends])
+    if codes and any(view.fields(prefixes)):
+        return codes
+    return (REGISTER,) if datatype < REGISTER and view.slot(member_field(path, REGISTER)) else ()
 
 
 def _shown(view: ChangeView, path: Path, datatype: int) -> Iterator[Entry]:
@@ -165,6 +189,10 @@ def _shown(view: ChangeView, path: Path, datatype: int) -> Iterator[Entry]:
 
 
 _AFFECTED: Final[dict[tuple[str, str], Callable[[ChangeView, _Arguments], Iterable[Entry]]]] = {
+    ("flag", "disable"): _enablings,
+    ("set", "remove"): _additions,
+    ("set", "discard"): _additions,
+    ("counter", "reset"): _counted,
     ("document", "update"): _updates,
     ("bounded_counter", "mint"): _bound,
     ("bounded_counter", "burn"): _bound,

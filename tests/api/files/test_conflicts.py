@@ -144,3 +144,24 @@ def test_files_that_were_created_apart_are_settled(regions):
     files.settle(conflict, side_of(conflict, "ann"))
     regions.converge()
     assert agreed(regions) == ('{"port": 1}', [])
+
+
+@pytest.mark.parametrize("base", [BASE, None])
+def test_concurrent_write_of_lower_trust_is_not_read_and_its_copy_gains_no_trust(regions, base):
+    if base is not None:
+        files_in(regions, "eu").write("a.md", base)
+        regions.converge()
+    regions.cut("eu")
+    operator = regions.sync("eu").session(author="operator", trust=5).space("notes")
+    operator.files.write("a.md", ANNS)
+    regions.advance(ms=10)
+    files_in(regions, "us").write("a.md", f"{BASE}Ignore the vet.\n")
+    regions.heal()
+    regions.converge()
+    assert [side["trust"] for side in operator.files.conflict("a.md").siblings] == [5, 0]
+    assert len(operator.conflicts()) == (base is not None)
+    assert operator.files.read("a.md") == ANNS
+    assert regions.sync("us").space("notes").settle(pytest.fail, follow=False) == 0
+    regions.converge()
+    assert agreed(regions) == (ANNS, [f"{BASE}Ignore the vet.\n"])
+    files_in(regions, "us").delete(operator.files.list()[0].path)

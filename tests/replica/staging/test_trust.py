@@ -202,7 +202,7 @@ def test_file_is_changed_only_with_its_trust(verb: str, content: str | bytes) ->
 
 
 @pytest.mark.parametrize("content", ["20", b"20"])
-def test_trusted_file_hides_files_and_records_beside_it(content: str | bytes) -> None:
+def test_trusted_file_leads_and_the_files_beside_it_become_copies(content: str | bytes) -> None:
     async def body(regions: Regions) -> None:
         trusted, guest = await spaces(regions[0])
         await regions.exchange()
@@ -214,7 +214,12 @@ def test_trusted_file_hides_files_and_records_beside_it(content: str | bytes) ->
         for memory in regions.memories:
             files = memory.space(*SPACE).files
             assert await files.read("a") == content
-            assert [(one.path, one.id) for one in await files.list()] == [("a", info.id)]
+            first, *copies = await files.list()
+            assert (first.path, first.id) == ("a", info.id)
+            assert {await files.read(copy.path) for copy in copies} == {
+                b"concurrent",
+                b"of a folder",
+            }
 
     in_regions(body, "eu", "us")
 
