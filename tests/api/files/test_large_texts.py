@@ -11,6 +11,7 @@ from crdtmem import Conflict, Memory
 from crdtmem.api.files import conflicts, merging, reader
 from crdtmem.api.files.copies import Copies
 from crdtmem.errors import HistoryGap
+from crdtmem.node.handlers.store import memory_status
 from crdtmem.testing import Regions
 from tests.api.files.diverging import agreed, diverge, files_in
 
@@ -28,7 +29,7 @@ def marked(text: str, state: str) -> str:
 
 
 def counted(regions: Regions) -> int:
-    return regions.run(regions["eu"].call("status"))["conflicts"]
+    return regions.run(memory_status(regions["eu"]))["conflicts"]
 
 
 def earliest(conflict: Conflict) -> str:
