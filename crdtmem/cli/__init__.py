@@ -79,6 +79,7 @@ _GROUPS: Final = {
         "prompt": CommandEntry("crdtmem.cli.recall", "Show the memories that an agent gets."),
         "recall": CommandEntry("crdtmem.cli.recall", "Search facts by a question, with scores."),
         "conflicts": CommandEntry("crdtmem.cli.conflicts", "List values that compete."),
+        "settle": CommandEntry("crdtmem.cli.settle", "Settle a conflict of a value or a file."),
         "judge": CommandEntry(
             "crdtmem.cli.judge", "Let a model find facts that contradict others."
         ),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Container, Iterator
 from typing import TYPE_CHECKING, Any
 
@@ -15,9 +16,8 @@ from crdtmem.cli.file_keys import files_of
 from crdtmem.cli.tables import print_table
 from crdtmem.cli.terminal import one_line
 from crdtmem.cli.times import local_time
-from crdtmem.crdt.codec import freeze
-from crdtmem.crdt.edits import has_parts
-from crdtmem.crdt.resolvers import EDITS
+from crdtmem.crdt.edits import ABSENT, PartPath
+from crdtmem.crdt.edits.lines import Style
 from crdtmem.crdt.space_names import space_text
 from crdtmem.teams.conflicts import support_text, topic_at
 from crdtmem.teams.topic import Topic
@@ -37,14 +37,15 @@ _FACT = "fact"
 def conflicts_command(space: str | None, limit: int, as_json: bool, **where: Any) -> None:
     """List what agents wrote concurrently, of SPACE or of all spaces.
 
-    Readers see the value that is marked: the space's resolver has chosen or merged it. Setting a
-    place settles its conflict; in a dict, list or text, only if that changes the contested part or
-    has --observed. A team's topic has a row for each side, and its leader is marked.
+    Readers see the value that is marked: the space's resolver has chosen or merged it. Where the
+    rest of a dict, list or text has merged, only its contested parts are shown, each with its path;
+    --json has the whole values too. A team's topic has a row for each side, and its leader is
+    marked.
 
     \b
     crdtmem conflicts
     crdtmem conflicts team/plans
-    crdtmem set team/plans city '"Rome"'
+    crdtmem settle team/plans city --side ada
     """
     topics: dict[tuple[Any, str], Topic] = {}
 
@@ -88,32 +89,47 @@ def conflicts_command(space: str | None, limit: int, as_json: bool, **where: Any
 def _rows(
     conflict: Conflict, paths: dict[tuple[Any, str], str]
 ) -> Iterator[tuple[str, str, str, str, str, str]]:
-    """Yield a row for each value of a place."""
+    """Yield a row for each side of each contested part of a place."""
     key = paths.get((conflict.space, conflict.key), conflict.key)
     place = f"{space_text(conflict.space)}  {'/'.join([key, *conflict.path])}"
     if thread := forked_thread(conflict):
         place = f"{space_text(thread[:1])}  fork of thread {thread[1]}"
-    is_merge = all(sibling["value"] != conflict.value for sibling in conflict.siblings)
-    if (
-        is_merge
-        and conflict.resolver.startswith(f"{EDITS}@")
-        and key == conflict.key
-        and not thread
-    ):
-        if conflict.datatype in ("register", "map"):
-            yield place, "*", "(merged)", "", "", _text(conflict, conflict.value)
-            place = ""
-    for sibling in conflict.siblings:
-        value = sibling["value"]
-        yield (
-            place,
-            "*" if value == conflict.value and not thread else "",
-            sibling["author"] or "-",
-            sibling["region"],
-            local_time(sibling["time_us"]),
-            "continued the thread" if thread else _text(conflict, value),
-        )
+    if thread or [*conflict.parts] in ([], [()]):
+        texts = [
+            "continued the thread" if thread else _text(conflict, sibling["value"])
+            for sibling in conflict.siblings
+        ]
+        is_read = [sibling["value"] == conflict.value for sibling in conflict.siblings]
+        yield from _rows_of_part(conflict, place, texts, [mark and not thread for mark in is_read])
+        return
+    for path, parts in conflict.parts.items():
+        texts = ["(removed)" if part is ABSENT else _part_text(part) for part in parts]
+        read = _part_at(conflict.value, path)
+        is_read = [part == read for part in parts]
+        yield from _rows_of_part(conflict, f"{place}  {json_text([*path])}", texts, is_read)
+
+
+def _rows_of_part(
+    conflict: Conflict, place: str, texts: list[str], is_read: list[bool]
+) -> Iterator[tuple[str, str, str, str, str, str]]:
+    for sibling, text, mark in zip(conflict.siblings, texts, is_read, strict=True):
+        author, time = sibling["author"] or "-", local_time(sibling["time_us"])
+        yield place, "*" * mark, author, sibling["region"], time, text
         place = ""
+
+
+def _part_at(value: Any, path: PartPath) -> Any:
+    """Return a contested part as it is read."""
+    for step in path:
+        if type(value) is dict:
+            value = value.get(step, ABSENT)
+        else:
+            value = (Style.of(value).lines(value) if type(value) is str else value)[step]
+    return value
+
+
+def _part_text(part: Any) -> str:
+    return part if type(part) is str else json_text(part)
 
 
 def _rows_of_sides(conflict: Conflict, topic: Topic) -> Iterator[tuple[str, ...]]:
@@ -128,7 +144,7 @@ def _text(conflict: Conflict, value: Any) -> str:
         return str(Claim.of(value))
     if conflict.file is not None:
         return content_text(value)
-    return value if type(value) is str else json_text(value)
+    return _part_text(value)
 
 
 def _way_out(shown: list[Conflict], topics: Container[tuple[Any, str]]) -> str:
@@ -143,9 +159,6 @@ def _way_out(shown: list[Conflict], topics: Container[tuple[Any, str]]) -> str:
         return f"to settle one: crdtmem facts resolve {space} {first.key} --claim DOT"
     if first.datatype == "document":
         return "to settle one: edit that name, or open /conflicts of a node in a browser"
-    if first.datatype in ("register", "map") and has_parts(freeze(first.value)):
-        return (
-            "to settle one: change the contested part, set the value with --observed, or open "
-            "/conflicts of a node in a browser"
-        )
-    return "to settle one: write its value again, or open /conflicts of a node in a browser"
+    member = [word for name in first.path for word in ("--member", name)]
+    command = shlex.join(["crdtmem", "settle", space, first.file or first.key, *member])
+    return f"to settle one: {command} --side AUTHOR, or --part PATH VALUE"

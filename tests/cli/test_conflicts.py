@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import pycrdt
+import pytest
 
 from crdtmem import connect_sync
-from crdtmem.cli.conflicts import _rows, _way_out
 from crdtmem.crdt.version_vector import Observed
-from crdtmem.testing import Regions
 from tests.cli.conftest import Run
 from tests.support.processes import NodeProcess
+
+_KEPT = {"name": "Ada", "born": 1990, "plan": "free", "language": "en", "units": "SI", "seat": "4C"}
+_START = _KEPT | {"city": "Rome", "dose": 2, "age": 40, "pet": "cat", "card": "4111-1111"}
+_OF_EUROPE = _START | {"city": "Oslo", "dose": 5, "pet": "dog"}
+_OF_AMERICA = _KEPT | {"city": "Rome", "dose": 100, "age": 41}
 
 
 def test_competing_values_are_listed_with_their_authors(ask: Run, node: NodeProcess) -> None:
@@ -76,18 +80,72 @@ def test_setting_the_leading_scalar_settles_its_conflict(ask: Run, node: NodePro
     assert ask("conflicts", "typed", "--json").json["conflicts"] == []
 
 
-def test_merged_value_is_marked_above_its_siblings() -> None:
-    start = {"name": "Ada", "city": "Rome", "dose": 2, "age": 40, "pets": 0}
-    with Regions("eu", "us") as regions:
-        eu, us = (regions.sync(name).space("merged") for name in regions)
-        eu.put("ada", start)
-        regions.converge()
-        regions.cut("eu")
-        eu.put("ada", {**start, "dose": 5, "city": "Oslo"})
-        us.put("ada", {**start, "dose": 100, "age": 41})
-        regions.heal()
-        regions.converge()
-        (conflict,) = eu.conflicts()
-    (marked,) = [" ".join(row) for row in _rows(conflict, {}) if row[1] == "*"]
-    assert all(text in marked for text in ("(merged)", "Oslo", "41"))
-    assert "--observed" in _way_out([conflict], ())
+def _clash(node: NodeProcess, space: str) -> None:
+    """Write two edits of a profile that clash in its dose and its pet."""
+    with connect_sync(node.url) as memory:
+        memory.space(space).put("ada", _START)
+        observed = memory.space(space).register("ada").read().observed
+        for author, edit in (("eu", _OF_EUROPE), ("us", _OF_AMERICA)):
+            memory.session(author=author).space(space).register("ada").set(edit, observed=observed)
+
+
+def test_contested_parts_are_listed_without_what_has_merged(ask: Run, node: NodeProcess) -> None:
+    _clash(node, "parted")
+    shown = ask("conflicts", "parted")
+    rows = [line for line in shown.out.splitlines() if " eu " in line or " us " in line]
+    assert [("*" in row, row.split()[-2]) for row in rows] == [
+        (False, "5"), (True, "100"), (True, "dog"), (False, "(removed)"),
+    ]  # fmt: skip
+    assert ['["dose"]' in rows[0], '["pet"]' in rows[2], "Oslo" in shown.out] == [True, True, False]
+    assert "crdtmem settle parted ada --side" in shown.err
+    (conflict,) = ask("conflicts", "parted", "--json").json["conflicts"]
+    assert conflict["siblings"][1]["parts"] == [{"path": ["dose"], "value": 100}, {"path": ["pet"]}]
+    assert "4111-1111" not in ask("get", "parted", "ada", "--siblings").out
+
+
+@pytest.mark.parametrize(
+    ("choice", "decided"),
+    [
+        ("--side eu", {"dose": 5, "pet": "dog"}),
+        ("--side us --part dose 7", {"dose": 7}),
+        ("--remove pet", {"dose": 100}),
+        ('--part ["dose"] 7 --text', {"dose": "7", "pet": "dog"}),
+    ],
+)
+def test_settle_changes_only_the_contested_parts(
+    ask: Run, node: NodeProcess, choice: str, decided: dict[str, object]
+) -> None:
+    _clash(node, space := f"settled-{len(choice)}")
+    ask("settle", space, "ada", *choice.split())
+    assert ask("get", space, "ada").json == _KEPT | {"city": "Oslo", "age": 41} | decided
+    assert ask("conflicts", space, "--json").json["conflicts"] == []
+
+
+def test_settle_refuses_a_choice_that_does_not_fit(ask: Run, node: NodeProcess) -> None:
+    _clash(node, "refusing")
+    for choice, cause in (
+        ("ada", "nothing is decided"),
+        ("ada --side eve", "names none of the siblings"),
+        ("ada --part city Bern", "no contested part ('city',)"),
+        ('ada --part dose {"mg":5,}', "not valid JSON"),
+        ("ada --part [[]] 1", "is no path"),
+        (f"ada --side eu --dot {'0' * 16}:1", "no such conflict"),
+        ("bob --side eu", "has no conflict"),
+    ):
+        assert cause in ask("settle", "refusing", *choice.split(), code=4).err
+    assert len(ask("conflicts", "refusing", "--json").json["conflicts"]) == 1
+
+
+def test_settle_needs_the_member_of_a_map_and_enough_trust(ask: Run, node: NodeProcess) -> None:
+    with connect_sync(node.url) as memory:
+        for author, trust, value in (("ada", 3, None), ("bob", 0, 2)):
+            trip = memory.session(author=author, trust=trust).space("members").map("trip")
+            for name in ("days", "seats"):
+                trip.set(name, value, observed=Observed(()))
+    settle = "settle", "members", "trip", "--side", "ada"
+    assert "has 2 conflicts" in ask(*settle, code=4).err
+    assert "trust 3" in ask(*settle, "--member", "days", code=4).err
+    ask(*settle, "--member", "days", "--trust", "3")
+    assert [c["path"] for c in ask("conflicts", "members", "--json").json["conflicts"]] == [
+        ["seats"]
+    ]

@@ -34,7 +34,7 @@ _WITHOUT_ID = {
         "register"
     ),
     "it refuses a file that exists": "backup, keyring generate, keys generate, restore",
-    "the first attempt ends what it needs": "join, leave, rejoin, retire",
+    "the first attempt ends what it needs": "join, leave, rejoin, retire, settle",
 }
 
 

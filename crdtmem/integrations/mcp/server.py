@@ -51,6 +51,7 @@ from crdtmem.integrations.mcp.tools import (
     explain_arguments,
     schema_of,
 )
+from crdtmem.integrations.mcp.values import ValueConflicts
 from crdtmem.replica.changes import Lagging
 from crdtmem.system.process import on_signal
 from crdtmem.version import __version__
@@ -210,7 +211,10 @@ class MemoryServer:
                 session, place, served.scopes, self._turns, everybody=served.everybody
             )
             stream = session.space(place).stream("/".join(["events", *scopes]))
-            callers.append(ToolContext(memory, graph, graph.facts(), stream, tasks))
+            values = ValueConflicts(
+                session.space(place), served.scopes.get("user"), served.everybody
+            )
+            callers.append(ToolContext(memory, graph, graph.facts(), stream, tasks, values))
         return to_json(await run_in_places(spec, callers, given))
 
     # ------------------------------------------------------------------ resources

@@ -17,6 +17,7 @@ from typing import Any, Final, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
+from crdtmem.api.choices import Choice
 from crdtmem.api.facts import Claim, Fact, Facts, Remembered
 from crdtmem.api.facts.both_places import prompt_of_places
 from crdtmem.api.facts.graph_keys import OBSERVATION
@@ -30,11 +31,14 @@ from crdtmem.api.moments import parse_as_of, parse_moment
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.api.streams.stream import Stream
+from crdtmem.api.transfer.export import value_of_json
+from crdtmem.crdt.edits import ABSENT
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue, UnknownName
 from crdtmem.integrations.mcp.graph import KnowledgeGraph, observation_start
 from crdtmem.integrations.mcp.tasks import AgentTasks
+from crdtmem.integrations.mcp.values import ValueConflicts
 
 _MOST_LISTED: Final = 100
 """The most facts that a tool lists at once."""
@@ -64,6 +68,7 @@ class ToolContext:
     facts: Facts
     events: Stream[Any]
     tasks: AgentTasks
+    values: ValueConflicts
 
 
 Run = Callable[[ToolContext, Any], Awaitable[Any]]
@@ -200,6 +205,18 @@ class _Prompt(_Strict):
 
 class _Id(_Strict):
     id: str = Field(min_length=1, description="The id of a memory, as recall returns it")
+
+
+class _Part(_Strict):
+    path: list[str | int] = Field(description="A path that the siblings list")
+    value: Any = Field(None, description="The value of that part; leave it out to remove the part")
+
+
+class _Settle(_Strict):
+    key: str = Field(min_length=1, description="The key of a value that conflicts lists")
+    dots: list[str] = Field(min_length=1, description="The dots of all its siblings")
+    side: str | None = Field(None, description="The dot of the sibling that is right")
+    parts: list[_Part] = Field([], description="Contested parts to decide one by one")
 
 
 class _AsOf(_Strict):
@@ -447,7 +464,19 @@ async def _history(caller: ToolContext, given: Any) -> Any:
 
 async def _conflicts(caller: ToolContext, _: Any) -> Any:
     found = await caller.facts.conflicts_page(limit=_MOST_LISTED)
-    return _listed("conflicts", found.facts, more=found.after is not None)
+    result = _listed("conflicts", found.facts, more=found.after is not None)
+    left = _LETTERS - len(str(result))
+    values, has_more = await caller.values.listed(_MOST_LISTED, left)
+    return result | ({"values": values} if values else {}) | ({"more": True} if has_more else {})
+
+
+async def _settle(caller: ToolContext, given: Any) -> Any:
+    parts = {
+        tuple(part.path): value_of_json(part.value) if "value" in part.model_fields_set else ABSENT
+        for part in given.parts
+    }
+    await caller.values.settle(given.key, given.dots, Choice(given.side, parts))
+    return {"settled": given.key}
 
 
 async def _as_of(caller: ToolContext, given: Any) -> Any:
@@ -621,8 +650,14 @@ TOOLS: Final[Mapping[str, ToolSpec]] = {
         ToolSpec(
             "conflicts",
             "List memories about which agents disagree, with each claim. To settle one, call "
-            "remember with its id as replaces",
+            "remember with its id as replaces. Also lists values and files with contested parts",
             _NoArguments, _conflicts, reads=True,
+        ),
+        ToolSpec(
+            "settle",
+            "Settle a value or file that conflicts lists: choose a side, decide parts, or both. "
+            "All other edits stay",
+            _Settle, _settle,
         ),
         ToolSpec(
             "as_of", "Show what was remembered at an earlier time", _AsOf, _as_of, reads=True

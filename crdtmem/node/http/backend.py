@@ -23,7 +23,7 @@ from crdtmem.api.places import AnySpace, space_name
 from crdtmem.api.select import Item, Selected
 from crdtmem.api.wire.selections import encode_query
 from crdtmem.api.wire.steps import decode_outcome, encode_step, fits_request
-from crdtmem.api.wire.values import encode_conflict, encode_context
+from crdtmem.api.wire.values import encode_context
 from crdtmem.api.wire.verb_reads import VerbReads
 from crdtmem.api.wire.verbs import KEYS_PER_GET, VERBS
 from crdtmem.crdt.batch import SpaceName
@@ -183,7 +183,7 @@ async def page_of_conflicts(
         rows, after = await _page_of_rows(memory, space, after, limit, groups=groups)
         for row in one_per_file(rows):
             page += (shown := await with_file_contents(memory, [row]))
-            size_bytes += sum([weigh(encode_conflict(file)) for file in shown if file.file])
+            size_bytes += sum([weigh(file.as_value()) for file in shown if file.file])
             if size_bytes > PART_BYTES and row is not rows[-1]:
                 return page, (row.space, DATATYPES[row.datatype].code, row.key, row.field)
         if after is None:
@@ -209,5 +209,5 @@ async def _page_of_rows(
         found += some
         if end is not None:
             return found, end
-        size_bytes += sum([weigh(encode_conflict(one)) for one in some])
+        size_bytes += sum([weigh(one.as_value()) for one in some])
     return found, None

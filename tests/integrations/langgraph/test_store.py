@@ -15,9 +15,10 @@ from langgraph.graph import START, StateGraph
 from langgraph.runtime import Runtime
 from langgraph.store.base import GetOp, PutOp
 
-from crdtmem import Forbidden, InvalidValue, LimitExceeded, Memory, Shared, SyncMemory
+from crdtmem import Forbidden, InvalidValue, LimitExceeded, Memory, Policy, Shared, SyncMemory
 from crdtmem.integrations.langgraph import CrdtStore, batch, large, shown
 from crdtmem.integrations.langgraph.conformance import letters
+from crdtmem.testing import Regions
 from tests.integrations.langgraph.scenes import graph_of, in_a_step
 from tests.support.keyed import make_key
 from tests.support.processes import NodeProcess
@@ -166,6 +167,31 @@ def test_parallel_nodes_keep_each_others_lines_and_list_a_clash() -> None:
         assert value_of(store, "likes")["text"] == "tea: black\nseat: any\ncity: Oslo\n"
         (conflict,) = memory.space("store", *_DOCS).conflicts()
         assert {one["value"]["by"] for one in conflict.siblings} == {"black", "Oslo"}
+
+
+@pytest.mark.parametrize("resolver", ["edits", "latest"])
+def test_choosing_a_side_of_an_item_keeps_the_edits_that_the_store_has_merged(resolver) -> None:
+    start = {"name": "Ada", "plan": "free", "born": 1990, "city": "Rome", "phone": "1", "diet": []}
+    with Regions("eu", "us") as regions:
+        eu, us = (CrdtStore(regions.sync(name)) for name in regions)
+        space = regions.sync("us").space("store", *_DOCS)
+        space.set_policy(Policy(resolver=resolver))
+        us.put(_DOCS, "ada", start)
+        regions.converge()
+        regions.cut("eu")
+        eu.put(_DOCS, "ada", start | {"city": "Oslo", "diet": ["no nuts"]})
+        us.put(_DOCS, "ada", start | {"city": "Bern", "phone": "2"})
+        regions.heal()
+        regions.converge()
+        (conflict,) = space.conflicts()
+        assert conflict.value == value_of(us, "ada")
+        assert {path: sorted(cities) for path, cities in conflict.parts.items()} == {
+            ("city",): ["Bern", "Oslo"]
+        }
+        (chosen,) = [side["value"] for side in conflict.siblings if side["region"] == "eu"]
+        assert space.settle(lambda _: chosen, follow=False) == 1
+        regions.converge()
+        assert value_of(eu, "ada") == start | {"city": "Oslo", "diet": ["no nuts"], "phone": "2"}
 
 
 def test_changes_of_parallel_nodes_of_a_graph_are_all_kept() -> None:

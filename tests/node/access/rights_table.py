@@ -65,6 +65,7 @@ _BODIES: Final[dict[str, Any]] = {
     "facts_add": {"text": "The office is closed"},
     "facts_update": {"text": "The office is open"},
     "facts_resolve": {"text": "The office is open"},
+    "settle_conflict": {"key": "k", "dots": [f"{'0' * 16}:1"], "side": "eve"},
     "facts_search": _EVERYBODY,
     "facts_recall": {"question": "office", **_EVERYBODY},
     "files_write": {"content": "The office is closed"},

@@ -80,6 +80,7 @@ def _requests(space: list[str], folder: Path) -> dict[str, tuple[str, Any]]:
         "find_mentions": {"about": "ann"},
         "erase": {"subject": "bob", "reason": "asked"},
         "receipt": {"id": "none"},
+        "settle_conflict": {"key": "k", "dots": [f"{_NOBODY}:1"], "side": "eve"},
         "put_policy": {},
         "transact": {"operations": [step]},
         "read_many": {"reads": [place]},

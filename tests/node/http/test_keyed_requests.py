@@ -10,6 +10,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from crdtmem import Observed
 from crdtmem.api.wire.verbs import NOT_RESENT
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.node.http.keyed_requests import REPLAYED
@@ -117,6 +118,13 @@ class _Data:
     def value_of_eve(self) -> Any:
         return self.served.node.memory.session(author="eve").space("s").put("e", next(self.made))
 
+    async def clash(self) -> Request:
+        register = self.space.register(f"clash-{next(self.made)}")
+        for city in ("Rome", "Oslo"):
+            await register.set(city, observed=Observed())
+        dots = [sibling.dot for sibling in (await register.read()).siblings]
+        return f"{_S}/conflicts/settle", {"key": register.key, "dots": dots, "side": dots[0]}
+
     async def contest(self) -> None:
         for agent in "bc":
             text = f"The port is {next(self.made)}."
@@ -148,6 +156,7 @@ def _requests(data: _Data) -> dict[str, Prepare]:
         "instructions_write": _plain(f"{_S}/instructions/n", {"text": "Be brief."}),
         "findings_share": _plain(_TEAM, _FINDING),
         "findings_settle": _after(data.contest, f"{_TEAM}/settle", _FINDING),
+        "settle_conflict": data.clash,
         "write_blob": _plain(f"{_S}/blob/b", [1]),
         "delete_blob": _plain(f"{_S}/blob/b"),
         "files_write": _plain(f"{_S}/files/f", {"content": "two"}),

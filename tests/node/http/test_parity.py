@@ -61,7 +61,8 @@ _ROUTE_OF: Final = {
     "Blob": "read=read_blob size=read_blob write=write_blob delete=delete_blob",
     "Files": "list=files_list read=files_read as_of=files_read view=files_view write=files_write "
     "history=files_history create=files_change str_replace=files_change insert=files_change "
-    "rename=files_change purge=files_change delete=files_delete",
+    "rename=files_change purge=files_change delete=files_delete conflict=list_conflicts "
+    "settle=settle_conflict",
     "Tasks": "add=tasks_add claim=tasks_claim extend=tasks_change done=tasks_change "
     "release=tasks_change cancel=tasks_change remove=tasks_change retry=tasks_change "
     "get=tasks_get wait=tasks_get list=tasks_list counts=tasks_counts",
@@ -116,7 +117,7 @@ _NAMED_OTHERWISE: Final = {
     "SharedSubscription.seek.cursor": "seek", "Stream.group.name": "group",
     "Set.contains.element": "member", "Map.get.path": "member", "Map.update.members": "values",
     "Map.apply.operation": "name", "Files.as_of.moment": "as_of", "Files.view.lines": "first",
-    "Files.purge.folder": "path",
+    "Files.purge.folder": "path", "Files.settle.conflict": "dots", "Files.settle.content": "parts",
     "commit.transaction": "operations", "events.timeout_ms": "wait_ms", "wait.context": "at_least",
     "subscribe.limit": "limit_batches", "mentions.sources": "based_on", "facts.scopes": "user",
     "count_facts.scopes": "user", "recall.scopes": "user", "recall.least": "min_score",
@@ -138,6 +139,7 @@ _WITHOUT_FIELD: Final = {
     "only the console's page of a user does without events": "mentions.with_events",
     "only the console's page of a user does without older entries": "mentions.newest",
     "a prompt fills it with the agents of its topics": "team_records.agents",
+    "the route lists the conflicts of all files": "Files.conflict.path",
     "the route always lists them": "MemoryProtocol.conflicts.merged",
     "other groups read pages of events, and commit a cursor": "Stream.subscribe.shared",
     "the node chooses the buckets of its consumers": "MemoryProtocol.read_events.buckets",

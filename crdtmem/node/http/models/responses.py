@@ -179,6 +179,23 @@ class Usage(AnswerModel):
     quota_entries: int | None
 
 
+class ContestedPart(AnswerModel):
+    """One side of a contested part; it has no ``value`` if that side lacks the part."""
+
+    path: list[str | int] = Field(
+        description="Names, and places of items and lines from 0; empty for the whole value."
+    )
+    value: Any = None
+
+
+class ConflictSibling(Sibling):
+    """One side of a conflict. Its value is the merge with that side's parts."""
+
+    parts: list[ContestedPart] = Field(
+        [], description="The same paths in every sibling. Facts and documents have none."
+    )
+
+
 class ConflictAnswer(AnswerModel):
     """A place that holds concurrent values."""
 
@@ -188,7 +205,7 @@ class ConflictAnswer(AnswerModel):
     field: Any
     resolver: str
     value: Any
-    siblings: list[Sibling]
+    siblings: list[ConflictSibling]
 
 
 class Conflicts(AnswerModel):

@@ -17,7 +17,7 @@ from crdtmem.api.policies import find_policy, policy_write
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.api.wire.framing import ANSWER_BYTES, encode_body
 from crdtmem.api.wire.selections import encode_query
-from crdtmem.api.wire.values import encode_conflict, encode_context
+from crdtmem.api.wire.values import encode_context
 from crdtmem.api.wire.verbs import VERBS
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
@@ -70,9 +70,6 @@ NDJSON: Final = "application/x-ndjson"
 _MOST_READS: Final = 1_000
 _MOST_CONFLICTS: Final = 1_000
 _USUAL_CONFLICTS: Final = 100
-
-_CONFLICT_FIELDS: Final = ("space", "datatype", "key", "field", "resolver", "value", "siblings")
-"""The fields of a conflict, in the order of the verb's answer."""
 
 
 class SpaceQuery(QueryModel):
@@ -360,7 +357,7 @@ async def _list_conflicts(exchange: HttpExchange) -> web.StreamResponse:
     found, last = await page_of_conflicts(
         RequestBackend(exchange), space, after, page.limit, groups=page.groups
     )
-    rows = [dict(zip(_CONFLICT_FIELDS, encode_conflict(one), strict=True)) for one in found]
+    rows = [conflict.as_value() for conflict in found]
     cursor = None if last is None else cursor_of(last)
     context = await _context_of(exchange, *covered)
     return exchange.reply({"conflicts": rows, "cursor": cursor}, context=context)
