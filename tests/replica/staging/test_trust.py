@@ -218,7 +218,7 @@ def test_trusted_file_leads_and_the_files_beside_it_become_copies(content: str |
             assert (first.path, first.id) == ("a", info.id)
             assert {await files.read(copy.path) for copy in copies} == {
                 b"concurrent",
-                b"of a folder",
+                "of a folder",
             }
 
     in_regions(body, "eu", "us")
