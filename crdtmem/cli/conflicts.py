@@ -94,18 +94,20 @@ def _rows(
     place = f"{space_text(conflict.space)}  {'/'.join([key, *conflict.path])}"
     if thread := forked_thread(conflict):
         place = f"{space_text(thread[:1])}  fork of thread {thread[1]}"
+    is_read = [sibling["value"] == conflict.value for sibling in conflict.siblings]
     if thread or [*conflict.parts] in ([], [()]):
         texts = [
             "continued the thread" if thread else _text(conflict, sibling["value"])
             for sibling in conflict.siblings
         ]
-        is_read = [sibling["value"] == conflict.value for sibling in conflict.siblings]
         yield from _rows_of_part(conflict, place, texts, [mark and not thread for mark in is_read])
         return
     for path, parts in conflict.parts.items():
         texts = ["(removed)" if part is ABSENT else _part_text(part) for part in parts]
-        read = _part_at(conflict.value, path)
-        is_read = [part == read for part in parts]
+        if conflict.file is None or type(conflict.value) is str:
+            # Otherwise it is a long file, which is listed by its hash.
+            read = _part_at(conflict.value, path)
+            is_read = [part == read for part in parts]
         yield from _rows_of_part(conflict, f"{place}  {json_text([*path])}", texts, is_read)
 
 

@@ -258,6 +258,7 @@ def test_client_that_merges_the_entries_again_gets_the_value_that_was_read(regio
     reading = REGISTER.read(clash(regions)[0])
     sent = decode_reading(unpack(pack(encode_reading(reading))))
     assert [thaw(entry[1]) for entry in sent.entries if not is_stub(entry)] == [MERGED]
+    assert {entry[1]["city"] for entry in sent.entries} == {"Oslo", "Bern"}
     assert (sent.siblings, sent.observed) == (reading.siblings, reading.observed)
 
 
