@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from crdtmem.api.value_settler import ValueSettler
-from crdtmem.crdt.edits import PartPath
+from crdtmem.crdt.edits import ABSENT, PartPath
 from crdtmem.errors import ConditionFailed, InvalidValue
 
 if TYPE_CHECKING:
@@ -21,18 +21,21 @@ class Choice:
     """The values of some contested parts, and the sibling that decides all others.
 
     ``side`` is its dot, or an author or region that only it has. Without one, the other parts stay
-    as they are read.
+    as they are read. A ``whole`` value replaces the merged edits too.
     """
 
     side: str | None = None
     parts: Mapping[PartPath, Any] = field(default_factory=dict)
+    whole: Any = ABSENT
 
     def __post_init__(self) -> None:
-        if self.side is None and not self.parts:
+        if self.side is None and not self.parts and self.whole is ABSENT:
             raise InvalidValue("nothing is decided", hint="name a side, or some contested parts")
 
     def answer(self, conflict: Conflict) -> Any:
         """Return the whole value that this choice makes of a conflict."""
+        if self.whole is not ABSENT:
+            return self.whole
         if self.side is None:
             return conflict.answer(self.parts)
         at = self._place_of_side(conflict.siblings)

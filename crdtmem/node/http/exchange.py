@@ -108,6 +108,9 @@ DURABILITIES: Final = ("local", "region", "majority", "all")
 _LONGEST_WAIT_MS: Final = 24 * 3_600_000
 _USUAL_WAIT_MS: Final = 10_000
 _QUERY_FIELDS: Final = 16
+_FORM_FIELDS: Final = 128
+"""A form that settles a conflict has two fields for each part."""
+
 _OPERATION_ID_BYTES: Final = 64
 _FAULTS_SHOWN: Final = 10
 _UNKNOWN_CONDITIONS: Final = ("If-Match", "If-None-Match", "If-Unmodified-Since")
@@ -830,7 +833,7 @@ def _fields_of(text: str, what: str) -> dict[str, str]:
             keep_blank_values=True,
             strict_parsing=bool(text),
             errors="strict",
-            max_num_fields=_QUERY_FIELDS,
+            max_num_fields=_QUERY_FIELDS if what == "query" else _FORM_FIELDS,
         )
     except ValueError as error:
         raise Refusal(code, f"the {what} is malformed: {error}", hint="write NAME=VALUE") from error

@@ -20,11 +20,17 @@ _PATIENCE_MS = 120_000
 
 @contextlib.asynccontextmanager
 async def open_tab(
-    base: str, *, loses_nodes: bool = False, sends_token: bool = True, **options: Any
+    base: str,
+    *,
+    loses_nodes: bool = False,
+    sends_token: bool = True,
+    refusals: int = 0,
+    **options: Any,
 ) -> AsyncIterator[Any]:
     """Yield a tab that may load from ``base`` only, and in which nothing may go wrong.
 
     With ``loses_nodes`` it may load from nodes too, and say that one does not answer.
+    So many forms as ``refusals`` must be answered with the status 400.
     """
     from playwright.async_api import async_playwright
 
@@ -48,4 +54,5 @@ async def open_tab(
             said = [line for line in said if "net::ERR_" not in line]
         else:
             assert [url for url in asked if not url.startswith(base)] == []
-        assert said == []
+        assert [line for line in said if "status of 400" not in line] == []
+        assert len(said) == refusals

@@ -194,6 +194,10 @@ class ConflictSibling(Sibling):
     parts: list[ContestedPart] = Field(
         [], description="The same paths in every sibling. Facts and documents have none."
     )
+    datatype: str | None = Field(
+        None, description="Where the forms of a map's name clash: the datatype of this one."
+    )
+    observed: str | None = Field(None, description="With `datatype`: all entries of this form.")
 
 
 class ConflictAnswer(AnswerModel):

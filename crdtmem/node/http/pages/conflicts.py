@@ -1,66 +1,67 @@
 """The list of all conflicts, and the pages that settle those of values and files.
 
-A form that settles a conflict sends the chosen value and the observed dots: sent twice, it writes
-once, and it does not supersede later writes. See also ``overtaken``, and ``facts`` for facts.
+A form that settles a conflict sends a choice and the observed dots: sent twice, it writes once,
+and it does not supersede later writes. ``contested`` lays out the parts, ``typed_answers`` parses
+what is typed, and ``api.choices`` writes. See also ``overtaken``, and ``facts`` for facts.
 """
 
 from __future__ import annotations
 
+import asyncio
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
+from operator import itemgetter
+from typing import Any, Final, Literal, NamedTuple
 
 from aiohttp import web
-from pydantic import Field
+from pydantic import ConfigDict, Field
 
 from crdtmem.api.call_keys import CallKey
-from crdtmem.api.conflicts import content_text, forked_thread, one_per_fork
+from crdtmem.api.choices import Choice, settle_by_choice
+from crdtmem.api.conflicts import forked_thread, one_per_fork
 from crdtmem.api.facts import Claim
 from crdtmem.api.facts.claim_order import entries_of
-from crdtmem.api.files.records import content_hash, described_file
 from crdtmem.api.session import Session
-from crdtmem.api.transfer.export import from_json, from_text, to_json
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
-from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
-from crdtmem.crdt.datatypes.member import parse_field
+from crdtmem.crdt.datatypes import DATATYPES
+from crdtmem.crdt.datatypes.member import check_path
+from crdtmem.crdt.edits import PartPath, is_same
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.facts.sides import sides_of
 from crdtmem.crdt.facts.votes import vote_of_claim
-from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.version_vector import Observed
-from crdtmem.errors import InvalidValue
+from crdtmem.errors import ConditionFailed, CrdtmemError, Forbidden, InvalidValue, LimitExceeded
 from crdtmem.node.http.backend import page_of_conflicts
 from crdtmem.node.http.models.requests import QueryModel
+from crdtmem.node.http.pages.contested import ShownPart, holders_of, shown_parts, summaries, text_of
 from crdtmem.node.http.pages.overtaken import (
     OVERTAKEN,
-    Overtaken,
     Writer,
     last_writer,
     turn_to_settle,
 )
 from crdtmem.node.http.pages.parts import claim_text, literal_text, path_to
 from crdtmem.node.http.pages.sides import side_text
+from crdtmem.node.http.pages.typed_answers import require_json_like, typed_answer
 from crdtmem.node.http.pages.visit import OfSpaceQuery, Visit, form, page, redirect
 from crdtmem.node.http.routes.values import cursor_of, position_of
-from crdtmem.replica.read_results import Conflict, Reading
+from crdtmem.replica.read_results import Conflict
 from crdtmem.replica.transaction import (
     Committed,
-    Operation,
-    Options,
     WriteOptions,
-    with_added_subjects,
 )
 from crdtmem.teams.conflicts import support_text, topic_at
-
-if TYPE_CHECKING:
-    from crdtmem.api.files import Files
 
 _LISTED: Final = 10
 _FURTHER_READS, _PER_READ = 10, 200
 """Bound the reads that fill a list in which many conflicts have become one fork."""
 _MOST_FORMS: Final = 50
+_MERGED_LETTERS: Final = 200_000
+"""A page shows so much of its merged values together."""
+
+_DONE: Final = "done"
 
 STILL_OPEN: Final = "still open"
 """The result in the audit log of a settlement whose trust was too low."""
@@ -114,8 +115,14 @@ class SettlingForm(AuthoredForm):
 
     async def earlier(self, visit: Visit) -> Committed | None:
         """Return the outcome of an earlier submission of this form, if the node knows one."""
-        key = CallKey(self.once.encode(), space=visit.space, is_routed=True)
-        return await key.earlier(visit.memory.commit, self.options(visit))
+        return await self._key(visit).earlier(visit.memory.commit, self.options(visit))
+
+    async def record(self, visit: Visit) -> None:
+        """Let ``earlier`` know a submission whose writes had no operation id."""
+        await self._key(visit).record(visit.memory.commit, self.options(visit))
+
+    def _key(self, visit: Visit) -> CallKey:
+        return CallKey(self.once.encode(), space=visit.space, is_routed=True)
 
 
 class ConflictPageQuery(SettledQuery):
@@ -126,39 +133,52 @@ class ConflictPageQuery(SettledQuery):
 
 
 class SettleValue(SettlingForm):
-    """The form that settles a conflict."""
+    """The form that settles a conflict.
 
-    chosen: str = Field("", description="The chosen value as JSON; `written` goes before it.")
-    written: str = Field("", description="A new value instead, as JSON or text.")
+    For the contested part N, `part-N` names the dot of a side, and `typed-N` is a value instead.
+    """
+
+    model_config = ConfigDict(extra="allow")
+
+    chosen: str = Field("", description="The dot of the side that decides all other parts.")
+    written: str = Field("", description="A whole value instead, as JSON or text.")
     member: str = Field("[]", description="The path of a map's member, as JSON.")
-    kind: Literal["register", "multi_value"] = Field(
-        "register", description="The datatype of a map's member."
-    )
-
-    def value(self) -> Any:
-        """Return the written value, or else the chosen one; raises ``InvalidValue``."""
-        if self.is_written:
-            return from_text(self.written)
-        if not self.chosen:
-            raise InvalidValue(
-                "no value was chosen, and none written",
-                hint="go back, and choose a value or write one",
-            )
-        return from_json(_parsed_json(self.chosen))
 
     @property
-    def is_written(self) -> bool:
-        """Whether the person has typed a value; a stray space is none."""
-        return bool(self.written.strip())
+    def is_typed(self) -> bool:
+        """Whether the person has typed anything; a stray space does not count."""
+        typed = [text for name, text in self._of_parts.items() if name.startswith("typed-")]
+        return any(map(str.strip, (self.written, *typed)))
 
-    def operation(self, *, is_member: bool) -> tuple[str, tuple[Any, ...]]:
-        """Return the operation that writes the value, and its arguments."""
-        if not is_member:
-            return "set", (self.value(),)
-        path = _parsed_json(self.member)
-        if self.kind == "register":
-            return "set", (path, self.value())
-        return "apply", (path, self.kind, "set", self.value())
+    @property
+    def _of_parts(self) -> dict[str, str]:
+        return self.model_extra or {}
+
+    def choice(self, conflict: Conflict) -> Choice:
+        """Return what the form decides in a conflict; raises ``InvalidValue``."""
+        wholes = [sibling["value"] for sibling in conflict.siblings]
+        if self.written.strip():
+            value = typed_answer(self.written, wholes, is_text=conflict.file is not None)
+            choice = Choice(whole=value)
+        else:
+            choice = Choice(self.chosen or None, dict(self._decided_parts(conflict)))
+        if self.is_typed:
+            require_json_like(choice.answer(conflict), wholes)
+        return choice
+
+    def _decided_parts(self, conflict: Conflict) -> Iterator[tuple[PartPath, Any]]:
+        fields, dots = dict(self._of_parts), [sibling["dot"] for sibling in conflict.siblings]
+        for number, (path, values) in enumerate(conflict.parts.items()):
+            typed, dot = fields.pop(f"typed-{number}", ""), fields.get(f"part-{number}")
+            if dot in dots:
+                del fields[f"part-{number}"]
+            if typed.strip():
+                is_line = str in map(type, holders_of(conflict.value, path))
+                yield path, typed_answer(typed, values, is_text=is_line)
+            elif dot in dots:
+                yield path, values[dots.index(dot)]
+        if fields:
+            raise InvalidValue(f"{min(fields)!r:.60} fits no part or side", hint="reload the page")
 
 
 # ------------------------------------------------------------------ the list
@@ -199,7 +219,7 @@ async def _with_sides(visit: Visit, conflict: Conflict) -> ListedConflict:
     session = Session(visit.memory, WriteOptions())
     topic = conflict.datatype == "fact" and await topic_at(session, conflict.space, conflict.key)
     if not topic:
-        return _listed(conflict)
+        return await asyncio.to_thread(_listed, conflict)
     sides = {}
     for at, (first, *_) in enumerate(topic.findings):
         text = side_text(topic, first)
@@ -224,8 +244,7 @@ def _listed(conflict: Conflict) -> ListedConflict:
         user = first.get("user") if isinstance(first, dict) else None
         name = f"fact of user {user}" if user else "fact"
         return ListedConflict(space, name, path_to("facts", space, key), sides)
-    text = content_text if conflict.file else literal_text
-    sides = {text(one["value"]): one for one in conflict.siblings}
+    sides = dict(zip(summaries(conflict), conflict.siblings, strict=True))
     name = f"file {conflict.file}" if conflict.file else f"{datatype} {key}"
     path = path_to("conflicts", space, key, datatype=datatype)
     return ListedConflict(space, ", ".join((name, *conflict.path)), path, sides)
@@ -251,48 +270,45 @@ async def _list(visit: Visit) -> web.StreamResponse:
 # ------------------------------------------------------------------ one key
 
 
-class _Choice(NamedTuple):
-    """A conflict as a form shows it: its siblings, each with its text and its value as JSON."""
+class _Contest(NamedTuple):
+    """A conflict as its form shows it. ``sides`` are its siblings, each with its number."""
 
-    siblings: list[dict[str, Any]]
-    observed: Observed
-    member: tuple[str, ...]
-    kind: str
+    path: tuple[str, ...]
+    member: str
+    observed: str
+    sides: list[tuple[int, dict[str, Any]]]
+    leader: str
+    """The dot of the side that readers see; empty if a resolver has made another value."""
+    parts: list[ShownPart]
+    count_of_parts: int
+    merged: str | None
+    """The value as it is read; ``None`` if a side shows all of it."""
 
 
-def _choice(siblings: Sequence[Mapping[str, Any]], shown: Any, field: Any = None) -> _Choice:
-    member = None if field is None else parse_field(field)
-    # In Python, 1 equals 1.0 and True.
-    rows = [
-        {
-            "text": one.get("text") or literal_text(one["value"]),
-            **one,
-            "json": json.dumps(to_json(one["value"])),
-            "is_shown": one["value"] == shown and type(one["value"]) is type(shown),
-        }
-        for one in siblings
-    ]
-    return _Choice(
-        sorted(rows, key=lambda one: not one["is_shown"]),
-        Observed(dot for one in siblings if (dot := parse_dot(one["dot"])) is not None),
-        () if member is None else member.path,
-        "register" if member is None else DATATYPES_BY_CODE[member.datatype].name,
+def _contest(conflict: Conflict) -> _Contest:
+    leading = [one for one in conflict.siblings if is_same(one["value"], conflict.value)]
+    leader = max(leading, key=itemgetter("order"))["dot"] if leading else ""
+    parts, is_file = shown_parts(conflict), conflict.file is not None
+    is_whole = bool(leading) and [part.path for part in parts] == [()]
+    is_short = is_whole and not any(line.gap for side in parts[0].sides for line in side or ())
+    return _Contest(
+        conflict.path,
+        _member_of(conflict),
+        _observed(conflict),
+        sorted(enumerate(conflict.siblings), key=lambda side: side[1]["dot"] != leader),
+        leader,
+        parts,
+        len(conflict.parts),
+        None if is_short else text_of(conflict.value, is_literal=is_file),
     )
 
 
-def _file_choice(conflict: Conflict) -> _Choice:
-    """Return the conflict between contents of a file; each is chosen by its hash."""
+def _member_of(conflict: Conflict) -> str:
+    return json.dumps([*conflict.path], ensure_ascii=False)
 
-    def text(content: str | bytes) -> str:
-        if isinstance(content, str):
-            return content
-        return f"{len(content):,} bytes, {content_hash(content)[:6]}"
 
-    siblings = [
-        {**one, "value": content_hash(one["value"]), "text": text(one["value"])}
-        for one in conflict.siblings
-    ]
-    return _choice(siblings, content_hash(conflict.value))
+def _observed(conflict: Conflict) -> str:
+    return str(Observed(filter(None, [parse_dot(side["dot"]) for side in conflict.siblings])))
 
 
 def _parsed_json(text: str) -> Any:
@@ -302,44 +318,37 @@ def _parsed_json(text: str) -> Any:
         raise InvalidValue(f"{text!r:.60} is not JSON", hint="reload the page") from error
 
 
-async def _file_under_key(visit: Visit, options: WriteOptions) -> tuple[Files, str] | None:
-    """Return the space's ``Files`` and the path of the file under the request's key, if any."""
-    if "//" not in visit.key:
-        return None
-    files = visit.opened(options).files
-    held = await files.reader.held(visit.key)
-    return (files, held.record.path) if held and held.record.exists else None
-
-
-async def _under_key(visit: Visit) -> list[Conflict]:
-    """Return the first conflicts within the map or the document of the request."""
+async def _under_key(visit: Visit) -> tuple[str | None, list[Conflict]]:
+    """Return the path of the file under the request's key, if any, and the key's conflicts."""
     space, key, datatype = visit.space, visit.key, visit.query().datatype
-    # The position without a field comes before all conflicts of the key.
-    begun = (space, DATATYPES[datatype].code, key, None)
-    found, _ = await visit.items("conflicts", space, begun, _MOST_FORMS)
-    return [one for one in found if (one.datatype, one.key) == (datatype, key)]
+    files = visit.opened().files
+    if "//" in key and (held := await files.reader.held(key)) and held.record.exists:
+        return held.record.path, [*filter(None, [await files.conflict(held.record.path)])]
+    # The position without a field comes before all conflicts of a key with fields.
+    is_nested = DATATYPES[datatype].nested
+    begun = (space, DATATYPES[datatype].code, key if is_nested else _key_before(key), None)
+    listed, _ = await visit.items("conflicts", space, begun, _MOST_FORMS if is_nested else 1)
+    return None, [one for one in listed if (one.datatype, one.key) == (datatype, key)]
 
 
-async def _conflicts(visit: Visit) -> web.StreamResponse:
-    """Return the page with the conflicts under a key."""
-    space, key, datatype = visit.space, visit.key, visit.query().datatype
-    if (file := await _file_under_key(visit, WriteOptions())) is not None:
-        conflict = await file[0].conflict(file[1])
-        choices = [_file_choice(conflict)] if conflict else []
-    elif datatype == "map":
-        choices = [_choice(one.siblings, one.value, one.field) for one in await _under_key(visit)]
-    elif datatype == "document":
-        choices = [
-            _choice(one.siblings, one.value)._replace(member=one.path)
-            for one in await _under_key(visit)
-        ]
-    else:
-        reading = await visit.memory.read(space, datatype, key)
-        siblings = [sibling.as_value() for sibling in reading.siblings]
-        choices = [_choice(siblings, reading.value)] if reading.contested else []
+def _key_before(key: str) -> str:
+    """Return a text that sorts just before a key."""
+    last = ord(key[-1])
+    # Surrogates are no valid text.
+    return key[:-1] + (chr(0xD7FF if last == 0xE000 else last - 1) + "\U0010ffff" if last else "")
+
+
+async def _conflicts(
+    visit: Visit, refusal: CrdtmemError | None = None, refused: SettleValue | None = None
+) -> web.Response:
+    """Return the page with the conflicts under a key, and with the input of a refused form."""
+    file, conflicts = await _under_key(visit)
+    contests = await asyncio.to_thread(lambda: [*map(_contest, conflicts)])
     return await visit.reply(
-        "conflict", section="conflicts", space=space, name=key if file is None else file[1],
-        choices=choices, is_file=file is not None, query=visit.query(),
+        "conflict", section="conflicts", space=visit.space, name=file or visit.key,
+        contests=contests, is_file=file is not None, query=visit.query(),
+        room=_MERGED_LETTERS // max(len(contests), 1), refusal=refusal,
+        refused={} if refused is None else refused.model_dump(),
         writer=await _last_writer(visit, is_file=file is not None),
     )  # fmt: skip
 
@@ -351,89 +360,61 @@ async def _last_writer(visit: Visit, *, is_file: bool) -> Writer | None:
     datatype = "register" if is_file else query.datatype
     if (datatype == "map" and not query.member) or (datatype == "document" and not query.late):
         return None
-    return last_writer((await _read(visit, datatype, query.member)).siblings)
-
-
-async def _read(visit: Visit, datatype: str, member: str) -> Reading:
-    """Read the value under the key of the request, or a member of a map."""
     place = visit.space, datatype, visit.key
     if datatype == "map":
-        return await visit.memory.read_member(*place, _parsed_json(member))
-    return await visit.memory.read(*place)
+        reading = await visit.memory.read_member(*place, _parsed_json(query.member))
+    else:
+        reading = await visit.memory.read(*place)
+    return last_writer(reading.siblings)
 
 
 async def _settle(visit: Visit) -> web.StreamResponse:
-    """Write the value of the form, and redirect to the list of open conflicts."""
+    """Write the answer of the form, and redirect to the list of open conflicts."""
     sent: SettleValue = await visit.form()
-    options, datatype = sent.options(visit), visit.query().datatype
-    async with visit.recorded("settle") as outcome, turn_to_settle(visit):
-        visit.require_write()
-        try:
-            if file := await _file_under_key(visit, replace(options, operation_id=None)):
-                await _settle_file(visit, sent, *file)
-            elif datatype == "document":
-                await _settle_document(visit, sent, replace(options, operation_id=None))
-            elif not await _settle_value(visit, sent, options):
-                outcome.result = STILL_OPEN
-                return redirect(visit.path_with(unsettled="true", late=None))
-        except Overtaken:
-            outcome.result, member = OVERTAKEN, sent.member if datatype == "map" else None
-            return redirect(visit.path_with(late="true", member=member, unsettled=None))
+    try:
+        async with visit.recorded("settle") as outcome, turn_to_settle(visit):
+            visit.require_write()
+            outcome.result = await _write_answer(visit, sent)
+    except (InvalidValue, LimitExceeded) as refusal:
+        if not sent.is_typed:
+            raise
+        answer = await _conflicts(visit, refusal, sent)
+        answer.set_status(400 if isinstance(refusal, InvalidValue) else 413)
+        return answer
+    if outcome.result == STILL_OPEN:
+        return redirect(visit.path_with(unsettled="true", late=None))
+    if outcome.result == OVERTAKEN:
+        member = sent.member if visit.query().datatype == "map" else None
+        return redirect(visit.path_with(late="true", member=member, unsettled=None))
     return redirect("/conflicts")
 
 
-async def _settle_value(visit: Visit, sent: SettleValue, options: WriteOptions) -> bool:
-    """Write the value of the form; return whether it has ended the conflict that was shown."""
-    datatype: str = visit.query().datatype
-    name, arguments = sent.operation(is_member=datatype == "map")
-    dots, before = Observed.parse(sent.observed).dots, await _read(visit, datatype, sent.member)
-    if any(map(before.context.vector.covers, dots - before.observed.dots)):
-        if await sent.earlier(visit) is None:
-            raise Overtaken
-        return True
-    shown = [entry for entry in before.entries if entry[0] in dots]
-    # The new value is about the subjects of the chosen entry. A typed value may contain parts of
-    # any shown entry, so it is about the subjects of all.
-    chosen = [one for one in shown if not sent.is_written and thaw(one[1]) == arguments[-1]]
-    persons = {*options.about, *persons_of(chosen or shown)}
-    place = visit.space, DATATYPES[datatype].code, visit.key
-    transaction = options.transaction(options.operation_id)
-    transaction.add(with_added_subjects(Operation(*place, name, arguments, Options(dots)), persons))
-    await visit.memory.commit(transaction, options)
-    now = await _read(visit, datatype, sent.member)
-    return not (now.contested and any(entry[0] in dots for entry in now.entries))
-
-
-async def _settle_document(visit: Visit, sent: SettleValue, options: WriteOptions) -> None:
-    """Drop the displaced values of the form. Raises ``Overtaken`` if their name has others now."""
-    for one in await _under_key(visit):
-        observed = _choice(one.siblings, one.value).observed
-        if [*one.path] == _parsed_json(sent.member) and observed == Observed.parse(sent.observed):
-            await visit.opened(options).document(visit.key).settle(one)
-            return
-    raise Overtaken
-
-
-async def _settle_file(visit: Visit, sent: SettleValue, files: Files, path: str) -> None:
-    """Write the written or chosen content. Raises ``Overtaken`` if the file has changed."""
-    # Browsers send the line breaks of a form as CRLF.
-    written = sent.written.replace("\r\n", "\n")
-    wanted = content_hash(written) if sent.is_written else sent.value()
-    conflict = await files.conflict(path)
-    if conflict is None or _file_choice(conflict).observed != Observed.parse(sent.observed):
-        # The write of a file has no operation id, so its record shows a form that was sent twice.
-        record = (await _read(visit, "register", "")).siblings
-        stored = [(one.author, described_file(visit.key, one.value)[1]) for one in record]
-        if [(by, file and file.hash) for by, file in stored] == [
-            (sent.options(visit).author, wanted)
-        ]:
-            return
-        raise Overtaken
-    offered = [one["value"] for one in conflict.siblings if content_hash(one["value"]) == wanted]
-    contents = [written] if sent.is_written else offered
-    if not contents:
-        raise InvalidValue("this content is not among those of the file", hint="reload the page")
-    await files.settle(conflict, contents[0])
+async def _write_answer(visit: Visit, sent: SettleValue) -> str:
+    """Settle the conflict that the form has shown; return the result for the audit log."""
+    if await sent.earlier(visit) is not None:
+        return _DONE
+    member = _parsed_json(sent.member)
+    if visit.query().datatype == "map":
+        member = [*check_path(member)]
+    shown = member, str(Observed.parse(sent.observed))
+    _, conflicts = await _under_key(visit)
+    conflict = next((one for one in conflicts if ([*one.path], _observed(one)) == shown), None)
+    if conflict is None:
+        return OVERTAKEN
+    space = visit.opened(replace(sent.options(visit), operation_id=None))
+    try:
+        if conflict.datatype == "document":
+            await space.document(visit.key).settle(conflict)
+        else:
+            await settle_by_choice(space, conflict, sent.choice(conflict))
+    except ConditionFailed:
+        return OVERTAKEN
+    except Forbidden as error:
+        if "trust" not in error.details:
+            raise
+        return STILL_OPEN
+    await sent.record(visit)
+    return _DONE
 
 
 ROUTES: Final = (

@@ -116,7 +116,9 @@ def test_conflicting_values_are_settled_once_by_a_form(
         page = await look(served, path)
         assert _EVIL in page.text
         assert len(page.radios) == 2
-        (chosen,) = [value for value in page.radios if value.startswith("{")]
+        (conflict,) = await _space(served, "").conflicts()
+        (chosen,) = [side["dot"] for side in conflict.siblings if side["author"] == "bob"]
+        assert chosen in page.radios
         pressed = {**page.fields, "chosen": chosen, "author": "eve"}
         for _ in range(2):
             answer = await press(served, path, pressed)
@@ -169,7 +171,8 @@ def test_settled_file_can_be_read_and_shows_no_conflict(
     [
         {"chosen": "", "written": " "},
         {"chosen": "{"},
-        {"chosen": '{"$bytes": 7}'},
+        {"part-0": "nobody"},
+        {"chosen": "bob", "part-1": "bob"},
     ],
 )
 def test_form_without_one_clear_value_changes_nothing(

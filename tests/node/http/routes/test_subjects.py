@@ -47,9 +47,12 @@ def test_settled_value_is_about_the_persons_of_what_it_settles(
             blind = {**setting, "value": city, "observed": str(Observed())}
             await served.good("POST", path, blind, X_About=person)
         observed = (await served.good("GET", path))["observed"]
-        form = {field: json.dumps("Rome"), "observed": observed, "member": '["home"]'}
+        (conflict,) = await served.node.memory.conflicts()
+        (rome,) = [side["dot"] for side in conflict.siblings if side["value"] == "Rome"]
+        answer = rome if field == "chosen" else "Bern"
+        form = {field: answer, "observed": observed, "member": json.dumps(conflict.path)}
         await _submit(served, f"/conflicts/team/city?datatype={datatype}", **form)
-        assert await _persons(served, "Rome") == persons
+        assert await _persons(served, "Rome" if field == "chosen" else "Bern") == persons
 
     run(tmp_path, scene, store=f"sqlite:///{tmp_path}/store.db")
 
