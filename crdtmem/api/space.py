@@ -461,10 +461,12 @@ class Space[R]:
         the rule is not asked again. The value keeps the persons and the expiry of its sources. A
         conflict with a value of higher trust stays open, unless ``trust_ordered`` is false.
 
-        An answer that equals a sibling keeps that sibling's persons and expiry. Any other answer is
-        about the persons of all siblings, and expires with the last of them. It is dropped if a
-        sibling is deleted or erased while the rule runs. Blobs, tasks and documents are not
-        settled. A file's key begins with the path at which it was created; see ``Files.settle``.
+        A sibling's value is the merge with that side's contested parts, and ``conflict.answer``
+        decides them one by one. Where nothing merges, an answer that equals a sibling keeps that
+        sibling's persons and expiry. Any other answer is about the persons of all siblings, and
+        expires with the last of them. It is dropped if a sibling is deleted or erased while the
+        rule runs. Blobs, tasks and documents are not settled. A file's key begins with the path at
+        which it was created; see ``Files.settle``.
 
         An answer lists the writes that it covers in the metadata ``$settles``. Of two concurrent
         answers, one that covers all writes of the other wins, unless it has less trust. If they

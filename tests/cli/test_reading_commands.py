@@ -45,7 +45,7 @@ WRITING = {
     "keys revoke", "learn", "leave", "mcp", "rejoin", "retire", "sessions sync", "set",
     "stream consume", "stream publish", "stream rule", "tasks add", "tasks cancel", "tasks claim",
     "tasks done", "tasks extend", "tasks release", "tasks remove", "tasks retry", "tasks work",
-    "team settle", "team share", "undo",
+    "settle", "team settle", "team share", "undo",
 }  # fmt: skip
 
 _HOST = """
