@@ -29,6 +29,7 @@ from crdtmem.crdt.edits import has_parts
 from crdtmem.crdt.entries import Field, Slot
 from crdtmem.crdt.policy import DEFAULT_POLICY, SYSTEM_SPACE, Policy
 from crdtmem.crdt.slices import sliced
+from crdtmem.crdt.streams.event import UNDO
 from crdtmem.crdt.streams.fields import EVENT, STREAM
 from crdtmem.crdt.streams.publication import event_parts, rule_fields
 from crdtmem.crdt.table import State, Table
@@ -366,6 +367,7 @@ class GatheredSteps:
             known = MEMBER_RUN.is_allowed(self._policy_of(space)) and space != SYSTEM_SPACE
             if table is not None and event:
                 stream, kind = event
+                known &= kind != UNDO  # It needs the trust of the stream's events.
                 known &= not any(self._slot_of(table, stream, one) for one in rule_fields(kind))
             elif table is not None:
                 known &= not self._contested(table)
