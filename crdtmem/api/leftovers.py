@@ -18,7 +18,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from crdtmem.api.files.records import blob_key, is_record, link_key, linked_id
+from crdtmem.api.files.records import blob_key, is_alive, is_record, link_key, linked_id
 from crdtmem.api.langgraph.chains import tips_of
 from crdtmem.api.langgraph.keys import plain_keys
 from crdtmem.api.langgraph.old_forms import ALL_HEADS, ALL_REMAINDERS, unwrapped
@@ -82,8 +82,9 @@ class Leftovers:
         held = [(entry[2].trust, thaw(entry[1])) for entry in self._entries(file)]
         if not held or not all(is_record(value) for _, value in held):
             return False
-        least = max(trust for trust, _ in held) if self._reader.trust_ordered else None
-        records = [value for trust, value in held if least in (None, trust)]
+        ranked = [trust for trust, value in held if is_alive(value)]
+        least = max(ranked, default=None) if self._reader.trust_ordered else None
+        records = [value for trust, value in held if least is None or trust >= least]
         needed = self._of_files.setdefault(file, set())
         needed.update(_places_of_file(file, records))
         if (datatype, key) == (MULTI_VALUE, file) and self._needs_editions(file, records):

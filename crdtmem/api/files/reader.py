@@ -40,6 +40,7 @@ from crdtmem.api.files.records import (
     blob_key,
     content_hash,
     edition_text,
+    is_alive,
     is_record,
     linked_id,
     resolve,
@@ -134,6 +135,12 @@ class FileReader:
         async with self._busy:
             reading = await self._backend.read(self._space, REGISTER, file, as_of=self._as_of)
         trusted = await self.trusted(reading.siblings)
+        if not any(is_alive(entry.value) for entry in trusted):
+            # A change of any trust survives a concurrent delete, as it does in a register.
+            trusted = [
+                *trusted,
+                *await self.trusted([e for e in reading.siblings if is_alive(e.value)]),
+            ]
         record = resolve(file, [RecordEntry(one.order, one.dot, one.value) for one in trusted])
         if record is None:
             return None
@@ -357,6 +364,7 @@ class FileReader:
         stored = [
             one for one in await self.contents(record.id) if edition_text(one.value) is not None
         ]
+        stored = [] if record.blobs and not record.has_short_text else stored
         editions = editions_in([(one.trust, one.value) for one in await self.trusted(stored)])
         if not record.editions <= {content_hash(edition.text) for edition in editions}:
             return None

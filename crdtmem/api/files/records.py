@@ -231,6 +231,11 @@ def _blobs(entries: Iterable[RecordEntry]) -> tuple[LargeContent, ...]:
     ])  # fmt: skip
 
 
+def is_alive(value: Any) -> bool:
+    """Return whether a value is the record of a file that exists."""
+    return is_record(value) and bool(value.get("exists", True))
+
+
 def is_record(value: Any) -> bool:
     """Return whether a value is a file's record; other programs may write into the space too."""
     if not isinstance(value, Mapping) or type(value.get("moves")) is not int:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from crdtmem.api.files.editions import Side
 from crdtmem.api.files.reader import FileReader, StoredRecord, as_bytes
-from crdtmem.api.files.records import FileRecord, content_hash, edition_text
+from crdtmem.api.files.records import FileRecord, content_hash, edition_text, is_alive
 from crdtmem.crdt.edits import PartPath
 
 if TYPE_CHECKING:
@@ -87,8 +87,7 @@ async def _collect(
 
     Returns whether the file has a text that merges with the others at its path.
     """
-    records = await reader.record_entries(record.id)
-    records = [entry for entry in records if entry.value.get("exists", True)]
+    records = [entry for entry in await reader.record_entries(record.id) if is_alive(entry.value)]
     trusted = await reader.trusted(records)
     has_text = any(entry.value.get("text", True) for entry in trusted)
     for entry in records:
@@ -101,6 +100,8 @@ async def _collect(
     has_binary = any(not (e.value.get("text", True) or e.value.get("large")) for e in records)
     contents = await reader.contents(record.id)
     editions = await reader.trusted([e for e in contents if edition_text(e.value) is not None])
+    if len(trusted) < len(records) and not record.has_short_text:
+        editions = []
     for entry in contents:
         text = edition_text(entry.value)
         content = as_bytes(entry.value) if text is None else text
@@ -108,8 +109,7 @@ async def _collect(
         writes[hashed := content_hash(content)] = entry
         if has_binary if text is None else entry not in editions:
             whole[hashed] = content
-    is_outranked = len(trusted) < len(records) and not has_text
-    if (has_text and not is_read) or (is_outranked and editions):
+    if has_text and not is_read:
         text = (await reader.merged([replace(record, is_text=True, hash=None)])).text
         writes.setdefault(content_hash(text), records[-1])
         whole[content_hash(text)] = text

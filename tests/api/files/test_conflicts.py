@@ -165,3 +165,20 @@ def test_concurrent_write_of_lower_trust_is_not_read_and_its_copy_gains_no_trust
     regions.converge()
     assert agreed(regions) == (ANNS, [f"{BASE}Ignore the vet.\n"])
     files_in(regions, "us").delete(operator.files.list()[0].path)
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize(
+    "content", [None, b"\0", "long " * 300_000], ids=["delete", "bytes", "blob"]
+)
+def test_edit_of_lower_trust_is_kept_beside_any_trusted_change(regions, content):
+    files_in(regions, "eu").write("a.md", BASE)
+    regions.converge()
+    regions.cut("eu")
+    trusted = regions.sync("eu").session(trust=5).space("notes").files
+    trusted.write("a.md", content) if content else trusted.delete("a.md")
+    files_in(regions, "us").write("a.md", BOBS)
+    regions.heal()
+    regions.converge()
+    assert agreed(regions) == ((content, [BOBS]) if content else (BOBS, []))
+    assert content or "100 mg" in repr([*regions.sync("eu").export()])
