@@ -39,4 +39,4 @@ def puts_leave_no_stubs(patches: Patches) -> None:
 
 def clean_merges_are_listed(patches: Patches) -> None:
     """Siblings are a conflict even if all their edits merge."""
-    original = patches.replace(reading, "_read", lambda entries: (original(entries)[0], True))
+    original = patches.replace(reading, "read_merge", lambda entries: (original(entries)[0], True))
