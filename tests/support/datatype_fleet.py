@@ -127,6 +127,9 @@ class HarnessView:
     def reader(self) -> HarnessReader:
         return HarnessReader(self.now_us)
 
+    def as_read(self, field: Field) -> tuple[Entry, ...]:
+        return ()
+
     def is_like(self, entries: tuple[Entry, ...]) -> bool:
         return True
 

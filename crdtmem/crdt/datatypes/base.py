@@ -220,6 +220,9 @@ class MapView(ChangeView, Protocol):
     def reader(self) -> Reader:
         """Return the reader of the key."""
 
+    def as_read(self, field: Field) -> tuple[Entry, ...]:
+        """Return the entries of a place that the writer has observed, even if they are replaced."""
+
     def is_like(self, entries: tuple[Entry, ...]) -> bool:
         """Return whether a new entry would have the expiry and the subjects of these live ones."""
 

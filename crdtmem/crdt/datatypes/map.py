@@ -536,7 +536,7 @@ class MapType(NestedType):
                     entries = live_entries(slots, reader)
                     forms[tops[0]].append(Form(path, code, value, entries, len(path)))
             yield
-        by_trust = reader.policy.trust_ordered is not False
+        by_trust = reader.trust_ordered
         for path, parent in shared.items():
             parent[path[-1]] = yield from read_name(path, forms[path], clashes, by_trust=by_trust)
 

@@ -170,6 +170,8 @@ class Forms:
         for member in members:
             if member[1].path == path and self._is_unchanged(member, value):
                 return self._keep_only(member, members)
+        if members and self._is_only_overtaken(path, value, members):
+            return max([entry[0] for member in members for entry in self._live(member)])
         for kind, held in members:
             if kind.code != _PLAIN or held.path != path:
                 self._replace((kind, held))
@@ -189,6 +191,14 @@ class Forms:
             return False
         is_trusted = all(stamp.trust >= view.trust for _, _, stamp in live)
         return is_trusted and view.is_like(live) and self._shows(member, value)
+
+    def _is_only_overtaken(self, path: Path, value: Any, members: list[_Member]) -> bool:
+        """Return whether a write repeats a value that it has read, and that has changed since."""
+        view, live = self._view, [entry for member in members for entry in self._live(member)]
+        if not view.observed or not view.observed.isdisjoint([entry[0] for entry in live]):
+            return False
+        read = view.as_read(member_field(path, _PLAIN))
+        return len(read) == 1 and is_same(read[0][1], value) and view.is_like(read)
 
     def _shows(self, member: _Member, value: Any) -> bool:
         return is_same(freeze(member[0].value(_place_of(member), self._view.reader())), value)

@@ -98,6 +98,21 @@ def test_edits_of_a_dict_merge_in_either_form(regions: Regions, form: str, verb:
     )
 
 
+@pytest.mark.parametrize("form", ["members", "dict"])
+def test_dict_with_observed_keeps_the_edit_that_arrived_first(regions: Regions, form: str) -> None:
+    eu, _ = _maps(regions)
+    _write_hotel(eu, form)
+    reading = eu.read()
+    eu.set(["hotel", "nights"], 3)
+    eu.set("hotel", HOTEL | {"name": "Bristol"}, observed=reading.observed)
+    regions.converge()
+    assert (eu.get("hotel"), _listed(regions)) == (HOTEL | {"name": "Bristol", "nights": 3}, [])
+    eu.set("hotel", HOTEL | {"nights": 4}, observed=reading.observed)
+    regions.converge()
+    (conflict,) = regions.sync("eu").conflicts()
+    assert (eu.get(["hotel", "name"]), *map(set, conflict.parts.values())) == ("Bristol", {3, 4})
+
+
 def test_dict_over_members_keeps_an_unchanged_counter(regions: Regions) -> None:
     eu, us = _maps(regions)
     eu.set(["hotel", "name"], "Miramar")
@@ -106,6 +121,15 @@ def test_dict_over_members_keeps_an_unchanged_counter(regions: Regions) -> None:
         eu.set("hotel", eu.get("hotel") | {"name": "Bristol"})
         us.apply(["hotel", "visits"], "counter", "increment", 1)
     assert (eu.get("hotel"), _listed(regions)) == ({"name": "Bristol", "visits": 3}, [])
+
+
+def test_undo_of_a_dict_over_members_restores_them(regions: Regions) -> None:
+    eu, us = _maps(regions)
+    _write_hotel(eu, "members")
+    regions.converge()
+    us.set("hotel", {"name": "Ritz", "nights": 2, "stars": 5})
+    regions.sync("us").undo(author="us", since="2000-01-01T00:00:00Z")
+    assert us.get() == {"hotel": HOTEL}
 
 
 def test_dict_over_members_gives_all_of_them_its_person(regions: Regions) -> None:

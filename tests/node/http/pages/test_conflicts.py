@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
+import pycrdt
 import pytest
 
 from crdtmem.crdt.version_vector import Observed
@@ -204,6 +205,25 @@ def test_clash_between_forms_of_a_member_is_settled(tmp_path: Path) -> None:
         await _settle(served, {"chosen": (await _dots(served))["ann"]}, path)
         await _space(served).map("ada").apply("visits", "counter", "increment", 1)
         assert await _space(served).map("ada").get() == {"visits": 3}
+
+    run(tmp_path, scene)
+
+
+def test_document_keeps_what_it_shows_and_drops_the_displaced_value(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        for author in ("ann", "bob"):
+            document = pycrdt.Doc[Any]()
+            document.get("card", type=pycrdt.Map)["notes"] = pycrdt.Array([f"by {author}"])
+            await (
+                _space(served, author)
+                .handle("document", "ada")
+                ._do("update", (document.get_update(),))
+            )
+        path, shown = f"{_PATH}?datatype=document", await _space(served).document("ada").get()
+        page = await look(served, path)
+        assert ('["by ann"] ann' in page.text, '["by bob"] bob' in page.text) == (True, True)
+        await _settle(served, {}, path)
+        assert await _space(served).document("ada").get() == shown
 
     run(tmp_path, scene)
 
