@@ -2573,8 +2573,8 @@ class SyncSession(Shell):
         """Return a new session, which has the options of this one unless they are given.
 
         - ``author`` is stored with each write.
-        - ``trust`` is a number, 0 by default. A write never replaces a fact, a value or a map's
-          member of higher trust: see ``Policy.trust_ordered``.
+        - ``trust`` is a number, 0 by default. A write never replaces or removes data of higher
+          trust: see ``Policy.trust_ordered``.
         - ``durability`` says on which disks a write is when it returns: of this node (``"local"``,
           the default), of every node of its ``"region"``, of a node in a ``"majority"`` of regions,
           or in ``"all"``. If that takes too long, the write raises ``DurabilityTimeout``, but it is

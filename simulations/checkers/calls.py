@@ -127,7 +127,9 @@ _WRITES = frozenset(
         "consume",
     }
 )
-_REFUSED = frozenset({"condition_failed", "insufficient_rights", "limit_exceeded", "invalid_value"})
+_REFUSED = frozenset(
+    {"condition_failed", "forbidden", "insufficient_rights", "limit_exceeded", "invalid_value"}
+)
 
 
 class Transactions(CallChecker):
