@@ -5,9 +5,10 @@ a passage whose lines are its items. Both have so many fixed parts that no edits
 the value, which would make it lose or win as a whole.
 
 A step has ``space``, ``datatype`` (``register``, or ``map`` for a member), ``key``, ``shape``, and
-an ``edit``: ``["create"]``, ``["set", field, word]``, ``["add", place, word]`` or
-``["remove", place]``. A client reads, edits its copy, and puts it; with ``base`` it sends what it
-has read too. A retry sends the same operation again.
+an ``edit``: ``["create"]``, ``["set", field, word]``, ``["add", place, word]``,
+``["remove", place]`` or ``["shift", word]``, which drops the first item and appends one. A client
+reads, edits its copy, and puts it; with ``base`` it sends what it has read too. A retry sends the
+same operation again.
 """
 
 from __future__ import annotations
@@ -25,6 +26,9 @@ MEMBER: Final = "ada"
 _FIXED: Final = tuple(f"fixed {number}" for number in range(24))
 _MOST_ITEMS: Final = 5
 """A client that reads as many items removes one instead of adding one."""
+
+_LEAST_SHIFTED: Final = 3
+"""A shift of fewer items drops none."""
 
 
 class Parts(NamedTuple):
@@ -87,6 +91,8 @@ def revise(reading: Reading, arguments: Mapping[str, Any]) -> Revision:
     fields, items = before
     if verb == "set":
         fields = {**fields, given[0]: given[1]}
+    elif verb == "shift":
+        items = (*items[len(items) >= _LEAST_SHIFTED :], given[0])
     elif verb == "add" and len(items) < _MOST_ITEMS:
         at = given[0] % (len(items) + 1)
         items = (*items[:at], given[1], *items[at:])

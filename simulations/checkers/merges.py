@@ -10,7 +10,10 @@ joined. It uses neither marks nor the code that merges. A *part* is a field, an 
 * Every such last value of a field is shown or among the siblings, until a write has left as many
   stubs as a key keeps.
 * A key is contested only if two edits were *rivals*: neither writer had read the other's, and they
-  set one field, or one removed a line where the other added one.
+  set one field, both wrote one item, both shifted the list, or one removed a line where the other
+  added one.
+* Of two rivals that have shifted a list, only the later may be read, since the merge of two windows
+  could be too long. The items of the other are then among the siblings, until the next write.
 
 A put replaces the value. So it may also take back the edits that its node joined after the client's
 read. A write with a base takes back none. If a retry has created a key twice, the copies' values
@@ -60,6 +63,11 @@ class _Write:
 
     def wrote(self, part: str) -> str | bool:
         return _state(self.revision.after, part)
+
+    @property
+    def may_shift(self) -> bool:
+        """Whether the write may have removed one item and added another."""
+        return len({self.wrote(part) for part in self.touched - {*FIELDS}}) > 1
 
     def is_copy_of(self, other: _Write) -> bool:
         return self.forms[0].operation_id == other.forms[0].operation_id
@@ -173,9 +181,17 @@ def _faults(reading: Reading, arguments: Mapping[str, Any], known: _Known) -> It
         return
     siblings = [parts_of(thaw(entry[1]), shape) for entry in reading.entries]
     is_crowded = any(one.is_crowded for one in known.all)
+    shifts = [write for write in known.all if shape == "record" and write.may_shift]
+    rivals = [(a, b) for a, b in combinations(shifts, 2) if a not in b.seen]
     for part in sorted({part for one in known.all for part in one.touched}):
+        windows = _windows_over(part, rivals, known.all)
         possible, certain = _last_states(part, known)
-        if (state := _state(shown, part)) not in possible:
+        state, states = _state(shown, part), {_state(shown, part)}
+        if part not in FIELDS and windows:
+            if any({*pair} <= write.seen for pair in windows for write in known.all):
+                continue
+            states |= {_state(one, part) for one in siblings if one and reading.contested}
+        if states.isdisjoint(possible):
             yield f"shows {part} as {state!r}, and its last edits made {sorted(possible)}"
         hidden = certain - {state}
         if part in FIELDS and hidden and not is_crowded:
@@ -186,6 +202,21 @@ def _faults(reading: Reading, arguments: Mapping[str, Any], known: _Known) -> It
         _are_rivals(*two, shape) for two in combinations(known.all, 2)
     ):
         yield "is contested, although no edits clash"
+
+
+def _windows_over(
+    part: str, shifts: list[tuple[_Write, _Write]], writes: list[_Write]
+) -> list[tuple[_Write, _Write]]:
+    """Return the pairs of concurrent shifts that may hide an edit of an item.
+
+    They hide none that both have seen, and none that has seen both.
+    """
+    edits = [write for write in writes if part in write.touched]
+    return [
+        (a, b)
+        for a, b in shifts
+        if any(edit not in a.seen & b.seen and not {a, b} <= edit.seen for edit in edits)
+    ]
 
 
 def _inventions(shown: Parts, writes: list[_Write]) -> Iterator[str]:
@@ -216,6 +247,10 @@ def _are_rivals(one: _Write, later: _Write, shape: str) -> bool:
     if one in later.read:
         return False
     if any(one.wrote(part) != later.wrote(part) for part in one.touched & later.touched):
+        return True
+    if any(one.wrote(part) is True for part in one.touched & later.touched):
+        return True
+    if one.may_shift and later.may_shift:
         return True
     first, second = ({w.wrote(part) for part in w.touched - {*FIELDS}} for w in (one, later))
     if not (False in first and True in second) and not (True in first and False in second):

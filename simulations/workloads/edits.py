@@ -19,7 +19,8 @@ def edits(random: Random, number: int, _machines: int) -> Drawing:
 
     A merge can lose an edit, repeat one, or hide a clash. Every written word is unique, so each can
     be traced to its step. The values of a round are created halfway through the round before it, so
-    that most nodes hold them in time. Every second round sets few fields, and so has few clashes.
+    that most nodes hold them in time. Every second round sets few fields, and so has few clashes,
+    but shifts the items of records as a window.
     """
     turn, at = divmod(number, _ROUND)
     if number < len(_VALUES):
@@ -34,6 +35,8 @@ def edits(random: Random, number: int, _machines: int) -> Drawing:
         edit = ["set", random.choice(FIELDS), f"w{number}"]
     elif random.random() < 0.7:
         edit = ["add", random.randrange(60), f"w{number}"]
+        if turn % 2 and place["shape"] == "record" and edit[1] % 3 == 0:
+            edit = ["shift", edit[2]]
     else:
         edit = ["remove", random.randrange(60)]
     manner = {"base": random.random() < 0.5, "patience_ms": random.choice((300, 10_000))}

@@ -40,3 +40,13 @@ def puts_leave_no_stubs(patches: Patches) -> None:
 def clean_merges_are_listed(patches: Patches) -> None:
     """Siblings are a conflict even if all their edits merge."""
     original = patches.replace(reading, "read_merge", lambda entries: (original(entries)[0], True))
+
+
+def windows_lose_unlisted(patches: Patches) -> None:
+    """Of two shifted lists the latest is read, and the other is not listed."""
+
+    def chosen(leading: Any, others: Any) -> Any:
+        merged = original(leading, others)
+        return merged._replace(contests=()) if type(leading.value) is tuple else merged
+
+    original = patches.replace(merging, "chosen", chosen)
