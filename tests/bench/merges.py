@@ -53,7 +53,7 @@ _MOST_WRONG_PERCENT: Final = 0.5
 
 @dataclass(frozen=True)
 class Plan:
-    """The parts to run, the step between replayed merges, cases per shape, and rounds per timing."""
+    """The parts to run, the step between real merges, cases per shape, and rounds per timing."""
 
     only: str = "rates,shapes,costs"
     step: int = 1

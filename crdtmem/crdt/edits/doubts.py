@@ -17,7 +17,6 @@ from crdtmem.crdt.edits.records import Naming
 from crdtmem.crdt.edits.versions import Row, Side, Version
 from crdtmem.crdt.edits.weaving import HEADING, WORD, insertions
 
-
 _NESTED_SETTING: Final = re.compile(r"""\s+(- )?["']?[\w.-]+["']?\s*[:=]""")
 
 

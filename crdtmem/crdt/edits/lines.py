@@ -12,6 +12,7 @@ from itertools import compress, count, pairwise, repeat
 from typing import Any, Final, NamedTuple
 
 _BYTE_ORDER_MARK: Final = "\ufeff"
+_MOST_DIGITS: Final = 18
 
 
 def _without_repeats(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -20,8 +21,12 @@ def _without_repeats(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return record
 
 
-# Integers stay text, because the number of digits that they may have is a setting of Python.
-_DECODER: Final = json.JSONDecoder(object_pairs_hook=_without_repeats, parse_int=str.encode)
+def _integer(digits: str) -> int | bytes:
+    # How many digits an integer may have is a setting of Python, which replicas need not share.
+    return int(digits) if len(digits) <= _MOST_DIGITS else digits.encode()
+
+
+_DECODER: Final = json.JSONDecoder(object_pairs_hook=_without_repeats, parse_int=_integer)
 
 
 def unstyled(text: str) -> str:
@@ -38,6 +43,19 @@ def parsed(text: str) -> Any:
         return _DECODER.decode(text)
     except ValueError, RecursionError:
         return None
+
+
+def arrays_in(texts: Sequence[str]) -> list[list[list[Any]]]:
+    """Return the versions of each array that some JSON texts all have under the same names."""
+    arrays, waiting = [], [[*map(parsed, texts)]]
+    while waiting:
+        kinds = {*map(type, versions := waiting.pop())}
+        if kinds == {list}:
+            arrays.append(versions)
+        elif kinds == {dict}:
+            names = set(versions[0]).intersection(*versions)
+            waiting += [[record[name] for record in versions] for name in names]
+    return arrays
 
 
 class Style(NamedTuple):

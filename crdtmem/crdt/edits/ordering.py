@@ -6,13 +6,14 @@ another mover has in other places are contested.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import chain, pairwise, permutations, product, repeat
 from operator import gt, lt
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.edits.nodes import Key
-from crdtmem.crdt.edits.versions import Held, Row, Side, Version
+from crdtmem.crdt.edits.versions import Held, Side, Version
 from crdtmem.crdt.edits.weaving import insertions, woven
 
 _MOST_CHECKED: Final = 200_000
@@ -122,20 +123,23 @@ def _is_placed(moved: Key, keys: list[Key], sides: Sequence[Side], still: set[Ke
     )
 
 
-def by_common_number(rows: list[Row], versions: Sequence[Sequence[Any]]) -> list[Row]:
-    """Return neighbouring records in the order of a number by which every version is sorted."""
-    kept = [(row.merged.value, row) for row in rows if row.merged]
-    if len(kept) < 2 or min(map(len, versions)) < _LEAST_SORTED:
-        return rows
-    if any(type(record) is not dict or "role" in record for record, _ in kept):
-        return rows
-    versions = [*versions, [record for record, _ in kept]]
-    if {*map(type, chain(*versions))} != {dict}:
-        return rows
-    for field, precedes in product(versions[0][0], (lt, gt)):
-        *columns, numbers = [[*map(dict.get, records, repeat(field))] for records in versions]
-        if {*map(type, chain(*columns, numbers))} <= {int, float}:
+def sort_key_of(versions: Sequence[Sequence[Any]]) -> Callable[[Any], float] | None:
+    """Return the number by which the records of every version are sorted, as a key for sorting.
+
+    Messages are not sorted by any, since each writer's turn has to stay in one piece.
+    """
+    if min(map(len, versions)) < _LEAST_SORTED or type(first := versions[0][0]) is not dict:
+        return None
+    if "role" in first or {*map(type, chain(*versions))} != {dict}:
+        return None
+    for field, (sign, precedes) in product(first, ((1, lt), (-1, gt))):
+        columns = [[*map(dict.get, records, repeat(field))] for records in versions]
+        if {*map(type, chain(*columns))} <= {int, float}:
             if all(all(map(precedes, column, column[1:], strict=False)) for column in columns):
-                kept.sort(key=lambda pair: pair[0][field], reverse=precedes is gt)
-                return [row for _, row in kept]
-    return rows
+                return partial(_signed, field, sign)
+    return None
+
+
+def _signed(field: str, sign: int, record: Any) -> float:
+    number = record.get(field) if type(record) is dict else None
+    return sign * number if isinstance(number, int | float) else 0

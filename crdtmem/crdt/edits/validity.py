@@ -13,8 +13,9 @@ from itertools import chain
 from typing import Any, Final
 
 from crdtmem.crdt.codec import pack
-from crdtmem.crdt.edits.lines import parsed, unstyled
-from crdtmem.crdt.edits.records import naming_of
+from crdtmem.crdt.edits.lines import arrays_in, parsed, unstyled
+from crdtmem.crdt.edits.ordering import sort_key_of
+from crdtmem.crdt.edits.records import Naming, naming_of
 from crdtmem.crdt.edits.values import id_of
 
 _FRONT_MATTER: Final = re.compile(r"(---|\+\+\+)\n(.*?\n)\1\n", re.DOTALL)
@@ -60,22 +61,36 @@ def breaks_format(merged: str, versions: Sequence[str]) -> bool:
     """Return whether all versions are JSON, JSON Lines or settings, and their merge is not."""
     if None not in (values := [*map(parsed, versions)]):
         value = parsed(merged)
-        return value is None or has_item_twice(value, values)
+        if value is None or has_item_twice(value, values):
+            return True
+        return any(_breaks_array(*arrays) for arrays in arrays_in([merged, *versions]))
     merged, *versions = map(unstyled, (merged, *versions))
     if _repeats_record(merged, versions):
         return True
     return not _has_each_setting_once(merged) and all(map(_has_each_setting_once, versions))
 
 
+def _breaks_array(merged: list[Any], *versions: list[Any]) -> bool:
+    """Return whether a merged array is out of the versions' order, or repeats a record's name."""
+    if merged in versions:
+        return False
+    if (sort_key := sort_key_of(versions)) and merged != sorted(merged, key=sort_key):
+        return True
+    naming = naming_of(versions, is_text=False)
+    return naming.joins_new and _repeats_name(naming, merged, versions)
+
+
 def _repeats_record(merged: str, versions: Sequence[str]) -> bool:
-    """Return whether a merge has a name of JSON Lines twice, and more often than any version."""
     lines = [text.split("\n") for text in versions]
     naming = naming_of(lines, is_text=True)
-    if naming.field is None:
-        return False
-    counts = Counter(filter(None, map(naming.name_of, merged.split("\n"))))
+    return naming.joins_new and _repeats_name(naming, merged.split("\n"), lines)
+
+
+def _repeats_name(naming: Naming, merged: Sequence[Any], versions: Sequence[Sequence[Any]]) -> bool:
+    """Return whether a merge has a record's name twice, and more often than any version."""
+    counts = Counter(filter(None, map(naming.name_of, merged)))
     repeated = {name: times for name, times in counts.items() if times > 1}
-    before = [Counter(map(naming.name_of, own)) for own in lines if repeated]
+    before = [Counter(map(naming.name_of, members)) for members in versions if repeated]
     return any(all(own[name] < times for own in before) for name, times in repeated.items())
 
 

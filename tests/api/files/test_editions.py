@@ -59,8 +59,6 @@ CASES = {
     "json": (SETTINGS, '{\n"port": 1,\n"host": "db"\n}\n', '{\n"port": 2,\n"host": "db"\n}\n',
              '{\n"port": 2,\n"host": "db"\n}\n', True),
 }  # fmt: skip
-# Where the merge with the loser's lines is neither of the written texts.
-COPIES = {CASES["note in a removed section"]: ANN + "## Bob\n"}
 each_case = pytest.mark.parametrize("case", CASES.values(), ids=CASES)
 
 
@@ -80,7 +78,7 @@ def check(regions: Regions, case: tuple[Any, ...]) -> None:
     _, earlier, later, merged, clashes = case
     text, copies = agreed(regions)
     assert text == merged
-    losers = [[COPIES[case]]] if case in COPIES else [[earlier], [later]]
+    losers = [[earlier], [later]]
     assert copies in (losers if clashes else [[]])
     assert merged not in copies
 

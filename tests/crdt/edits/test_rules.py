@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any, NamedTuple
 
 import pytest
@@ -387,3 +388,29 @@ def test_move_that_two_of_three_siblings_share_is_read() -> None:
     third.put({"list": [*"abzcd"], "n": 0}, 5)
     exchange(*regions)
     assert first.read()["list"] == [*"dybzcx"]
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        ([1, 2, 3], [2, 3, 4], [2, 3, 5]),
+        (scores(9, 7, 3, 1), scores(9, 7, 4, 3, 1), scores(9, 7, 6, 3, 1)),
+        (
+            [{"name": "Eve"}],
+            [{"name": "Eve"}, {"name": "Dan", "a": 1}],
+            [{"name": "Dan", "b": 1}, {"name": "Eve"}],
+        ),
+    ],
+    ids=["window", "ranking", "name"],
+)
+def test_array_in_json_text_that_would_break_is_read_from_the_latest(values: Any) -> None:
+    texts = [json.dumps({"list": value}, indent=1) for value in values]
+    register = healed(*texts)
+    assert (register.read(), register.is_listed) == (texts[2], True)
+
+
+def test_side_that_removed_a_section_has_neither_its_heading_nor_its_new_lines() -> None:
+    ann, bob = "# Ann\n- tea\n", "# Bob\n- beer\n"
+    register = healed(ann + bob, ann + bob + "- nuts\n- figs\n", ann)
+    sides = [side.value for side in alternatives_of(register.entries)[1].values()]
+    assert sides == [ann + "# Bob\n- nuts\n- figs\n", ann]

@@ -20,7 +20,7 @@ from tests.crdt.edits.registers import Register, exchange
 from tests.support.depth import examples
 
 SEEDS = st.integers(0, 2**32)
-NEW_WORDS = "amber birch cedar dune elm fern gorse heath".split()
+NEW_WORDS = ["amber", "birch", "cedar", "dune", "elm", "fern", "gorse", "heath"]
 """So few that two regions often write the same one."""
 
 
