@@ -126,7 +126,7 @@ def _part_at(value: Any, path: PartPath) -> Any:
         if type(value) is dict:
             value = value.get(step, ABSENT)
         else:
-            value = (Style.of(value).lines(value) if type(value) is str else value)[step]
+            value = (Style.of(value).lines(value) if type(value) is str else value)[int(step)]
     return value
 
 

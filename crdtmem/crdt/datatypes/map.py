@@ -416,7 +416,7 @@ class MapType(NestedType):
                 continue
             member = parse_field(field)
             datatype = None if member is None else self.members_by_code.get(member.datatype)
-            if datatype is not None and datatype.conflicting:
+            if member is not None and datatype is not None and datatype.conflicting:
                 entries = reader.live(slot)
                 if datatype.code != RegisterType.code:
                     if is_conflict(entries):

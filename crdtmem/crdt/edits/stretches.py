@@ -34,7 +34,7 @@ def split(
     runs = [held.node.runs(len(own))[1] for held, own in zip(live, members, strict=True)]
     is_short = by_member or min(map(len, members)) < LEAST_MEMBERS
     shared = [] if is_short else [*_shared(runs, members)]
-    sides, stretches = [], dict[Key, Stretch]()
+    sides, stretches = list[Side](), dict[Key, Stretch]()
     for at, (version, value, _) in enumerate(live):
         own, cut, done = members[at], Runs(runs[at], len(members[at])), 0
         side = Side(version, own, ())

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Any
 
+from crdtmem.api.files.editions import MergedText
 from crdtmem.api.files.files import FILES_PER_WRITE, Files
 from crdtmem.api.files.reader import StoredRecord
 from crdtmem.api.session import Session
@@ -29,7 +30,7 @@ class _KeyedFiles(Files):
     """Files whose next change has an operation id."""
 
     def __init__(self, session: Session, space: SpaceName, operation_id: bytes) -> None:
-        super().__init__(session._backend, space, self._commit)
+        super().__init__(session._backend, space, self._commit, trust=session.options.trust)
         self._session, self._plain = session, session.space(space).files
         self._keyed = Session(session._backend, replace(session.options, operation_id=operation_id))
         self.is_written = False
@@ -38,15 +39,21 @@ class _KeyedFiles(Files):
         # It may write the correction of a merge, which is not the caller's change.
         return await self._plain._at(path)
 
-    async def _keep_overwritten(self, path: str, text: str, source: Sequence[StoredRecord]) -> None:
+    async def _keep_overwritten(
+        self, path: str, merged: MergedText, source: Sequence[StoredRecord]
+    ) -> None:
         # The copy comes first, and must not use up the id of the change.
-        await self._plain._keep_overwritten(path, text, source)
+        await self._plain._keep_overwritten(path, merged, source)
 
-    async def _commit(self, operations: Iterable[Operation], *, locally: bool = False) -> Committed:
+    async def _commit(
+        self, operations: Iterable[Operation], *, locally: bool = False, trust: int | None = None
+    ) -> Committed:
         steps = list(operations)
         # A transaction that is full of records may be followed by more of the same folder.
-        if self.is_written or not 0 < sum(map(_is_record, steps)) < FILES_PER_WRITE:
-            return await self._session._commit_steps(steps, locally=locally)
+        is_last = 0 < sum(map(_is_record, steps)) < FILES_PER_WRITE
+        # Only the conflict copy of a less trusted writer names a trust.
+        if self.is_written or not is_last or trust is not None:
+            return await self._session._commit_steps(steps, locally=locally, trust=trust)
         committed = await self._keyed._commit_steps(steps, locally=locally)
         if committed.repeated:
             raise Overtaken

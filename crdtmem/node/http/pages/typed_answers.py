@@ -15,7 +15,7 @@ from crdtmem.crdt.edits import ABSENT
 from crdtmem.errors import InvalidValue
 
 _OPENING: Final = ("{", "[", '"')
-_KINDS: Final = {dict: "a JSON object", list: "a JSON array"}
+_KINDS: Final[dict[type, str]] = {dict: "a JSON object", list: "a JSON array"}
 
 
 def typed_answer(text: str, replaced: Sequence[Any], *, is_text: bool) -> Any:
