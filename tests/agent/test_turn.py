@@ -16,6 +16,7 @@ from crdtmem import AgentMemory, InvalidValue, Shared, Team, agent, connect_sync
 from tests.integrations.remembered import erase, stored
 from tests.support.capabilities import ROOT
 from tests.support.processes import NodeProcess
+from tests.support.waiting import wait_until
 
 ILL, AGAIN = "I have lupus.", "Is my data deleted?"
 
@@ -90,8 +91,8 @@ def test_turn_that_is_lost_logs_its_message_and_an_accepted_one_logs_nothing(mem
         turn.accept()
     assert not caplog.text
     memory.of("alice").turn(AGAIN).recall()
-    gc.collect()
-    assert "drops 1 message" in caplog.text
+    # The memory's thread may hold the turn for a moment after it has answered.
+    wait_until(lambda: (gc.collect(), "drops 1 message" in caplog.text)[1], "the dropped message")
 
 
 def test_later_recall_keeps_the_memories_unless_the_question_changes(memory):

@@ -43,8 +43,11 @@ async def _compact(memory: Memory) -> None:
     transaction = Transaction()
     transaction.add(Operation(("s",), _DOCUMENT, "k", "_collect", (lambda dot: True,)))
     ticket = memory.runtime.ticket()
-    memory.runtime.queued(memory.engine.submit(ticket, transaction, memory.runtime.steady_us()))
-    await ticket
+    with pytest.MonkeyPatch.context() as patch:
+        # On a busy machine, garbage collection may have compacted all but the last few updates.
+        patch.setattr(document_module, "COMPACT_AT_COUNT", 2)
+        memory.runtime.queued(memory.engine.submit(ticket, transaction, memory.runtime.steady_us()))
+        await ticket
 
 
 def test_edits_through_one_handle_share_client_id() -> None:

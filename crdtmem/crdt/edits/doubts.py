@@ -7,16 +7,18 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import chain, combinations, dropwhile, takewhile
 from typing import Any, Final
 
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.edits.nodes import Key
+from crdtmem.crdt.edits.outline import HEADING, WORD, Parent, parents_of
 from crdtmem.crdt.edits.records import Naming
 from crdtmem.crdt.edits.versions import Row, Side, Version
-from crdtmem.crdt.edits.weaving import HEADING, WORD, insertions
+from crdtmem.crdt.edits.weaving import insertions
 
+_TERM: Final = re.compile(r"\w+")
 _NESTED_SETTING: Final = re.compile(r"""\s+(- )?["']?[\w.-]+["']?\s*[:=]""")
 
 
@@ -75,33 +77,64 @@ def _opening(run: Sequence[Key], side: Side) -> list[Key]:
     return [*paragraph, *[key for key in run if HEADING.match(side[key].value)]]
 
 
-def under_other_heading(
-    sides: Sequence[Side], rows: Sequence[Row]
-) -> Iterator[tuple[Version, Key]]:
-    """Yield the new lines that are read under another heading than their writer's.
+def under_other_parent(sides: Sequence[Side], rows: Sequence[Row]) -> Iterator[tuple[Version, Key]]:
+    """Yield the new lines of prose that are read under another heading or item than their writer's.
 
     Also yield the new headings whose lines are read under another one.
     """
-    read = _sections([(row.key, row.merged.value) for row in rows if row.merged])
-    for side in sides if read else ():
-        for key, (heading, text) in _sections(
-            [(k, held.value) for k, held in side.items()]
-        ).items():
-            if key in read and read[key][0] != heading and read[key][1] != text:
-                new = [(o.version, k) for k in (key, heading) for o in sides if _is_new(k, o)]
-                yield from new[:1]
+    for side, key, written, read in _parents_that_differ(sides, rows):
+        if not written or not WORD.search(side[key].value):
+            continue
+        heading = [written[0].key] if written[0].depth < 0 else []
+        if read and heading and not _is_alike(written[0], read[0]):
+            keys = [key, *heading]
+        else:
+            # A side may have put a heading above a text that had none.
+            inner = read[-len(written) :] if not heading else read
+            is_alike = len(inner) == len(written) and all(
+                map(_is_alike, written, inner, strict=True)
+            )
+            keys = [] if is_alike else [key]
+        yield from [(o.version, k) for k in keys for o in sides if _is_new(k, o)][:1]
+
+
+def has_stray_setting(sides: Sequence[Side], rows: Sequence[Row]) -> bool:
+    """Return whether a new or changed setting is read in another block than its writer's."""
+    return any(
+        _labels(written) != _labels(read)
+        and not side[key].value.lstrip().startswith(("#", ";"))
+        and not all(other.version.sees(side[key].node.changed) for other in sides)
+        for side, key, written, read in _parents_that_differ(sides, rows)
+    )
+
+
+def _labels(parents: Sequence[Parent]) -> list[tuple[str, list[str]]]:
+    """Return what identifies a block: the keys above it, and the names of records among those."""
+    return [
+        (line, names if line.lstrip().startswith(("- ", "[[")) else [])
+        for _, line, _, names in parents
+        if not HEADING.match(line)
+    ]
+
+
+def _parents_that_differ(
+    sides: Sequence[Side], rows: Sequence[Row]
+) -> Iterator[tuple[Side, Key, tuple[Parent, ...], tuple[Parent, ...]]]:
+    """Yield a side's lines with their parents there and in the merge, unless those are the same."""
+    read = parents_of([(row.key, row.merged.value) for row in rows if row.merged])
+    for side in sides:
+        for key, written in parents_of([(key, held.value) for key, held in side.items()]).items():
+            if read.get(key, written) != written:
+                yield side, key, written, read[key]
+
+
+def _is_alike(written: Parent, read: Parent) -> bool:
+    """Return whether a parent is the same, or was only reworded: it has kept most of its words."""
+    words, kept = ({*_TERM.findall(parent.line)} for parent in (written, read))
+    return written.line == read.line or (
+        written.key == read.key and len(words & kept) > len(words - kept)
+    )
 
 
 def _is_new(key: Key, side: Side) -> bool:
     return key not in side and not side.version.sees(key[0])
-
-
-def _sections(lines: Iterable[tuple[Key, str]]) -> dict[Key, tuple[Key, str]]:
-    """Return the key and the text of the heading above each line that has words."""
-    headings, heading = {}, None
-    for key, line in lines:
-        if HEADING.match(line):
-            heading = key, line
-        elif heading and WORD.search(line):
-            headings[key] = heading
-    return headings

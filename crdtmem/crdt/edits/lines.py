@@ -8,8 +8,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from itertools import compress, count, pairwise, repeat
+from itertools import chain, compress, count, pairwise, repeat
 from typing import Any, Final, NamedTuple
+
+from crdtmem.crdt.codec import MAX_DEPTH, pack
+from crdtmem.errors import InvalidValue
 
 _BYTE_ORDER_MARK: Final = "\ufeff"
 _MOST_DIGITS: Final = 18
@@ -35,14 +38,25 @@ def unstyled(text: str) -> str:
 
 
 def parsed(text: str) -> Any:
-    """Return the JSON object or array in a text; ``None`` if it has none, or repeats a name."""
+    """Return the JSON object or array in a text.
+
+    Returns ``None`` if it has none, repeats a name, or nests more deeply than a value may.
+    """
     text = text.removeprefix(_BYTE_ORDER_MARK)
     if not text.lstrip().startswith(("{", "[")):
         return None
     try:
-        return _DECODER.decode(text)
-    except ValueError, RecursionError:
+        value = _DECODER.decode(text)
+        if "\\ud" in text or "\\uD" in text:
+            # Half of a surrogate pair cannot be encoded.
+            pack(value)
+    except ValueError, RecursionError, InvalidValue:
         return None
+    level = [value] if text.count("[") + text.count("{") > MAX_DEPTH else []
+    for _ in range(MAX_DEPTH if level else 0):
+        parts = chain(*[part.values() if type(part) is dict else part for part in level])
+        level = [part for part in parts if type(part) is dict or type(part) is list]
+    return None if level else value
 
 
 def arrays_in(texts: Sequence[str]) -> list[list[list[Any]]]:

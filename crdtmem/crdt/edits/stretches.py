@@ -11,8 +11,8 @@ from operator import ne, sub
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.edits.nodes import Key, Node, Run, Runs, keyed, long
+from crdtmem.crdt.edits.outline import depth_of
 from crdtmem.crdt.edits.versions import Held, Side
-from crdtmem.crdt.edits.weaving import HEADING
 
 LEAST_MEMBERS: Final = 16
 """Shorter stretches are merged member by member."""
@@ -56,9 +56,10 @@ def split(
 
 
 def _stand_in(stretch: Stretch, whole: Any) -> Any:
-    """Return the value that stands for a stretch: in a text its last heading, if it has one."""
-    headings = filter(HEADING.match, reversed(stretch.members)) if type(whole) is str else iter(())
-    return next(headings, stretch.members[0])
+    """Return the value that stands for a stretch: in a text the last of its outermost lines."""
+    return (
+        min(reversed(stretch.members), key=depth_of) if type(whole) is str else stretch.members[0]
+    )
 
 
 def _shared(

@@ -9,7 +9,7 @@ import pytest
 
 from crdtmem.crdt.codec import freeze, thaw
 from crdtmem.crdt.edits import alternatives_of, three_way
-from tests.crdt.edits.registers import NOTHING, Register, exchange, healed
+from tests.crdt.edits.registers import NOTHING, Register, exchange, healed, parted
 
 
 class Case(NamedTuple):
@@ -295,6 +295,37 @@ CASES = {
         "# Open\n- a\n# Done\n- b\n- c\n",
         "",
     ),
+    "a setting and a new block": Case(
+        "al:\n  a: 1\n",
+        "al:\n  a: 1\nbo:\n  a: 2\n",
+        "al:\n  a: 1\n  admin: 1\n",
+        "al:\n  a: 1\n  admin: 1\nbo:\n  a: 2\n",
+    ),
+    "a setting and a new table": Case(
+        "[al]\na = 1\n",
+        "[al]\na = 1\n[bo]\na = 2\n",
+        "[al]\na = 1\nb = 1\n",
+        "[al]\na = 1\nb = 1\n[bo]\na = 2\n",
+    ),
+    "a line below a replaced heading": Case(
+        "# Ann\n- tea\n- figs\n",
+        "# Ann\n- tea\n- figs\n- nuts\n",
+        "# Bob\n- tea\n- figs\n",
+        "# Bob\n- tea\n- figs\n- nuts\n",
+        "",
+    ),
+    "a line below a ticked item": Case(
+        "- [ ] call Bob\n  - at noon\n",
+        "- [ ] call Bob\n  - at noon\n  - in Rome\n",
+        "- [x] call Bob\n  - at noon\n",
+        "- [x] call Bob\n  - at noon\n  - in Rome\n",
+    ),
+    "a summary and a new message": Case(
+        [said("user", "a"), said("bot", "b")],
+        [said("user", "a"), said("bot", "b"), said("user", "c")],
+        [said("system", "summary")],
+        [said("system", "summary"), said("user", "c")],
+    ),
     "unseen: amount and currency": Case(
         {"amount": 100, "currency": "EUR"},
         {"amount": 120, "currency": "EUR"},
@@ -414,3 +445,67 @@ def test_side_that_removed_a_section_has_neither_its_heading_nor_its_new_lines()
     register = healed(ann + bob, ann + bob + "- nuts\n- figs\n", ann)
     sides = [side.value for side in alternatives_of(register.entries)[1].values()]
     assert sides == [ann + "# Bob\n- nuts\n- figs\n", ann]
+
+
+def task(number: int, title: str, *, done: bool = False) -> dict[str, Any]:
+    return {"id": number, "title": title, "done": done}
+
+
+def as_yaml(records: list[dict[str, Any]]) -> str:
+    return "".join("- " + "  ".join(f"{k}: {v}\n" for k, v in r.items()) for r in records)
+
+
+TASKS = [task(1, "milk"), task(2, "rent"), task(3, "bank")]
+LAST_DONE = [*TASKS[:2], task(3, "bank", done=True)]
+LAST_REPLACED = [*TASKS[:2], task(4, "hotel")]
+MILK = {"task": "milk", "owner": "al", "done": False}
+STRAY_EDITS = {
+    "JSON": [json.dumps(tasks, indent=1) for tasks in (TASKS, LAST_DONE, LAST_REPLACED)],
+    "YAML": [*map(as_yaml, (TASKS, LAST_DONE, LAST_REPLACED))],
+    "removed block": [
+        "al:\n  a: 1\nbo:\n  a: 2\n",
+        "al:\n  a: 1\nbo:\n  a: 2\n  admin: 1\n",
+        "al:\n  a: 1\n",
+    ],
+    "no id": [[MILK], [MILK | {"done": True}], [MILK | {"task": "rent"}]],
+    "renumbered": [
+        TASKS,
+        [TASKS[0], task(2, "rent", done=True), TASKS[2]],
+        [task(1, "rent"), task(2, "bank")],
+    ],
+    "columns as dicts": [
+        {"todo": {"x": 1}, "doing": {}, "done": {}},
+        {"todo": {}, "doing": {"x": 1}, "done": {}},
+        {"todo": {}, "doing": {}, "done": {"x": 1}},
+    ],
+}
+
+
+@pytest.mark.parametrize("values", STRAY_EDITS.values(), ids=STRAY_EDITS)
+def test_edit_that_would_land_in_another_record_is_listed_and_not_read(values: Any) -> None:
+    register = healed(*values)
+    assert (register.read(), register.is_listed) == (values[2], True)
+
+
+@pytest.mark.parametrize("write", [as_yaml, lambda tasks: json.dumps(tasks, indent=1)])
+def test_edits_of_different_records_in_a_text_merge(write: Any) -> None:
+    renamed, both = ([task(1, "oat milk"), *tasks[1:]] for tasks in (TASKS, LAST_DONE))
+    register = healed(*map(write, (TASKS, LAST_DONE, renamed)))
+    assert (register.read(), register.is_listed) == (write(both), False)
+
+
+@pytest.mark.parametrize(
+    "inner", ["[" * 1_000 + "]" * 1_000, '{"id": "\\ud800"}'], ids=["deep", "surrogate"]
+)
+def test_json_that_is_no_value_merges_as_plain_text(inner: str) -> None:
+    texts = [f"[\n{first},\n{inner},\n{last}\n]" for first, last in ("00", "10", "02", "12")]
+    assert healed(*texts[:3]).read() == texts[3]
+
+
+def test_stub_that_a_concurrent_settlement_has_adopted_is_no_conflict() -> None:
+    eu, us = parted(ANN, ANN | {"city": "Lima"}, ANN | {"city": "Oslo"})
+    exchange(eu, us)
+    eu.put(ANN | {"city": "Lima"}, 40, settles=True)
+    us.put(us.read() | {"pet": "cat"}, 41)
+    exchange(eu, us)
+    assert (eu.read(), eu.is_listed) == (ANN | {"city": "Lima", "pet": "cat"}, False)

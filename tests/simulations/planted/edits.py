@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from crdtmem.crdt.edits import merging, reading, writing
+from crdtmem.crdt.edits import alternatives, merging, writing
 from tests.simulations.planted.vocabulary import Patches
 
 
@@ -39,7 +39,9 @@ def puts_leave_no_stubs(patches: Patches) -> None:
 
 def clean_merges_are_listed(patches: Patches) -> None:
     """Siblings are a conflict even if all their edits merge."""
-    original = patches.replace(reading, "read_merge", lambda entries: (original(entries)[0], True))
+    original = patches.replace(
+        alternatives, "read_merge", lambda entries: (original(entries)[0], True)
+    )
 
 
 def windows_lose_unlisted(patches: Patches) -> None:
