@@ -204,6 +204,7 @@ def test_malformed_selection_is_refused(memory: SyncMemory) -> None:
 
 def test_resolver_of_selection_merges_and_filters_concurrent_values(memory: SyncMemory) -> None:
     trip = memory.space("concurrent").register("trip")
+    trip.delete()  # The interfaces share one node.
     nothing = trip.read().observed
     trip.set({"city": "Rome"}, observed=nothing)
     trip.set({"nights": 5}, observed=nothing)  # As if written in another region at the same time.

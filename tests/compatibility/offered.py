@@ -77,6 +77,8 @@ RELEASED = {
 """The names that the previous release documents."""
 
 ADDED = named("""
+Conflict: answer file parts
+Files SyncFiles: conflict settle
 """)
 """The Python names that this version documents too. Its list takes their place."""
 
@@ -93,7 +95,7 @@ Client: call events feed_closed
 DayWindows SessionWindows TimeWindows TopicWindows: names_time no_time_named revised
 EventTime: is_named_by
 Observed: text_in_slices text_of
-Reading: as_value_in_slices
+Reading: as_value_in_slices frozen
 RecallHit: is_trusted_answer
 RecallPage: degraded filtered
 SessionWindows: whole_sessions
@@ -198,7 +200,8 @@ def python_objects(wanted: Callable[[str], bool] = is_shown) -> Iterator[Any]:
     """Yield the exported functions and classes of ``crdtmem``, and the classes that they return."""
     import crdtmem
 
-    waiting = [getattr(crdtmem, name) for name in crdtmem.__all__ if name != "__version__"]
+    # Constants, such as ``ABSENT``, have no members.
+    waiting = [*filter(callable, [getattr(crdtmem, name) for name in crdtmem.__all__])]
     seen = set()
     while waiting:
         thing = waiting.pop()

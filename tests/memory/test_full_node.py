@@ -264,7 +264,7 @@ def test_full_node_keeps_the_notes_of_a_forget(tmp_path: Path) -> None:
     async def scene(node: Node, client: Any) -> None:
         facts = client.space("memories").facts.of(user="ada")
         fact = await facts.add("Ada lives in Oslo.")
-        async with AgentMemory(client) as agent:
+        async with AgentMemory(client, timeout_ms=120_000) as agent:
             await (chat := agent.of("ada", "may")).abefore("Forget Oslo.")
             fill(node)
             assert (await chat.acall_tool("forget", fact.id)).startswith("Forgotten.")

@@ -12,7 +12,7 @@ from crdtmem import InvalidValue, Policy, SyncMemory, UnknownName, connect_sync
 from crdtmem.api.facts import Decision, Fact, Proposal
 from crdtmem.recall import search_spaces
 from crdtmem.replica.facts import everybody, index
-from crdtmem.version import __version__
+from crdtmem.version import PREVIOUS_RELEASE, __version__
 from tests.compatibility.released_node import node_of
 from tests.support.memories import fresh_url
 
@@ -87,7 +87,7 @@ def test_deletion_takes_no_users_fact_without_everybody(facts: Any) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("per_user", [False, True])
-@pytest.mark.parametrize("version", [__version__, "0.7.0"])
+@pytest.mark.parametrize("version", [__version__, PREVIOUS_RELEASE])
 def test_client_gets_the_same_answers_from_each_node(
     version: str, per_user: bool, tmp_path: Path
 ) -> None:

@@ -19,7 +19,7 @@ from tests.product_model.doors.base import Answer, Parts, Translations, in_json
 from tests.product_model.doors.python import AsyncDoor
 
 ROUTES = Translations()
-_ONLY_IN_PYTHON = {"call", "events", "disagreements", "work", "done_and_claim"}
+_ONLY_IN_PYTHON = {"conflict", "call", "events", "disagreements", "work", "done_and_claim"}
 
 
 class Http(AsyncDoor):
@@ -326,6 +326,14 @@ def _show_file(door, parts, path):
 @ROUTES.of("files.write")
 def _write_file(door, parts, path, content, base=None):
     return in_json(_file(door, parts, "PUT", path, {"content": content, "base": base})["file"])
+
+
+@ROUTES.of("files.settle")
+def _settle_file(door, parts, conflict, content):
+    dots = [sibling["dot"] for sibling in conflict.siblings]
+    side = next(sibling["dot"] for sibling in conflict.siblings if sibling["value"] == content)
+    body = {"key": conflict.file, "dots": dots, "side": side}
+    return in_json(door.send(parts, "POST", "conflicts/settle", body))
 
 
 @ROUTES.of("files.delete")

@@ -123,6 +123,28 @@ def edit_a_value_apart(step: Step) -> None:
     step.write(clerk.delete("card"))
 
 
+@costly_rule
+def edit_a_file_apart(step: Step) -> None:
+    """Edit a file at a node that is away too, and choose its side: the other edits stay."""
+    step.key, step.labels = None, _CARDS
+    bring_back(step)
+    files, note = MEMORY.session(author="clerk").space(*_CARDS).files, "# Ada\n{}\n\n# Bo\n{}\n"
+    step.write(files.write("doses.md", note.format("Give 2 mg", "tea")))
+    send_node_away(step)
+    with SyncMemory.open(step.cluster.url(step.region)) as alone:
+        away = alone.session(author="nomad").space(*_CARDS).files
+        away.write("doses.md", note.format("Give 5 mg", "tea"))
+    step.region = min(step.cluster.nodes)
+    step.write(files.write("doses.md", note.format("Give 100 mg", "milk")))
+    bring_back(step)
+    conflict = step.read(files.conflict("doses.md"))
+    step.expect(conflict.parts, {(1,): ["Give 5 mg", "Give 100 mg"]})
+    step.write(files.settle(conflict, conflict.siblings[0]["value"]))
+    step.expect(step.read(files.read("doses.md")), note.format("Give 5 mg", "milk"))
+    step.expect([file.path for file in step.read(files.list())], ["doses.md"])
+    step.write(files.delete("doses.md"))
+
+
 @rule
 def write_over_a_trusted_value(step: Step) -> None:
     """Let a guest write and delete a trusted value in a space without a policy: it stays."""
