@@ -169,7 +169,7 @@ _ALL: Final = (
     _plant(edits.removed_parts_return, "edits", "merges", seed=1),
     _plant(edits.merges_repeat_an_item, "edits", "merges", seed=1),
     _plant(edits.puts_leave_no_stubs, "edits", "merges", seed=1),
-    _plant(edits.windows_lose_unlisted, "edits", "merges", seed=1),
+    _plant(edits.windows_lose_unlisted, "edits", "merges", seed=14, seeds=20),
     _plant(edits.clean_merges_are_listed, "edits", "merges", seed=1),
     # ---------------------------------------------------------------- erased subjects
     _plant(subjects.erasures_are_never_met, "persons", "erasure", seed=1),
