@@ -16,16 +16,17 @@ from itertools import chain, repeat
 from typing import Any, Final
 
 from crdtmem.crdt.batch import Segment, SpaceName
+from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import MAP, REGISTER
 from crdtmem.crdt.datatypes.member import Path, member_field, parse_field, prefixes_at
 from crdtmem.crdt.datatypes.member_clashes import Form, clash_field
 from crdtmem.crdt.datatypes.member_forms import rival_prefixes
 from crdtmem.crdt.edits import is_stub
-from crdtmem.crdt.entries import SUBJECTS, Field, parse_dot
+from crdtmem.crdt.entries import Field, parse_dot
 from crdtmem.crdt.field_order import are_any_paths
 from crdtmem.crdt.slices import finish, sliced
-from crdtmem.crdt.subjects import persons_of
+from crdtmem.crdt.subjects import persons_of, with_persons
 from crdtmem.crdt.table import Table
 from crdtmem.crdt.table_walks import TableViews
 from crdtmem.crdt.version_vector import Observed
@@ -176,7 +177,7 @@ def _siblings(forms: list[Form]) -> list[dict[str, Any]]:
             describe(latest),
             value=form.value,
             expires_at_us=max(ends_us) if len(ends_us) == len(stamps) else None,
-            metadata={SUBJECTS: persons} if persons else {},
+            metadata=thaw(with_persons({}, persons)),
         )
         siblings.append(
             view.as_value()

@@ -148,6 +148,7 @@ def _reference() -> Iterator[tuple[str, str]]:
     for thing in sorted(offered.python_objects(), key=_rank):
         members = offered.members(thing) if inspect.isclass(thing) else None
         pages[_topic_of(thing)].append(_directive(f"{thing.__module__}.{thing.__name__}", members))
+    pages[_topic_of(crdtmem.Conflict)].append(_directive("crdtmem.crdt.edits.values.ABSENT", None))
     pages |= {"adapters": ["# Adapters\n"], "testing": ["# Tests of applications\n"]}
     homes = {"integrations": pages["adapters"], "testing": pages["testing"]}
     for module, names in offered.DOCUMENTED.items():

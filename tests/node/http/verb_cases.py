@@ -14,6 +14,7 @@ from crdtmem.api.versions import Version
 from crdtmem.api.wire.queries import encode_fact_query, encode_page, encode_recall_query
 from crdtmem.api.wire.selections import encode_query
 from crdtmem.api.wire.values import (
+    decode_conflict,
     encode_context,
     encode_log_page,
     encode_reading,
@@ -354,6 +355,11 @@ def _names(answer: Answer) -> Any:
     return sorted(answer[1])
 
 
+def _with_parts(answer: Answer) -> Any:
+    """Return conflicts as clients decode them: a frame omits a part that is the whole value."""
+    return [decode_conflict(row).as_value() for row in _conflicts(answer)]
+
+
 def _conflicts(answer: Answer) -> Any:
     return [list(row.values()) if isinstance(row, dict) else row for row in _lists(answer)]
 
@@ -417,7 +423,7 @@ def _cases_of_values() -> list[Case]:
         Case("count", encode_query(Query()), _counts("/v1/items/count"), lambda said: said[1][0]),
         Case("spaces", (), asks("GET", "/v1/spaces", part="spaces"), _lists),
         Case("usage", (_TEAM,), asks("GET", path_of(_TEAM, "usage")), _result),
-        Case("conflicts", (None,), asks("GET", "/v1/conflicts", part="conflicts"), _conflicts),
+        Case("conflicts", (None,), asks("GET", "/v1/conflicts", part="conflicts"), _with_parts),
         Case("context", (), _tells_context("/v1/context"), _result),
         Case("wait", (encode_context(Context()), 10),
              _tells_context("/v1/context", at_least=str(Context())), _result),

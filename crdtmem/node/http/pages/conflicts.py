@@ -178,7 +178,9 @@ class SettleValue(SettlingForm):
             elif dot in dots:
                 yield path, values[dots.index(dot)]
         if fields:
-            raise InvalidValue(f"{min(fields)!r:.60} fits no part or side", hint="reload the page")
+            raise InvalidValue(
+                f"the form's field {min(fields)!r:.60} fits no part or side", hint="reload the page"
+            )
 
 
 # ------------------------------------------------------------------ the list
