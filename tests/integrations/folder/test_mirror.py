@@ -96,7 +96,7 @@ def test_line_that_one_machine_edits_and_another_deletes_stays_whole(tmp_path: P
 
 
 @pytest.mark.slow
-def test_binary_and_large_files_that_two_machines_changed_are_conflicts(tmp_path: Path) -> None:
+def test_binary_and_large_files_that_two_machines_changed_get_copies(tmp_path: Path) -> None:
     async def run(memory: Memory) -> None:
         space = memory.space("notes")
         one, two = (Machine(tmp_path / name, space.files) for name in ("one", "two"))
@@ -116,7 +116,8 @@ def test_binary_and_large_files_that_two_machines_changed_are_conflicts(tmp_path
             f"long (conflict {hashes['long.txt']}).txt": first["long.txt"],
             f"kind (conflict {hashes['kind']})": first["kind"],
         }
-        assert {one.key.partition("//")[0] for one in await space.conflicts()} == {*before}
+        # A folder writes the merge of a text of any size, once the loser has its copy.
+        assert {conflict.file for conflict in await space.conflicts()} == {"a/logo.png", "kind"}
         for path in before:
             two.write(path, "settled\n")
         for path in found.keys() - before.keys():

@@ -14,7 +14,6 @@ from crdtmem.api.versions import Version
 from crdtmem.api.wire.queries import encode_fact_query, encode_page, encode_recall_query
 from crdtmem.api.wire.selections import encode_query
 from crdtmem.api.wire.values import (
-    decode_conflict,
     encode_context,
     encode_log_page,
     encode_reading,
@@ -22,10 +21,12 @@ from crdtmem.api.wire.values import (
     encode_write_options,
 )
 from crdtmem.common.wall_clock import now_us
+from crdtmem.crdt.codec import freeze, thaw
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.streams.event import decode_event
 from crdtmem.crdt.version_vector import Context, Observed
 from crdtmem.replica.facts.index import FactQuery
+from crdtmem.replica.read_results import Conflict
 from crdtmem.replica.select.selection import Query
 from crdtmem.replica.tasks import new_task
 from crdtmem.replica.transaction import Operation, Options, Transaction, WriteOptions
@@ -357,7 +358,8 @@ def _names(answer: Answer) -> Any:
 
 def _with_parts(answer: Answer) -> Any:
     """Return conflicts as clients decode them: a frame omits a part that is the whole value."""
-    return [decode_conflict(row).as_value() for row in _conflicts(answer)]
+    rows = [row.values() if isinstance(row, dict) else row for row in _lists(answer)]
+    return [Conflict(*[thaw(freeze(field)) for field in row]).as_value() for row in rows]
 
 
 def _conflicts(answer: Answer) -> Any:

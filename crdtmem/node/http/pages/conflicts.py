@@ -179,7 +179,8 @@ class SettleValue(SettlingForm):
                 yield path, values[dots.index(dot)]
         if fields:
             raise InvalidValue(
-                f"the form's field {min(fields)!r:.60} fits no part or side", hint="reload the page"
+                f"the field {min(fields)!r:.60} does not name a part or a side",
+                hint="reload the page",
             )
 
 
