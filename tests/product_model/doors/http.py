@@ -15,7 +15,7 @@ from tests.node.http.http_memory import HttpMemory, error_of, path_of
 from tests.product_model.answers import as_json
 from tests.product_model.calls import Call, NotOffered, links_of
 from tests.product_model.cluster import PATIENCE_MS, Cluster
-from tests.product_model.doors.base import Answer, Parts, Translations, in_json
+from tests.product_model.doors.base import Answer, Parts, Translations, in_json, parts_of
 from tests.product_model.doors.python import AsyncDoor
 
 ROUTES = Translations()
@@ -35,6 +35,14 @@ class Http(AsyncDoor):
         self.memory = cluster.run(self.open)
 
     def answer(self, call: Call) -> Answer:
+        if (parts := parts_of(call)).name == "files.as_of().read":
+            # Lists of keys leave out the records of files, so only their own route finds them.
+            *_, (_, (moment,), _), (_, (path,), _) = links_of(call)
+            return in_json(
+                self.send(parts, "GET", f"files/{quote(path, safe='')}", as_of=str(moment))[
+                    "content"
+                ]
+            )
         try:
             return ROUTES.answer(self, call)
         except NotOffered:
