@@ -71,6 +71,7 @@ from tests.node.http.http_forms import (
 from tests.support.owner import owner_session
 
 _FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
+    "register.change": ("names", "value", "base"),
     "set": ("value",),
     "add": ("element",),
     "remove": ("element",),
@@ -347,6 +348,8 @@ class HttpMemory(MemoryBase):
         else:
             names = _FIELDS.get(f"{datatype}.{name}", _FIELDS.get(name, ("value", "more")))
             body |= dict(zip(names, arguments, strict=False))
+        if "base" in body:
+            del body["names"]
         if body.get("headers", "") is None:
             del body["headers"]
         if type(body.get("to_replica")) is int:
