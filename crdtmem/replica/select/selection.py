@@ -29,7 +29,6 @@ from crdtmem.crdt.codec import freeze, make_fields_plain
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
 from crdtmem.crdt.datatypes.fact import CLAIM, CLAIM_NAMES
-from crdtmem.crdt.edits import ABSENT
 from crdtmem.crdt.entries import MOVED, Siblings
 from crdtmem.crdt.facts.moves import MOVING
 from crdtmem.crdt.facts.user_spaces import is_user_space, main_space_of
@@ -462,7 +461,7 @@ class Scan:
         reading = yield from replica.read_viewed(main_space, query.datatype, key, slot, self.now_us)
         if self._resolves and reading.exists:
             reader = self._reader(space)
-            reading.value, reading.frozen = self.kind.value(slot, reader), ABSENT
+            reading.value, reading.frozen = self.kind.value(slot, reader), None
             reading.resolver = resolver_text(reader.policy.resolver, reader.policy.resolver_version)
         if not reading.exists or (self.test is not None and not self.test(reading.value)):
             return True

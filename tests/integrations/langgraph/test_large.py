@@ -133,7 +133,8 @@ def test_large_item_expires_with_its_parts() -> None:
 
         assert None not in ends_us("map") | ends_us("register")
         wait_until(lambda: store.get(_DOCS, "b", refresh_ttl=False) is None, "the item to expire")
-        assert rest_of(memory, "b") == {}
+        # A put that is slower than the lifetime writes the parts again, which then end later.
+        wait_until(lambda: rest_of(memory, "b") == {}, "its parts to expire")
         store.put(_DOCS, "a", {"text": _TEXT}, ttl=None)
         assert ends_us("map") == ends_us("register") == {None}
 
