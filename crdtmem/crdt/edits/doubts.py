@@ -23,7 +23,7 @@ _NESTED_SETTING: Final = re.compile(r"""\s+(- )?["']?[\w.-]+["']?\s*[:=]""")
 
 
 def repetitions(
-    sides: Sequence[Side], naming: Naming, *, is_text: bool
+    sides: Sequence[Side], naming: Naming, *, is_text: bool, is_json: bool
 ) -> Iterator[tuple[Version, Key]]:
     """Yield the new members that a later side has written too, though no side has them twice.
 
@@ -56,7 +56,7 @@ def repetitions(
             for name, key in written(earlier, later).items()
             if name
             and theirs.get(name, key) != key
-            and not (is_text and key in later and theirs[name] in earlier)
+            and not (is_text and not is_json and key in later and theirs[name] in earlier)
         }
         for side in (later, earlier) if twice else ():
             counts = Counter(map(pack, side.members))

@@ -10,7 +10,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from crdtmem.crdt.codec import pack, thaw
@@ -116,6 +116,7 @@ def assert_valid(value: dict[str, Any]) -> None:
 
 @settings(max_examples=examples(600))
 @given(SEEDS)
+@example(23807)
 def test_merge_has_no_word_more_often_than_its_sides_justify(seed: int) -> None:
     base, sides, register = play(seed)
     merged = register.read()

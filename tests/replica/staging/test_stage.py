@@ -14,7 +14,7 @@ from crdtmem.crdt.datatypes import DATATYPES, NESTED
 from crdtmem.crdt.datatypes.running_totals import TOTAL_LIMIT
 from crdtmem.crdt.entries import AUTHOR, OPERATION_ID, TRUST, Metadata, as_siblings
 from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_key
-from crdtmem.errors import InvalidValue, LimitExceeded
+from crdtmem.errors import Forbidden, InvalidValue, LimitExceeded
 from crdtmem.replica.transaction import CountRun, PutRun, Transaction
 from tests.support.kernel_node import SPACE, KernelNode, operation, puts
 
@@ -79,8 +79,14 @@ class Pair:
         elif kind == "count":
             self.elsewhere.commit(operation("counter", key, "increment", value))
         else:
+            refusals = []
             for node in (self.bulk, self.single):
-                node.commit(operation("counter", key, "reset"))
+                try:
+                    node.commit(operation("counter", key, "reset"))
+                except Forbidden as error:
+                    refusals.append(error.details["trust"])
+            # A count of higher trust refuses the reset at both nodes, or at neither.
+            assert refusals in ([], [1, 1])
         for node in (self.bulk, self.single):
             node.join(self.elsewhere)
         self.check()

@@ -30,6 +30,7 @@ from crdtmem.recall.indexer import RecallIndexer
 from crdtmem.replica import derived_state
 from crdtmem.replica.facts.index import FactIndex
 from crdtmem.replica.read_results import SpaceReader
+from crdtmem.replica.staging import apply_operation
 from crdtmem.replica.transaction import Operation, Options
 from crdtmem.runtime.streams import retention
 from crdtmem.store.streams.table import EventTable
@@ -93,7 +94,11 @@ def facts_are_written_blind(patches: Patches) -> None:
 
 def facts_ignore_trust(patches: Patches) -> None:
     """A claim supersedes others regardless of trust."""
-    patches.replace(FactType, "trust_ordered", False)
+
+    def orders_by_trust(policy: Any, space: Any, datatype: int, *place: Any) -> bool:
+        return datatype != FactType.code and original(policy, space, datatype, *place)
+
+    original = patches.replace(apply_operation, "orders_by_trust", orders_by_trust)
 
 
 def deletion_removes_labels(patches: Patches) -> None:
