@@ -58,6 +58,7 @@ client.client Client connect
 crdt.limits Limits
 crdt.edits.values ABSENT
 crdt.policy Policy
+crdt.schemas.models Merge
 crdt.space_names parse_space space_text
 crdt.streams.event Event EventsRead
 crdt.version_vector Context Observed

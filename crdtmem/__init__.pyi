@@ -70,6 +70,7 @@ from crdtmem.client.client import connect as connect
 from crdtmem.crdt.edits.values import ABSENT as ABSENT
 from crdtmem.crdt.limits import Limits as Limits
 from crdtmem.crdt.policy import Policy as Policy
+from crdtmem.crdt.schemas.models import Merge as Merge
 from crdtmem.crdt.space_names import parse_space as parse_space
 from crdtmem.crdt.space_names import space_text as space_text
 from crdtmem.crdt.streams.event import Event as Event

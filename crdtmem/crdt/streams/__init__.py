@@ -6,7 +6,6 @@
 * ``groups``: the buckets and leases of a consumer group, and the changes that consumers ask for.
 * ``consumer``: what one consumer of a shared group reads, hands out and writes.
 * ``rules``: checks an event against the rule for its kind: authors, JSON Schema and masked fields.
-* ``schema_cost``, ``pattern_cost``: estimate the time that a schema and its patterns take to check.
 * ``lifetime``: when a stream of the Durable Streams protocol has ended and may be deleted.
 * ``summary``: the register in which a space keeps the summary of a stream.
 """

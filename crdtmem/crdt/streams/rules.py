@@ -15,8 +15,8 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.crdt.codec import MAX_DEPTH, freeze, pack, thaw, unpack
+from crdtmem.crdt.schemas.schema_cost import SchemaCost, cost_of, dicts_in, estimate_steps
 from crdtmem.crdt.streams.formats import format_checks
-from crdtmem.crdt.streams.schema_cost import SchemaCost, cost_of, dicts_in, estimate_steps
 from crdtmem.errors import Forbidden, InvalidValue, LimitExceeded
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from crdtmem import InvalidValue, LimitExceeded
-from crdtmem.crdt.streams.pattern_cost import PatternCost
+from crdtmem.crdt.schemas.pattern_cost import PatternCost
 from crdtmem.crdt.streams.rules import _matcher, check_and_mask, stored_rule
 
 _ADDRESS = r"[A-Za-z0-9._%+-]{1,64}@[A-Za-z0-9.-]{1,253}\.[A-Za-z]{2,63}"

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from crdtmem.crdt.streams.pattern_cost import MOST_STATES, Matcher, PatternCost
+from crdtmem.crdt.schemas.pattern_cost import MOST_STATES, Matcher, PatternCost
 from crdtmem.errors import InvalidValue
 
 _MOST_MEMBERS: Final = 50_000

@@ -1,0 +1,211 @@
+"""Says what a schema declares for one part of a value: how it merges, and whether it is valid."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from datetime import datetime
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import unquote
+
+from crdtmem.crdt.codec import pack
+
+if TYPE_CHECKING:
+    from jsonschema_rs import Validator
+
+MERGE: Final = "x-merge"
+MERGE_KEY: Final = "x-merge-key"
+ATOMIC: Final = "atomic"
+SET: Final = "set"
+EXTREMES: Final = {"max": max, "min": min}
+
+DEFINITIONS: Final = "$defs"
+REFERENCE_PREFIX: Final = f"#/{DEFINITIONS}/"
+
+_NULL: Final = {"type": "null"}
+_TIME: Final = re.compile(r"\d{4}-\d\d-\d\d(T\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)?)?", re.ASCII)
+_LONGEST_COMPLAINT: Final = 200
+
+
+class Declared:
+    """The schemas that all apply to one part. Without any, nothing is declared or checked."""
+
+    def __init__(self, schemas: Sequence[Any] = (), definitions: Any = None) -> None:
+        self._schemas, self._definitions = schemas, definitions or {}
+        self._named: dict[str | None, Declared] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._schemas)
+
+    def _of(self, schemas: Sequence[Any]) -> Declared:
+        schemas = [schema for schema in schemas if schema not in (True, {})]
+        return Declared(schemas, self._definitions) if schemas else UNDECLARED
+
+    @cached_property
+    def _layers(self) -> list[dict[str, Any]]:
+        """The schemas with those behind their references, ``allOf`` and optional types."""
+        layers, left = [], [*self._schemas]
+        for schema in left:
+            if type(schema) is dict:
+                layers.append(schema)
+                left += schema.get("allOf", ())
+                if "$ref" in schema:
+                    left.append(self._definitions[definition_name(schema["$ref"])])
+                if len(options := _options(schema)) == 1:
+                    left += options
+        return layers
+
+    def terms(self, keyword: str) -> list[Any]:
+        """Return what the schemas give for a keyword, the outermost first."""
+        return [layer[keyword] for layer in self._layers if keyword in layer]
+
+    @cached_property
+    def how(self) -> str | None:
+        """The declared way of merging; ``None`` for the usual rules, also of a list with a key."""
+        is_set = True in self.terms("uniqueItems") and self.key is None
+        return next(iter(self.terms(MERGE)), SET if is_set else None)
+
+    @cached_property
+    def key(self) -> str | None:
+        """The field by which the records of a list are matched."""
+        return next(iter(self.terms(MERGE_KEY)), None)
+
+    @cached_property
+    def fields(self) -> frozenset[str]:
+        """The names that have schemas of their own."""
+        return frozenset([name for named in self.terms("properties") for name in named])
+
+    def below(self, name: str) -> Declared:
+        """Return what is declared for a name of a dict."""
+        if not self:
+            return self
+        field = name if name in self.fields else None
+        if field not in self._named:
+            self._named[field] = self._of(
+                [
+                    layer.get("properties", {}).get(name, layer.get("additionalProperties", True))
+                    for layer in self._layers
+                ]
+            )
+        return self._named[field]
+
+    @cached_property
+    def items(self) -> Declared:
+        """What is declared for every item of a list."""
+        return UNDECLARED if self.terms("prefixItems") else self._of(self.terms("items"))
+
+    @cached_property
+    def variants(self) -> list[Declared]:
+        """The alternatives of a union, each with all that is declared beside the union."""
+        for union in self._layers:
+            if len(options := _options(union)) > 1:
+                common = [
+                    {name: term for name, term in layer.items() if name not in _links(layer, union)}
+                    for layer in self._layers
+                ]
+                return [self._of([*common, option]) for option in options]
+        return []
+
+    def narrowed(self, values: Sequence[Any]) -> Declared | None:
+        """Return the alternative of a union that some values are; ``None`` if they differ in it."""
+        if not self.variants:
+            return self
+        first, *others = {
+            next((variant for variant in self.variants if variant.accepts(value)), None)
+            for value in values
+        }
+        return None if others or first is None else first.narrowed(values)
+
+    def extreme(self, values: Sequence[Any]) -> int | None:
+        """Return the place of the declared maximum or minimum; ``None`` without an order."""
+        if self.how not in EXTREMES:
+            return None
+        kinds, ranks = zip(*map(self._rank, values), strict=True)
+        if None in kinds or len({*kinds}) > 1:
+            return None
+        return EXTREMES[self.how](range(len(values)), key=lambda at: (ranks[at], pack(values[at])))
+
+    def _rank(self, value: Any) -> tuple[str | None, Any]:
+        """Return the kind of an ordered value, and what orders it among those of its kind."""
+        if type(value) is not str:
+            is_number = type(value) in (int, float, bool) and value == value
+            return "number" if is_number else None, value
+        for listed in self.terms("enum"):
+            if value in listed:
+                return "choice", listed.index(value)
+        try:
+            time = datetime.fromisoformat(value) if _TIME.fullmatch(value) else None
+        except ValueError:
+            return None, value
+        return time and ("moment" if time.tzinfo else "local time"), time
+
+    @cached_property
+    def _validator(self) -> Validator:
+        return validator_of({DEFINITIONS: self._definitions, "allOf": [*self._schemas]})
+
+    def accepts(self, value: Any) -> bool:
+        """Return whether a value is valid. Bytes are valid only where nothing is checked."""
+        try:
+            return not self or self._validator.is_valid(value)
+        except ValueError:
+            return False
+
+    def complaint(self, value: Any) -> str:
+        """Return why a value is not valid, without quoting it."""
+        # The innermost schema says more than a union around it.
+        parts = [*[self._of([layer]) for layer in reversed(self._layers)], self]
+        try:
+            next(part for part in parts if not part.accepts(value))._validator.validate(value)
+        except ValueError as error:
+            path = ".".join(map(str, getattr(error, "instance_path", ())))
+            reason = getattr(error, "message", str(error))
+            return (f"in {path}, {reason}" if path else reason)[:_LONGEST_COMPLAINT]
+        raise AssertionError("the value is valid")
+
+
+UNDECLARED: Final = Declared()
+
+type Schemas = tuple[Declared, ...]
+"""What may describe the values of a place. The first that accepts any of them does."""
+
+
+def schemas_at(whole: Declared, key: str, path: Sequence[str]) -> Schemas:
+    """Return the parts of a space's schema that may describe a key, or a member of its map.
+
+    A schema describes a space that has its fields as keys, or else each value and each map, or else
+    each member of a map.
+    """
+    parts = [whole.below(key), whole] if key in whole.fields else [whole]
+    for name in path:
+        parts = [variant.below(name) for part in parts for variant in part.variants or [part]]
+    return tuple(dict.fromkeys(filter(None, [*parts, whole])))
+
+
+def describing(schemas: Schemas, values: Sequence[Any]) -> Declared:
+    """Return the schema that describes the concurrent values of a place."""
+    return next((schema for schema in schemas if any(map(schema.accepts, values))), UNDECLARED)
+
+
+def definition_name(reference: str) -> str:
+    """Return the name of the definition that a reference leads to."""
+    return unquote(reference.removeprefix(REFERENCE_PREFIX)).replace("~1", "/").replace("~0", "~")
+
+
+def validator_of(schema: dict[str, Any]) -> Validator:
+    """Return a validator that fetches nothing; raises ``ValueError`` for a malformed schema."""
+    # Imported here, so that programs without schemas start faster.
+    from jsonschema_rs import Draft202012Validator
+
+    return Draft202012Validator(schema, offline=True, validate_formats=False, mask="it")
+
+
+def _options(schema: dict[str, Any]) -> list[Any]:
+    """Return the alternatives of a union, except for ``null``."""
+    return [option for option in schema.get("anyOf") or schema.get("oneOf", ()) if option != _NULL]
+
+
+def _links(layer: dict[str, Any], union: dict[str, Any]) -> tuple[str, ...]:
+    """Return the keywords by which a layer leads to other layers, or to a union's alternatives."""
+    is_followed = layer is union or len(_options(layer)) == 1
+    return "$ref", "allOf", *(["anyOf" if "anyOf" in layer else "oneOf"] if is_followed else [])
