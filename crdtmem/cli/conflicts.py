@@ -81,6 +81,10 @@ def conflicts_command(space: str | None, limit: int, as_json: bool, **where: Any
         topic = topics.get((one.space, one.key)) if one.datatype == _FACT else None
         rows += _rows(one, paths) if topic is None else _rows_of_sides(one, topic)
     print_table(_HEADER, rows)
+    for one in shown:
+        if one.complaint:
+            place = f"{space_text(one.space)} {'/'.join([one.key, *one.path])}"
+            click.echo(one_line(f"{place}: the merge fails the schema: {one.complaint}"))
     if more:
         click.echo(f"there is more: --limit {len(shown) + more}", err=True)
     click.echo(one_line(_way_out(shown, topics)), err=True)

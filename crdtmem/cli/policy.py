@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pkgutil
+import re
+import sys
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any, Final
 
 import click
@@ -10,6 +14,7 @@ import click
 from crdtmem.api.policies import change_policy, find_policy
 from crdtmem.cli.base import ask, find_space, node_options
 from crdtmem.cli.exit_codes import print_json
+from crdtmem.cli.jsonc import read_json
 from crdtmem.cli.operation_ids import counts_once
 from crdtmem.cli.tables import print_table
 from crdtmem.client.client import Client
@@ -22,9 +27,18 @@ from crdtmem.crdt.policy import (
     Policy,
 )
 from crdtmem.crdt.resolvers import RESOLVERS
+from crdtmem.crdt.schemas.models import schema_summary, schema_text
+from crdtmem.errors import InvalidValue
 
 _RESOLVER: Final = click.Choice(sorted({name for name, _ in RESOLVERS}))
 _QUOTA: Final = click.Choice(["keys", "entries"])
+_MODEL: Final = re.compile(r"[\w.]+:[\w.]+")
+_SCHEMA: Final = click.option(
+    "--schema",
+    metavar="FILE|MODULE:MODEL",
+    help=f"Set the {MEANINGS['schema']}. It is read from a file, from standard input for -, or "
+    "made from a Pydantic model, dataclass or TypedDict, whose module is imported.",
+)
 
 
 def _limits(command: Callable[..., None]) -> Callable[..., None]:
@@ -37,8 +51,30 @@ def _limits(command: Callable[..., None]) -> Callable[..., None]:
             )(command)
         limit = click.IntRange(LIMITS.get(name, 0), (1 << 63) - 1)
         kind = limit if name in LIMITS else click.Choice(["latest"])
-        command = click.option(f"--{flag}", type=kind, help=words)(command)
+        option = _SCHEMA if name == "schema" else click.option(f"--{flag}", type=kind, help=words)
+        command = option(command)
     return command
+
+
+def _read_schema(source: str) -> Any:
+    """Return the JSON Schema in a file or on standard input, or the model that a name imports."""
+    if _MODEL.fullmatch(source) and not Path(source).exists():
+        # As with ``python -m``, the modules of the working directory come first.
+        sys.path.insert(0, "")
+        try:
+            return pkgutil.resolve_name(source)
+        except Exception as error:
+            raise InvalidValue(
+                f"cannot import {source}: {type(error).__name__}: {error}",
+                hint="run this where Python finds the module, or pass a file with its JSON Schema",
+            ) from error
+        finally:
+            sys.path.remove("")
+    with click.File("rb").convert(source, None, None) as file:
+        schema = read_json(file.read(), "standard input" if source == "-" else source)
+    if type(schema) is not dict:
+        raise InvalidValue(f"{source} holds no JSON object", hint="save a JSON Schema in it")
+    return schema
 
 
 @click.command("policy")
@@ -114,6 +150,7 @@ def policy_command(
     crdtmem policy team/notes --quota-keys 100000 --quota-entries 1000000
     crdtmem policy team/notes --predicate lives_in latest --predicate age maximum
     crdtmem policy team/notes --history-days 30
+    crdtmem policy shop/carts --schema shop.models:Cart
     crdtmem policy mem0 --facts-per-user
     """
     asked = {name: rest.pop(name) for name in MEANINGS if name in rest}
@@ -121,6 +158,8 @@ def policy_command(
     removed = [name for name in OPTIONAL if rest.pop(f"no_{name}", name[6:] in lifted)]
     if given := changes.keys() & removed:
         raise click.UsageError(f"set {min(given)} or remove it, not both")
+    if "schema" in changes:
+        changes["schema"] = schema_text(_read_schema(changes["schema"]))
     changes.update(dict.fromkeys(removed))
     if "resolver" in changes:
         changes["resolver_version"] = 1
@@ -158,10 +197,10 @@ async def _read_or_change(
 
 def _show(policy: Policy) -> None:
     values = {name: getattr(policy, name) for name in MEANINGS if name != "predicates"}
-    rows = [
-        (name, "none" if value is None else str(value).lower(), MEANINGS[name])
-        for name, value in values.items()
-    ]
+    texts = {name: str(value).lower() for name, value in values.items()}
+    if policy.schema is not None:
+        texts["schema"] = schema_summary(policy.schema)
+    rows = [(name, text, MEANINGS[name]) for name, text in texts.items()]
     rows += [
         (f"predicate {name}", f"{resolver}@{version}", f"how facts of {name} are read")
         for name, resolver, version in policy.predicates

@@ -168,10 +168,12 @@ class RoutedCalls(Router):
 
         try:
             await self.each(others, send)
-        except Unreachable as error:
-            raise Unreachable(
+        except (Unreachable, ConditionFailed, InvalidValue) as error:
+            # A shard that is not upgraded yet refuses a schema.
+            state = "back" if isinstance(error, Unreachable) else "upgraded"
+            raise type(error)(
                 f"the policy has reached only some shards: {error.message}",
-                hint="set it again once all shards are back",
+                hint=f"set it again once all shards are {state}",
                 **error.details,
             ) from error
 

@@ -22,9 +22,8 @@ from crdtmem.testing import Regions
 SHOP = ("shop",)
 OLD = {"resolver": "latest", "resolver_version": 1, "trust_ordered": False}
 OLD_STORED = OLD | {"below": "policies-below"}
-OLD_SENT = (
-    dict.fromkeys(OPTIONAL) | OLD | {"below": True, "facts_per_user": False, "task_handover": False}
-)
+OLD_SWITCHES = {"below": True, "facts_per_user": False, "task_handover": False}
+OLD_SENT = dict.fromkeys({*OPTIONAL} - {"schema"}) | OLD | OLD_SWITCHES
 
 
 @pytest.fixture

@@ -68,4 +68,6 @@ def _shown(conflict: Conflict, *, is_whole: bool) -> dict[str, Any]:
     ]
     member = {"member": [*conflict.path]} if conflict.path else {}
     value = {"value": conflict.value} if is_whole else {"cut": "only the contested parts are shown"}
+    if conflict.complaint:
+        value["complaint"] = conflict.complaint
     return {"key": conflict.file or conflict.key, **member, **value, "siblings": siblings}

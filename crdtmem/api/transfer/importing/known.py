@@ -92,6 +92,7 @@ from crdtmem.crdt.entries import ORIGIN, SEQUENCE_MASK, parse_dot, unpack_dot
 from crdtmem.crdt.facts.fact_ids import is_id_of_statement, successors
 from crdtmem.crdt.facts.user_groups import group_of
 from crdtmem.crdt.policy import IMPORTS_SPACE, SYSTEM_SPACE, policy_key, policy_space
+from crdtmem.crdt.policy_choices import with_named_schema
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, Forbidden, NotCovered
@@ -824,6 +825,8 @@ def _operation_of(row: RecordRow, options: Options) -> Operation:
     """Return the operation of a record, at its target."""
     record = row.record
     arguments = tuple(record["arguments"])
+    if row.space == SYSTEM_SPACE:
+        arguments = tuple(map(with_named_schema, arguments))
     if row.replaced is not None:
         options = replace(options, observed=row.replaced)
     return Operation(row.space, row.code, row.key, record["operation"], arguments, options)

@@ -198,6 +198,7 @@ class ConflictSibling(Sibling):
         None, description="Where the forms of a map's name clash: the datatype of this one."
     )
     observed: str | None = Field(None, description="With `datatype`: all entries of this form.")
+    complaint: str | None = Field(None, description="Why the space's schema refuses the merge.")
 
 
 class ConflictAnswer(AnswerModel):

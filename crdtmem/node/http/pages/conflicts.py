@@ -286,6 +286,7 @@ class _Contest(NamedTuple):
     count_of_parts: int
     merged: str | None
     """The value as it is read; ``None`` if a side shows all of it."""
+    complaint: str | None
 
 
 def _contest(conflict: Conflict) -> _Contest:
@@ -303,6 +304,7 @@ def _contest(conflict: Conflict) -> _Contest:
         parts,
         len(conflict.parts),
         None if is_short else text_of(conflict.value, is_literal=is_file),
+        conflict.complaint,
     )
 
 

@@ -13,6 +13,7 @@ from pydantic import Field
 
 from crdtmem.api.policies import find_policy
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.schemas.models import schema_summary
 from crdtmem.crdt.space_names import LAST_CHARACTER
 from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.parts import path_to, space_in_url
@@ -159,6 +160,7 @@ async def _space(visit: Visit) -> web.StreamResponse:
         files=len(files), has_all_files=not rest, queue=queue, tasks=tasks,
         unfinished=counted if isinstance(counted, Unfinished) else None,
         policy=policy.as_shown(), has_own_policy=own.exists,
+        schema=policy.schema and schema_summary(policy.schema),
         notes=await visit.language_notes(space), team=await shown_team(visit),
         spaces=await listed_spaces(visit, SpacesPageQuery(below=space_in_url(space)), _LISTED // 5),
     )  # fmt: skip

@@ -121,13 +121,20 @@ _SETTINGS: Final[dict[str, Any]] = {
     "trust_ordered": (bool, None),
     "predicates": (dict[str, tuple[str, _VERSION]], {}), "below": (bool, True),
     "events_keep": (Literal["latest"], None), **dict.fromkeys(SWITCHES, (bool, False)),
+    "schema": (dict[str, Any], None),
 }  # fmt: skip
 _FIELDS: Final[dict[str, Any]] = {
-    name: (kind if default is not None else kind | None, Field(default, description=words))
+    # Pydantic reserves the name ``schema``.
+    f"{name}_": (
+        kind if default is not None else kind | None,
+        Field(default, description=words, alias=name),
+    )
     for name, words in MEANINGS.items()
     for kind, default in [_SETTINGS[name]]
 }
-_ABOUT: Final = "The settings to change. Those that are left out stay; null removes a limit."
+_ABOUT: Final = (
+    "The settings to change. Those that are left out stay; null removes a limit or schema."
+)
 _PutPolicy: Final = create_model("PutPolicy", __base__=Body, __doc__=_ABOUT, **_FIELDS)
 
 
@@ -279,7 +286,7 @@ async def _read_policy(exchange: HttpExchange) -> web.StreamResponse:
 
 async def _put_policy(exchange: HttpExchange) -> web.StreamResponse:
     """Change the settings of a space's policy that the body names."""
-    named = (await exchange.body()).model_dump(exclude_unset=True)
+    named = (await exchange.body()).model_dump(exclude_unset=True, by_alias=True)
     if "predicates" in named:
         named["predicates"] = [(name, *one) for name, one in named["predicates"].items()]
     return await commit(exchange, [policy_write(exchange.space, Policy(**named))])
