@@ -104,7 +104,7 @@ class MapClashes:
             del self.held[space][key]
             if not self.held[space]:
                 del self.held[space]
-        reader, clashes = reader.of_key(place), dict[Path, list[Form]]()
+        reader, clashes = reader.of_key(place).of_value(MAP, key), dict[Path, list[Form]]()
         shown = {path for path in paths if holds_value(table, key, path, reader)}
         for path in shown:
             if not any(path[:size] in shown for size in range(1, len(path))):

@@ -12,6 +12,7 @@ from typing import Any, Final
 from crdtmem.crdt.edits import are_marked, merged_value
 from crdtmem.crdt.entries import Entry
 from crdtmem.crdt.name_changes import merge_dicts
+from crdtmem.crdt.schemas.declared import Schemas
 
 LARGE: Final = "$large"
 """The name of a reference in a dict, and of all parts in the map."""
@@ -27,12 +28,12 @@ A path is a list of steps: a name, a position in a list, or ``None`` for all mem
 _REFERENCE_FIELDS: Final = frozenset({"id", "parts", "size"})
 
 
-def item_value(entries: Sequence[Entry]) -> dict[str, Any] | None:
+def item_value(entries: Sequence[Entry], schemas: Schemas = ()) -> dict[str, Any] | None:
     """Return the frozen dict that the live versions of an item make; ``None`` without one."""
     if len(entries) == 1:
         value = entries[0][1]
     elif entries and are_marked(entries):
-        value = merged_value(entries)
+        value = merged_value(entries, schemas)
     else:
         value = merge_dicts(entries)
     return value if type(value) is dict else None

@@ -40,7 +40,7 @@ from crdtmem.crdt.datatypes.document import update_of, visible
 from crdtmem.crdt.datatypes.fact import CLAIM, FactType, part_of
 from crdtmem.crdt.datatypes.log import canonical_order
 from crdtmem.crdt.datatypes.map import MapType
-from crdtmem.crdt.datatypes.member import parse_field
+from crdtmem.crdt.datatypes.member import member_field, parse_field
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.datatypes.yjs_removed import without_removed
 from crdtmem.crdt.edits import MARKS, are_marked, exported_marks, folded, is_stub, marks_in
@@ -193,6 +193,7 @@ def _table_records(
         place = listed_slot(views, replica.facts.users, table, key)
         gone = replica.state.outsiders
         reader = SpaceReader(now_us, replica.policy(name), outsiders=gone).of_key(place)
+        reader = reader.of_value(kind.code, key)
         if place is None or not kind.exists(place, reader):
             return
         place = leftovers.removed_from(kind.code, key, place)
@@ -292,7 +293,7 @@ def records_of_search_hit(
     place = without_pending(place) if code == FactType.code else place
     if place is None:
         return
-    reader = SpaceReader(now_us, replica.policy(name)).of_key(place)
+    reader = SpaceReader(now_us, replica.policy(name)).of_key(place).of_value(code, key)
     if not with_deleted:
         leftovers = _leftovers(replica.views, name, SpaceReader(now_us, replica.policy(name)))
         if (place := leftovers.removed_from(code, key, place)) is None:
@@ -600,9 +601,9 @@ def _as_merged(live: list[Entry], reader: SpaceReader) -> list[Entry]:
         return live
     found = [entry for entry in live if entry not in shown]
     ends_us = [stamp.expires_at_us or 0 for _, _, stamp in shown]
-    for (dot, _, held), value, marks in folded(shown):
+    for (dot, _, held), value, marks in folded(shown, reader.schemas):
         stamp = copy(held)
-        stamp.metadata = with_persons({**held.metadata, MARKS: marks}, persons_of(shown))
+        stamp.metadata = with_persons({**held.metadata, **marks}, persons_of(shown))
         stamp.expires_at_us = max(ends_us) if all(ends_us) else None
         found.append((dot, value, stamp))
     return found
@@ -707,7 +708,8 @@ def _map_operations(
         kind = DATATYPES_BY_CODE.get(code)
         if kind is None or not kind.exists(inner, reader):
             continue
-        for operation, arguments, entry, sibling in _operations(kind, inner, reader):
+        own = reader.of_member(member_field(path, code)) if code == REGISTER else reader
+        for operation, arguments, entry, sibling in _operations(kind, inner, own):
             if kind.name == "register":
                 yield "set", (path, *arguments), entry, sibling
             else:

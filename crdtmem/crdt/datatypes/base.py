@@ -41,6 +41,7 @@ from crdtmem.crdt.entries import Entry, Field, Siblings, Slot, without_copies
 from crdtmem.crdt.folds import Folds
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.prolonging import PROLONGS, any_prolongs, prolonged
+from crdtmem.crdt.schemas.declared import Schemas
 from crdtmem.errors import InvalidValue, UnknownName
 
 DISPLACED: Final = "displaced value at "
@@ -191,6 +192,9 @@ class ChangeView(WriteView, Protocol):
         Where the space orders trust, only those of the highest trust.
         """
 
+    def reader(self) -> Reader:
+        """Return the reader of the key or member."""
+
     def put_changes(self, base: Any, value: Any, field: Field | None = None) -> int:
         """Stage the present value with the differences between two others; returns its dot."""
 
@@ -216,9 +220,6 @@ class MapView(ChangeView, Protocol):
     @property
     def holds_paths(self) -> bool:
         """Whether the map may hold more than plain values at its top, known without reading it."""
-
-    def reader(self) -> Reader:
-        """Return the reader of the key."""
 
     def as_read(self, field: Field) -> tuple[Entry, ...]:
         """Return the entries of a place that the writer has observed, even if they are replaced."""
@@ -279,6 +280,13 @@ class Reader(Protocol):
     @property
     def lists_one(self) -> bool:
         """Whether the resolver shows a single value as a list."""
+
+    @property
+    def schemas(self) -> Schemas:
+        """The parts of the space's schema that may describe the value that is read."""
+
+    def of_member(self, field: Field | None) -> Reader:
+        """Return the reader of one field of the map that this one reads."""
 
     def live(self, slot: Slot | None) -> tuple[Entry, ...]:
         """Return the slot's entries that have not expired, in dot order."""

@@ -58,6 +58,7 @@ from crdtmem.crdt.edits.reading import stamp_among
 from crdtmem.crdt.entries import Entry, Field, FieldSlots, Siblings, Slot, as_siblings
 from crdtmem.crdt.field_order import are_lone
 from crdtmem.crdt.resolvers import EDITS
+from crdtmem.crdt.schemas.declared import describing
 from crdtmem.crdt.slices import SLICE, finish, sliced, sorted_in_slices
 from crdtmem.crdt.text.spelling import held_form, other_forms
 from crdtmem.errors import InvalidValue, UnknownName
@@ -417,11 +418,11 @@ class MapType(NestedType):
             member = parse_field(field)
             datatype = None if member is None else self.members_by_code.get(member.datatype)
             if member is not None and datatype is not None and datatype.conflicting:
-                entries = reader.live(slot)
+                entries, own = reader.live(slot), reader.of_member(field)
                 if datatype.code != RegisterType.code:
                     if is_conflict(entries):
                         yield field, entries
-                elif reader.hides_any(entries) and _stamp(member.path, entries, reader) is ABSENT:
+                elif own.hides_any(entries) and _stamp(member.path, entries, own) is ABSENT:
                     yield field, entries
 
     def value(self, place: FieldSlots | None, reader: Reader) -> dict[str, Any]:
@@ -462,7 +463,7 @@ class MapType(NestedType):
                     value = slot[1]
                     plain[name] = value if type(value) in SCALARS else thaw(value)
                 elif entries := reader.live(slot):
-                    plain[name] = thaw(reader.resolve(entries))
+                    plain[name] = thaw(reader.of_member(field).resolve(entries))
             yield
         for members in sliced(others.items()):
             for (path, code), inner in members:
@@ -548,6 +549,7 @@ def _member_value(
     if isinstance(datatype, NestedType) and len(inner) > SLICE:
         return (yield from datatype.value_in_slices(inner.items(), reader, []))
     if datatype.code == RegisterType.code and type(inner) is Siblings:
+        reader = reader.of_member(member_field(path, datatype.code))
         if (stamp := _stamp(path, reader.live(inner), reader)) is not ABSENT:
             return stamp
     return datatype.value(inner, reader)
@@ -556,6 +558,8 @@ def _member_value(
 def _stamp(path: Path, entries: tuple[Entry, ...], reader: Reader) -> Any:
     """Return the merge of a nested member such as ``updated_at``, as in a dict; else ``ABSENT``."""
     if len(path) < 2 or len(entries) < 2 or reader.policy.resolver != EDITS:
+        return ABSENT
+    if describing(reader.schemas, [value for _, value, _ in entries]).how:
         return ABSENT
     return stamp_among(path[-1], entries) if most_trusted(entries) == entries else ABSENT
 

@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.batch import array_header
 from crdtmem.crdt.codec import MAX_DEPTH, check_label, pack, unpack
-from crdtmem.crdt.datatypes.base import OWN_DOT, WriteView
+from crdtmem.crdt.datatypes.base import OWN_DOT, Reader, WriteView
 from crdtmem.crdt.datatypes.register import RegisterType
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Entry, Field
 from crdtmem.crdt.field_order import begins_with
@@ -259,6 +259,12 @@ class MemberView:
         view: Any = self._view
         held: tuple[Entry, ...] = view.live(member_field(self.path, self.datatype, field))
         return held
+
+    def reader(self) -> Reader:
+        """Return the reader of the member."""
+        view: Any = self._view
+        reader: Reader = view.reader().of_member(member_field(self.path, self.datatype))
+        return reader
 
     def put_changes(self, base: Any, value: Any, field: Field | None = None) -> int:
         """Stage the present value with the differences between two others; returns its dot."""

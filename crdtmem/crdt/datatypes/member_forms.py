@@ -201,7 +201,7 @@ class Forms:
         return len(read) == 1 and is_same(read[0][1], value) and view.is_like(read)
 
     def _shows(self, member: _Member, value: Any) -> bool:
-        return is_same(freeze(member[0].value(_place_of(member), self._view.reader())), value)
+        return is_same(freeze(member[0].value(_place_of(member), member[1].reader())), value)
 
     @staticmethod
     def _live(member: _Member) -> list[Entry]:
@@ -341,7 +341,7 @@ class Forms:
         live = held.live()
         if len(live) < 2:
             return live[0][1] if live else None
-        shown = self._view.reader().resolve(live)
+        shown = held.reader().resolve(live)
         dicts = [entry for entry in live if type(entry[1]) is dict]
         if type(shown) is dict or not dicts:
             return shown

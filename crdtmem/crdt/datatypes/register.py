@@ -50,7 +50,9 @@ class _SingleField(FlatType):
                 hint="write a value other than a dict with set",
             )
         live = view.live()
-        present = merged_value(live) if are_marked(live) else merge_dicts(live)
+        present = (
+            merged_value(live, view.reader().schemas) if are_marked(live) else merge_dicts(live)
+        )
         frozen = freeze(value)
         if type(present) is dict:
             changed = {freeze(name) for name in names if type(name) is str}

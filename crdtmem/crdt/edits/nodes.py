@@ -32,7 +32,8 @@ class Long(NamedTuple):
     that is no dict has no parts, and its ``inner`` differs from ``changed`` if it was moved.
 
     ``fence`` keeps versions from merging part by part if their members are not comparable. Its
-    first write, or 0, dropped the marks below this node. The others made rival wholes that lost.
+    first write, or 0, dropped or doubted the marks below this node. The others made rival wholes
+    that lost.
     """
 
     born: int
@@ -107,6 +108,11 @@ def short(born: int, changed: int, inner: int, parts: Any, fence: tuple[int, ...
 def sealed(born: int, write: int) -> Node:
     """Return the node of a part whose finer marks a write drops; concurrent edits of it clash."""
     return born, write, write, None, (write,)
+
+
+def doubted(node: Node, write: int) -> Node:
+    """Return a sealed node that keeps a write's guessed marks, which a schema may confirm."""
+    return *long(node)[:4], (write,)
 
 
 def with_move(node: Node, write: int) -> Node:

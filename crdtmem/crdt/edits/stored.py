@@ -35,6 +35,9 @@ UNITES: Final = "$u"
 LOST: Final = "$l"
 """The metadata name of the region and the time of the write whose parts a stub holds."""
 
+COMPLAINT: Final = "$c"
+"""The metadata name of the reason for which a schema has refused to merge a stub's parts."""
+
 FORMAT: Final = 1
 """The version of the format. A reader takes marks of any other for malformed."""
 
@@ -79,7 +82,7 @@ class Sibling(NamedTuple):
 
 def marks_in(metadata: Metadata) -> Metadata:
     """Return the part of an entry's metadata that belongs to this package."""
-    return {name: metadata[name] for name in (LOST, MARKS, UNITES) if name in metadata}
+    return {name: metadata[name] for name in (COMPLAINT, LOST, MARKS, UNITES) if name in metadata}
 
 
 def are_ints(items: Any) -> bool:

@@ -14,8 +14,9 @@ from typing import Any, Final, NamedTuple
 from crdtmem.crdt.codec import MAX_DEPTH, pack
 from crdtmem.crdt.edits.lines import Style
 from crdtmem.crdt.edits.nodes import Key, Node, long
-from crdtmem.crdt.edits.records import Naming, naming_of
+from crdtmem.crdt.edits.records import Naming, declared_naming, naming_of
 from crdtmem.crdt.edits.stored import (
+    COMPLAINT,
     FORMAT,
     LAST_ORDER,
     MALFORMED,
@@ -34,6 +35,7 @@ from crdtmem.crdt.edits.versions import (
     write_name,
 )
 from crdtmem.crdt.entries import Entry
+from crdtmem.crdt.schemas.declared import Declared
 
 MOST_STUBS: Final = 8
 """The most stubs that a write leaves at a key; those of the oldest losers go first."""
@@ -57,15 +59,28 @@ class Piece(NamedTuple):
 
 
 class Loss(NamedTuple):
-    """The pieces of one loser. ``rank`` is its time, order and replica."""
+    """The pieces of one loser. ``rank`` is its time, order and replica.
+
+    A ``complaint`` says why the schema has refused to merge one of them.
+    """
 
     rank: tuple[int, ...]
     pieces: Sequence[Piece]
+    complaint: str = ""
 
 
 def pieces_of(contests: Sequence[Contest], loser: Version) -> list[Piece]:
     """Return the pieces of the contests that one version has lost."""
-    return [Piece(path, value) for version, path, value in contests if version is loser]
+    return [Piece(path, value) for version, path, value, _ in contests if version is loser]
+
+
+def complaint_against(contests: Sequence[Contest], loser: Version) -> str:
+    """Return the schema's first complaint among a version's contests, with the part's names."""
+    for version, path, _, complaint in contests:
+        if complaint and version is loser:
+            names = ".".join([step for step in path if type(step) is str])
+            return f"{names:.100}: {complaint}" if names else complaint
+    return ""
 
 
 def is_stub(entry: Entry) -> bool:
@@ -93,7 +108,9 @@ def loss_of(entry: Entry) -> Loss | None:
         for path, piece in zip(paths, pieces, strict=True)
         if piece.value is not ABSENT
     ]
-    return Loss(rank, pieces) if len(set(places)) == len(places) else None
+    complaint = entry[2].metadata.get(COMPLAINT)
+    loss = Loss(rank, pieces, complaint if type(complaint) is str else "")
+    return loss if len(set(places)) == len(places) else None
 
 
 def _piece(value: Any, steps: Any, split: dict[int, Sequence[Any]]) -> Piece:
@@ -166,8 +183,9 @@ def by_member(pieces: Sequence[Piece]) -> list[tuple[Any, list[Piece]]]:
 class Rewrite:
     """What a write does to one part of the value, which says whether a contest there ends."""
 
-    def __init__(self, old: Any, node: Node, new: Any) -> None:
+    def __init__(self, old: Any, node: Node, new: Any, declared: Declared) -> None:
         self._old, self._node, self._new = old, long(node), new
+        self._declared = declared.narrowed([old]) or declared
         self._is_same = is_same(old, new)
         self._below: dict[Any, Rewrite] = {}
         self._is_mostly_new = self._is_new_record = False
@@ -184,7 +202,9 @@ class Rewrite:
             before, after = (
                 map(Style.of(new, old).lines, (old, new)) if type(old) is str else (old, new)
             )
-            self._naming = Naming() if type(old) is str else naming_of((old, new), is_text=False)
+            if type(old) is not str:
+                named = declared_naming(self._declared)
+                self._naming = named or naming_of((old, new), is_text=False)
             pairs = zip(self._node.keyed(len(before)), before, strict=True)
             self._keyed = {key: (value, own) for (key, own), value in pairs}
             self._counts = Counter(map(self._name, before)), Counter(map(self._name, after))
@@ -229,7 +249,8 @@ class Rewrite:
 
     def _part(self, step: Any, old: Any, node: Node, new: Any) -> Rewrite:
         if step not in self._below:
-            self._below[step] = Rewrite(old, node, new)
+            declared = self._declared.below(step) if type(step) is str else self._declared.items
+            self._below[step] = Rewrite(old, node, new, declared)
         return self._below[step]
 
     def _name(self, member: Any) -> bytes:

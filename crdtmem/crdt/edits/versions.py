@@ -69,15 +69,19 @@ type Path = tuple[str | Member, ...]
 
 
 class Contest(NamedTuple):
-    """A part on which a version has lost, and its value there: ``ABSENT`` for a removal."""
+    """A part on which a version has lost, and its value there: ``ABSENT`` for a removal.
+
+    A ``complaint`` says why the schema has refused the merge of that part.
+    """
 
     loser: Version
     path: Path
     value: Any
+    complaint: str = ""
 
     def below(self, step: str | Member) -> Contest:
         """Return this contest as the container of its part sees it."""
-        return Contest(self.loser, (step, *self.path), self.value)
+        return Contest(self.loser, (step, *self.path), self.value, self.complaint)
 
 
 class Merged(NamedTuple):

@@ -20,8 +20,9 @@ from crdtmem.crdt.codec import freeze, pack, thaw
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.edits import NO_BASE, UNITES, has_parts, three_way
 from crdtmem.crdt.own_records import BLOB
+from crdtmem.crdt.schemas.declared import Schemas
 from crdtmem.errors import InvalidValue, LimitExceeded
-from crdtmem.replica.read_results import Reading
+from crdtmem.replica.read_results import Reading, SpaceReader
 from crdtmem.replica.transaction import Operation, Options
 
 _NAME_BYTES: Final = 512
@@ -116,7 +117,7 @@ class StateWrites:
             # The node cannot merge these forms.
             held = await _decoded(self._memory, self._space, key, reading)
             if (present := _frozen(held.get(name, NO_BASE))) is not NO_BASE:
-                new, _ = three_way(old, present, new)
+                new, _ = three_way(old, present, new, await self._schemas(key))
                 value = thaw(new)
             old = NO_BASE
         if key != name or new is NO_BASE or not self._fits(new):
@@ -129,6 +130,10 @@ class StateWrites:
         step = ("set", (new,)) if old is NO_BASE else ("change", ([], new, old))
         options = _UNITING if merges and type(new) in (dict, tuple) else None
         self.steps.append(Operation(self._space, REGISTER, key, *step, options))
+
+    async def _schemas(self, key: str) -> Schemas:
+        reader = SpaceReader(0, await self._memory.space(self._space).policy())
+        return reader.of_value(REGISTER, key).schemas
 
     def _fits(self, frozen: Any) -> bool:
         return len(pack(frozen)) <= self._most_bytes

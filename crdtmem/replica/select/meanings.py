@@ -113,10 +113,11 @@ class _WordVectors(CachedVectors):
 
     def _source(self, name: ItemName) -> _Source | None:
         policy = self._replica.policy(name[0])
-        entries = SpaceReader(self._meanings.now_us, policy).live(self.slot(name))
+        reader = SpaceReader(self._meanings.now_us, policy).of_value(REGISTER, name[1])
+        entries = reader.live(self.slot(name))
         if len(entries) > 1 and policy.trust_ordered is not False and are_marked(entries):
             entries = most_trusted(entries)
-        value = item_value(entries) if entries else None
+        value = item_value(entries, reader.schemas) if entries else None
         if value is None:
             return None
         latest = max(entries, key=lambda entry: (entry[2].order, entry[0]))

@@ -118,7 +118,7 @@ class _PackedTables:
                 place = _place_of((space, key), slot)
                 if _follows(place, position, is_late=is_late):
                     latest = max(latest, place[0])
-                    found += (place,) if is_wanted(slot) else ()
+                    found += (place,) if is_wanted(key, slot) else ()
             yield
         # Other filters use this bound too, so it needs all slots.
         if is_whole and not is_late:
@@ -178,7 +178,7 @@ class _Newest(CacheEntry):
                         continue
                 elif slot[0] != place[1]:
                     continue
-                if is_wanted(slot):
+                if is_wanted(place[3], slot):
                     found.add(place)
         return [place for place in places if place in found]
 

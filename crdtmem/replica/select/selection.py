@@ -21,7 +21,7 @@ import math
 import struct
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from itertools import islice, takewhile
+from itertools import islice, starmap, takewhile
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from crdtmem.crdt.batch import SpaceName
@@ -189,7 +189,7 @@ class Scan:
         self._resolves = query.resolver != "" and not self.kind.nested
         # The policy that was used last, and its copy with the query's resolver.
         self._resolving: tuple[object, Any] = None, None
-        self._testers: dict[SpaceName, Callable[[Any], bool]] = {}
+        self._testers: dict[SpaceName, Callable[[str, Any], bool]] = {}
         self._bytes = 0
         self._taken_from: SpaceName | None = None
         # The packed content that was read last, and its slots that may be wanted.
@@ -307,8 +307,8 @@ class Scan:
 
     # ------------------------------------------------------------------ keys
 
-    def tester(self, table: Table) -> Callable[[Any], bool]:
-        """Return a function that tells of a slot whether it is wanted.
+    def tester(self, table: Table) -> Callable[[str, Any], bool]:
+        """Return a function that tells of a key with its slot whether it is wanted.
 
         Of a datatype with fields it may only tell whether the key exists: its value is tested when
         it is read.
@@ -316,7 +316,7 @@ class Scan:
         kind, test, is_plain = self.kind, self.test, self._is_plain(table)
         readers: list[SpaceReader] = []
 
-        def is_wanted(slot: Any) -> bool:
+        def is_wanted(key: str, slot: Any) -> bool:
             if is_plain and type(slot) is not Siblings and slot[2].expires_at_us is None:
                 if self.query.datatype == 1:
                     return test is None or test(slot[1])
@@ -329,7 +329,9 @@ class Scan:
             # A prolongation of a whole key counts for all of its fields.
             if not kind.exists(slot, readers[0].of_key(slot) if kind.nested else readers[0]):
                 return False
-            return test is None or kind.nested or test(kind.value(slot, readers[0]))
+            if test is None or kind.nested:
+                return True
+            return test(kind.value(slot, readers[0].of_value(kind.code, key)))
 
         return is_wanted
 
@@ -369,7 +371,7 @@ class Scan:
                         selected.append(key)
                 elif not is_lasting(slot):
                     unsettled.append(key)
-                elif test is not None and is_wanted(slot):
+                elif test is not None and is_wanted(key, slot):
                     selected.append(key)
             return selected, unsettled
 
@@ -396,9 +398,11 @@ class Scan:
     def wants(self, space: SpaceName, key: str) -> bool:
         """Return whether the query selects a key that a table holds."""
         slots, is_wanted = self.space_tester(space)
-        return bool(is_wanted(slots[key]))
+        return bool(is_wanted(key, slots[key]))
 
-    def space_tester(self, space: SpaceName) -> tuple[Mapping[str, Any], Callable[[Any], bool]]:
+    def space_tester(
+        self, space: SpaceName
+    ) -> tuple[Mapping[str, Any], Callable[[str, Any], bool]]:
         """Return the slots of a space, until the next pause, and what tells which are wanted."""
         table = self.replica.state.tables.get((space, self.query.datatype))
         if table is None:
@@ -415,15 +419,15 @@ class Scan:
         slots = yield from self.slots_of(table)
         if not slots:
             return []
-        is_wanted = bool if self.is_shared(table) else self.tester(table)
+        is_wanted = _wants_all if self.is_shared(table) else self.tester(table)
         if len(slots) <= FEW:
-            found = [key for key, slot in slots.items() if key > after and is_wanted(slot)]
+            found = [key for key, slot in slots.items() if key > after and is_wanted(key, slot)]
             found.sort()
             return found[:count]
 
         def is_shown(key: str) -> bool:
             slot = slots.get(key)
-            return slot is not None and is_wanted(slot)
+            return slot is not None and is_wanted(key, slot)
 
         if named is not None or table.packed is not None:
             keys = list(slots) if named is None else named
@@ -460,7 +464,7 @@ class Scan:
             return True
         reading = yield from replica.read_viewed(main_space, query.datatype, key, slot, self.now_us)
         if self._resolves and reading.exists:
-            reader = self._reader(space)
+            reader = self._reader(space).of_value(query.datatype, key)
             reading.value, reading.frozen = self.kind.value(slot, reader), None
             reading.resolver = resolver_text(reader.policy.resolver, reader.policy.resolver_version)
         if not reading.exists or (self.test is not None and not self.test(reading.value)):
@@ -477,7 +481,11 @@ class Scan:
         return True
 
 
-def _wants_none(_: Any) -> bool:
+def _wants_all(_key: str, slot: Any) -> bool:
+    return bool(slot)
+
+
+def _wants_none(_key: str, _slot: Any) -> bool:
     return False
 
 
@@ -554,9 +562,9 @@ def count_items(scan: Scan) -> Generator[None, None, int]:
         elif scan.is_followed(table):
             count += yield from _count_from_filter_cache(scan, table)
         else:
-            slots = list((yield from scan.slots_of(table)).values())
+            slots = list((yield from scan.slots_of(table)).items())
             for part in sliced(slots):
-                count += sum(map(scan.tester(table), part))
+                count += sum(starmap(scan.tester(table), part))
                 if len(part) == SLICE:
                     yield
     return count
@@ -577,7 +585,7 @@ def _count_from_filter_cache(scan: Scan, table: Table) -> Generator[None, None, 
     """Count the matching keys of a large table of registers, using the filter's cached matches."""
     held, slots, is_wanted = (yield from scan.followed(table)), table.slots, scan.tester(table)
     always = 0 if scan.test is not None else len(slots) - held.open_count
-    return always + (yield from held.count(lambda key: key in slots and is_wanted(slots[key])))
+    return always + (yield from held.count(lambda key: key in slots and is_wanted(key, slots[key])))
 
 
 def _is_counted(scan: Scan, space: SpaceName, key: str) -> Generator[None, None, bool]:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import (
     Generator,
-    Iterable,
     Iterator,
     Sequence,
 )
@@ -202,21 +201,26 @@ def is_limited(held: tuple[Entry, ...], options: Options | None) -> bool:
     return options.observed.isdisjoint(entry[0] for entry in held)
 
 
-def _slots_among(kind: DataType, view: StagedView, held: Sequence[Entry]) -> list[Sequence[Entry]]:
+type _Places = dict[Field | None, Sequence[Entry]]
+
+
+def _slots_among(kind: DataType, view: StagedView, held: Sequence[Entry]) -> _Places:
     """Return the siblings of each place of a key that may merge some of the ``held`` entries."""
     if len(held) < 2 or not are_marked(held):
-        return []
+        return {}
     if not kind.nested:
-        return [held]
+        return {None: held}
     dots = {entry[0] for entry in held}
-    return [slot for _, slot in view.fields() if len(slot) > 1 and slot[0][0] in dots]
+    return {field: slot for field, slot in view.fields() if len(slot) > 1 and slot[0][0] in dots}
 
 
-def _described(
-    held: Sequence[Entry], slots: Iterable[Sequence[Entry]], reader: SpaceReader
-) -> list[dict[str, Any]]:
+def _described(held: Sequence[Entry], slots: _Places, reader: SpaceReader) -> list[dict[str, Any]]:
     """Return entries for an error; those of ``slots`` as a reading shows them."""
-    listed = {e[0]: e for slot in slots for e in reader.as_listed(reader.live(Siblings(slot)))}
+    listed = {
+        e[0]: e
+        for field, slot in slots.items()
+        for e in reader.of_member(field).as_listed(reader.live(Siblings(slot)))
+    }
     return [describe(listed.get(entry[0], entry)).as_value() for entry in held]
 
 
@@ -225,6 +229,6 @@ def sibling_limit_error(key: str, held: Sequence[Entry]) -> SiblingLimit:
     return SiblingLimit(
         f"{key!r} holds {len(held)} concurrent values, which is the limit",
         hint="read them, and write with their Observed to settle them",
-        siblings=_described(held, [held], SpaceReader(0)),
+        siblings=_described(held, {None: held}, SpaceReader(0)),
         observed=str(Observed(entry[0] for entry in held)),
     )

@@ -16,6 +16,8 @@ from crdtmem.crdt.edits import (
     plan_write,
 )
 from crdtmem.crdt.entries import Entry, Stamp, pack_dot
+from crdtmem.crdt.schemas.keywords import checked
+from crdtmem.crdt.schemas.models import schema_text
 
 NOTHING: Any = object()
 
@@ -23,7 +25,10 @@ NOTHING: Any = object()
 class Register:
     """One replica's entries of one key."""
 
-    def __init__(self, replica: int, *, skew_us: int = 0, unites: bool = False) -> None:
+    def __init__(
+        self, replica: int, *, skew_us: int = 0, unites: bool = False, schema: Any = None
+    ) -> None:
+        self.schemas = () if schema is None else (checked(schema_text(schema)),)
         self.replica, self.skew_us, self.unites = replica, skew_us, unites
         self.sequence = 0
         self.held: dict[int, Entry] = {}
@@ -39,10 +44,10 @@ class Register:
 
     @property
     def is_listed(self) -> bool:
-        return has_clash(self.entries)
+        return has_clash(self.entries, self.schemas)
 
     def read(self) -> Any:
-        return thaw(merged_value(self.entries))
+        return thaw(merged_value(self.entries, self.schemas))
 
     def put(self, value: Any, now: int, **options: Any) -> None:
         value, read = freeze(value), self.entries
@@ -53,7 +58,15 @@ class Register:
             self.add(value, marks_after(read[0], value, self.replica, now), now)
         else:
             plan = plan_write(
-                value, self.replica, now, now, read, [], unites=self.unites, **options
+                value,
+                self.replica,
+                now,
+                now,
+                read,
+                [],
+                unites=self.unites,
+                schemas=self.schemas,
+                **options,
             )
             self.remove(self.held.keys() - plan.kept)
             self.add(plan.value, plan.marks, now)
@@ -107,7 +120,11 @@ def parted(
     return eu, us
 
 
-def healed(base: Any, earlier: Any, later: Any, *, unites: bool = False) -> Register:
+def healed(
+    base: Any, earlier: Any, later: Any, *, unites: bool = False, schema: Any = None
+) -> Register:
+    """Return a register with both writes, to which the schema comes only after them."""
     eu, us = parted(base, earlier, later, unites=unites)
+    eu.schemas = Register(1, schema=schema).schemas
     eu.pull(us)
     return eu
