@@ -62,14 +62,8 @@ def matched(sides: Sequence[Side], naming: Naming, write: int) -> list[Side]:
 
 
 def _born_with_name(held: Held, naming: Naming) -> Held:
-    node = held.node
-    if naming.field is None:
-        born = node.changed
-    elif node.parts and naming.field in node.parts:
-        born = long(node.parts[naming.field]).changed
-    else:
-        born = min(node.born, node.inner)
-    return held._replace(node=node._replace(born=born))
+    named = held.node if naming.field is None else long(held.node.child(naming.field))
+    return held._replace(node=held.node._replace(born=named.changed))
 
 
 def _is_added_again(item: Held, earlier: Held) -> bool:
@@ -86,7 +80,7 @@ def _replaces(item: Held, earlier: Held) -> bool:
     )
 
 
-def as_one_record(held: Sequence[Held], field: str) -> list[Held] | None:
+def as_one_record(held: Sequence[Held]) -> list[Held] | None:
     """Return the versions of a matched record; ``None`` if they cannot merge field by field."""
     if any(_is_added_again(*pair) for pair in permutations(held, 2)):
         return None
@@ -95,10 +89,10 @@ def as_one_record(held: Sequence[Held], field: str) -> list[Held] | None:
     # The fields of a record that got another key have the marks of the record that it was before.
     return [
         record._replace(node=Long(born, changed, changed, None, ()))
-        if parts and field in parts and inner < born
+        if inner < born
         else _unsealed(record)
         for record in held
-        for born, changed, inner, parts, _ in [record.node]
+        for born, changed, inner, _, _ in [record.node]
     ]
 
 

@@ -110,9 +110,9 @@ def sealed(born: int, write: int) -> Node:
     return born, write, write, None, (write,)
 
 
-def doubted(node: Node, write: int) -> Node:
+def doubted(born: int, guess: Node, write: int) -> Node:
     """Return a sealed node that keeps a write's guessed marks, which a schema may confirm."""
-    return *long(node)[:4], (write,)
+    return born, *long(guess)[1:4], (write,)
 
 
 def with_move(node: Node, write: int) -> Node:
