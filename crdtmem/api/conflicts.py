@@ -19,7 +19,7 @@ from crdtmem.api.langgraph.leaves import Leaves
 from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.facts.findings import FINDING
 from crdtmem.crdt.file_keys import is_blob_key, is_file_key
-from crdtmem.crdt.own_records import LEAVES
+from crdtmem.crdt.own_records import LEASES_LABEL, LEAVES
 from crdtmem.crdt.table_index import REQUEST_PREFIX, TASK_PREFIX
 from crdtmem.replica.read_results import Conflict
 from crdtmem.replica.tasks import SPACE_LABEL, current_record
@@ -29,8 +29,10 @@ if TYPE_CHECKING:
 
 
 def open_conflicts(conflicts: Iterable[Conflict]) -> Iterator[Conflict]:
-    """Yield conflicts without those of tasks, of files that merged, and of a team's news."""
+    """Yield conflicts without those of tasks, leases, files that merged, and a team's news."""
     for conflict in conflicts:
+        if conflict.space[-1] == LEASES_LABEL:
+            continue
         if conflict.field == CLAIM and conflict.datatype == "fact" and _is_undisputed(conflict):
             continue
         if (leaves := leaves_in(conflict)) is not None and not leaves.is_conflict:

@@ -1,6 +1,7 @@
 """The loop in which a user's rule settles conflicts, of values and of facts alike.
 
-Regions that settle one conflict at once write concurrent *settlements*. If the rule got these as a
+Settlers that follow the changes take turns: see ``api.settling_lease``. In a partition, regions
+still settle one conflict at once, and write concurrent *settlements*. If the rule got these as a
 new conflict, a sum would double and a model would be asked forever. So each settlement records its
 *basis*, the dots of the original writes that it stands for:
 
@@ -15,15 +16,18 @@ the application stops writing. The basis is ordinary metadata.
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Final
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from cachetools import FIFOCache
 
 from crdtmem.api.jobs.following import Follower
+from crdtmem.api.settling_lease import SettlingLease
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.common.callbacks import call_in_thread
 from crdtmem.crdt.entries import SUBJECTS, parse_dot
@@ -126,19 +130,41 @@ class Settler[P, C](Follower[Any]):
             )
         self._backend, self._space, self._trust, self._rule = backend, space, trust, rule
         self._left_open = FIFOCache[frozenset[int], None](_MOST_LEFT_OPEN)
+        self._lease: SettlingLease | None = None
+
+    async def keep_settling(self) -> NoReturn:
+        """Settle present and future conflicts, in turn with the settlers that are alike."""
+        kind = type(self).__name__, self._selection(), self._trust, _name_of(self._rule)
+        self._lease = SettlingLease(self._backend, self._space, kind)
+        try:
+            await self.follow_changes()
+        finally:
+            await self._lease.release_in_time()
 
     async def settle_present(self) -> int:
         """Settle the conflicts that are open now; return the number that were settled."""
         return sum([await self._settle(place) for place in await self._present()])
 
     async def _visit_state(self, feed: Any) -> None:
-        for place in await self._present():
-            await self._work_on(place)
+        await self._visit(await self._present(), feed)
 
     async def _read_changes(self, feed: Any) -> None:
         while True:
-            for place in await self._changed(feed):
-                await self._work_on(place)
+            await self._visit(await self._changed(feed), feed)
+
+    async def _visit(self, places: list[P], feed: Any) -> None:
+        if self._lease is not None and await self._has_remote_side(places):
+            # A third region's side may be under way, or after a cut the other side's settlement.
+            await asyncio.sleep(self._lease.pause_s)
+            places = await self._refreshed(places)
+        for place in places:
+            await self._work_on(place)
+        if self._lease is not None:
+            await self._lease.note_visited(self._listed_up_to(feed))
+
+    async def _refreshed(self, places: list[P]) -> list[P]:
+        """Return the names that some conflicts have after a pause."""
+        return places
 
     async def _work_on(self, place: P) -> None:
         await self._settle(place)
@@ -162,8 +188,13 @@ class Settler[P, C](Follower[Any]):
         kept = without_repeated(contest.sides) if contest.is_one_place else contest.sides
         if len(kept) == 1 or (contest.is_outranked and _was_decided(kept)):
             return await unless_stale(self._keep_only(contest, kept))
+        if self._lease is not None and not await self._lease.wait_for_turn(
+            partial(self._causes, place, contest), partial(self._is_unchanged, place, contest)
+        ):
+            return False
         shown = await self._each_write_once(place, kept) if contest.is_one_place else kept
-        answer = await self._ask(self._question(contest, shown))
+        ask = partial(self._ask, self._question(contest, shown))
+        answer = await (ask() if self._lease is None else self._lease.answer_of(ask))
         if answer is None:
             self._left_open[dots_of(contest.sides)] = None
             return False
@@ -175,6 +206,14 @@ class Settler[P, C](Follower[Any]):
         if is_written and contest.is_outranked:
             self._left_open[dots_of(contest.sides)] = None
         return is_written
+
+    async def _is_unchanged(self, place: P, contest: Contest[C]) -> bool:
+        now = await self._read(place)
+        return now is not None and dots_of(now.sides) == dots_of(contest.sides)
+
+    async def _causes(self, place: P, contest: Contest[C]) -> frozenset[int]:
+        """Return the dots of the writes without which a settler would not see a conflict."""
+        return dots_of(contest.sides)
 
     async def _ask(self, conflict: C) -> Any:
         rule = self._rule
@@ -206,6 +245,18 @@ class Settler[P, C](Follower[Any]):
         return found if len(found) == len(dots) else None
 
     @abstractmethod
+    def _selection(self) -> object:
+        """Return a value that is equal for settlers that select the same conflicts."""
+
+    @abstractmethod
+    async def _has_remote_side(self, places: list[P]) -> bool:
+        """Return whether another region has written a side of some conflicts."""
+
+    @abstractmethod
+    def _listed_up_to(self, feed: Any) -> Context:
+        """Return a context whose conflicts ``_present`` and ``_changed`` have all returned."""
+
+    @abstractmethod
     async def _present(self) -> list[P]:
         """List the open conflicts."""
 
@@ -232,6 +283,13 @@ class Settler[P, C](Follower[Any]):
     @abstractmethod
     async def _keep_only(self, contest: Contest[C], kept: list[EntryView]) -> None:
         """Remove the other sides of a conflict, as far as the settler's trust allows."""
+
+
+def _name_of(rule: object) -> str:
+    """Return the name of a rule's function or class, which is the same in every process."""
+    while isinstance(rule, partial):
+        rule = rule.func
+    return str(getattr(rule, "__qualname__", type(rule).__qualname__))
 
 
 def _was_decided(sides: list[EntryView]) -> bool:

@@ -457,6 +457,10 @@ class Space[R]:
         errors end the call. With ``follow=False`` the call visits only the present conflicts, and
         returns the number that it has settled.
 
+        In a cluster, one of the running calls with the same prefix, trust and name of the rule
+        asks first. Another asks if that one leaves the conflict open, is silent for 15 seconds, or
+        has waited 75 seconds for its rule. A call with ``follow=False`` waits for no other.
+
         If several regions settle one conflict at once, all keep the same one of their answers, and
         the rule is not asked again. The value keeps the persons and the expiry of its sources. A
         conflict with a value of higher trust stays open, unless ``trust_ordered`` is false.
@@ -483,7 +487,7 @@ class Space[R]:
                 hint="call it on the space of a memory or session",
             )
         settler = ValueSettler(self._backend, self.name, self._trust, rule, self._commit, prefix)
-        return await (settler.follow_changes() if follow else settler.settle_present())
+        return await (settler.keep_settling() if follow else settler.settle_present())
 
     async def policy(self, *, at_least: AnyContext | None = None) -> Policy:
         """Return the policy that applies: each setting as chosen here or above, else its default.

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from crdtmem.api.facts.judge_lease import takeover_after
 from crdtmem.api.facts.nearest import MOST_NEAREST
+from crdtmem.api.jobs.lease import takeover_after
 from crdtmem.cli.base import given_key, node_options, write_options
 from crdtmem.cli.exit_codes import json_text, print_result
 from crdtmem.cli.fact_options import (

@@ -43,6 +43,9 @@ RETRY_RECORD_PREFIX: Final = "idempotency/"
 JUDGE_LEASE: Final = "judge:lease"
 """The key of a judge's lease; with a scope, a hash of the scope follows."""
 
+LEASES_LABEL: Final = "settling-leases"
+"""The last label of the space that holds the leases of the settlers of the space above it."""
+
 THREADS, CHANNELS = "threads", "channels"
 """The second of the four labels of the spaces of a LangGraph thread."""
 
@@ -100,6 +103,11 @@ class OwnRecords:
 
 own_records: Final = lru_cache(maxsize=4_096)(OwnRecords)
 """Returns the ``OwnRecords`` of a space, from a cache."""
+
+
+def is_unlisted(space: SpaceName) -> bool:
+    """Return whether exports, and feeds and selections of many spaces, leave a space out."""
+    return space in HIDDEN_SPACES or space[-1:] == (LEASES_LABEL,)
 
 
 def _is_of_checkpoint(value: Any) -> bool:

@@ -18,8 +18,8 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from typing import Any, Final, Protocol
 
-from crdtmem.api.facts.judge_lease import Lease, cursor_of
 from crdtmem.api.jobs.job import running
+from crdtmem.api.jobs.lease import Lease, cursor_of
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.crdt.batch import SpaceName

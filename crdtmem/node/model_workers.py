@@ -123,7 +123,7 @@ class NodeJudges(_SpaceWorkers):
 
     async def _work(self, space: SpaceName, job: Job) -> None:
         # Imported late, so that a node is ready sooner.
-        from crdtmem.api.facts.judge_lease import takeover_after
+        from crdtmem.api.jobs.lease import takeover_after
 
         settings = self._settings
 

@@ -22,7 +22,7 @@ from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.entries import SEQUENCE_MASK, is_moved, unpack_dot
 from crdtmem.crdt.facts.user_groups import names_with_groups
 from crdtmem.crdt.facts.user_spaces import main_space_of
-from crdtmem.crdt.policy import HIDDEN_SPACES
+from crdtmem.crdt.own_records import is_unlisted
 from crdtmem.crdt.prolonging import PROLONGS
 from crdtmem.crdt.text.spelling import other_forms
 from crdtmem.crdt.version_vector import Context
@@ -173,7 +173,7 @@ def filter_visible_segments(
             continue
         if is_moved(segment.stamp.metadata):
             continue
-        if main_space_of(segment.space) in names if names else segment.space not in HIDDEN_SPACES:
+        if main_space_of(segment.space) in names if names else not is_unlisted(segment.space):
             yield segment
 
 
@@ -192,7 +192,7 @@ def changes_of(
 ) -> Iterator[Change]:
     """Yield the changes of a batch with sequences beyond ``after``.
 
-    Either of one space, with its ``groups`` or without, or of all but the ``HIDDEN_SPACES``.
+    Either of one space, with its ``groups`` or without, or of all but the unlisted ones.
     """
     for segment in visible_segments(batch, space, prolonged=prolonged, groups=groups):
         stamp, main_space = segment.stamp, main_space_of(segment.space)

@@ -1215,7 +1215,7 @@ class SyncFacts(SyncFactsRead):
         runs in a thread. Its errors end the call. Claims of higher trust stay.
 
         With ``follow=False`` the call visits only the present conflicts, and returns the number
-        that it has settled. Several regions may settle at once: see ``Space.settle``.
+        that it has settled. Several regions take turns: see ``Space.settle``.
 
         If two regions settle a conflict between rivals with different new facts, a call that is
         running when the regions reconnect lets one fact replace the other.
@@ -2412,6 +2412,10 @@ class SyncSpace[R](Shell):
         leave the conflict open. It may be a coroutine function; any other runs in a thread. Its
         errors end the call. With ``follow=False`` the call visits only the present conflicts, and
         returns the number that it has settled.
+
+        In a cluster, one of the running calls with the same prefix, trust and name of the rule
+        asks first. Another asks if that one leaves the conflict open, is silent for 15 seconds, or
+        has waited 75 seconds for its rule. A call with ``follow=False`` waits for no other.
 
         If several regions settle one conflict at once, all keep the same one of their answers, and
         the rule is not asked again. The value keeps the persons and the expiry of its sources. A

@@ -57,7 +57,7 @@ async def _keep_settling(job: Job, team: Team, rule: Rule, writer: Session) -> N
     async with await findings.facts.disagreements() as feed:
         settler = TeamSettler(findings, rule, feed, job)
         async with job.retrying(settler.retry):
-            await settler.follow_changes()
+            await settler.keep_settling()
 
 
 class _Contesting:

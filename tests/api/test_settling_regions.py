@@ -41,14 +41,25 @@ async def held(regions, name, kind):
     return [one.value for one in (await space_in(regions, name).handle(kind, "k").read()).siblings]
 
 
-def settle(regions, name, kind, decide, thinking_ms=0, **options):
+def named(rule, name):
+    """Return a rule under another name, so that its settler shares no lease and asks at once."""
+
+    async def renamed(conflict):
+        return await rule(conflict)
+
+    renamed.__qualname__ = name
+    return renamed
+
+
+def settle(regions, name, kind, decide, thinking_ms=0, takes_turns=False, **options):
     async def rule(conflict):
         await regions.advance(ms=thinking_ms)
         if kind == "fact":
             return {"object": decide([claim.object for claim in conflict.claims])}
         return decide([one["value"] for one in conflict.siblings])
 
-    return (facts_in if kind == "fact" else space_in)(regions, name).settle(rule, **options)
+    settled = (facts_in if kind == "fact" else space_in)(regions, name)
+    return settled.settle(rule if takes_turns else named(rule, name), **options)
 
 
 async def check_rest(regions, settlers):
@@ -83,9 +94,12 @@ _STEPS = st.lists(
     steps=_STEPS,
     thinking=st.dictionaries(st.sampled_from(NAMES), st.sampled_from([0, 50, 300]), min_size=2),
     is_random=st.booleans(),
+    takes_turns=st.booleans(),
     seed=st.integers(0, 99),
 )
-def test_settlers_come_to_rest_and_count_each_write_once(kind, steps, thinking, is_random, seed):
+def test_settlers_come_to_rest_and_count_each_write_once(
+    kind, steps, thinking, is_random, takes_turns, seed
+):
     calls = count(1)
 
     def decide(numbers):
@@ -94,7 +108,7 @@ def test_settlers_come_to_rest_and_count_each_write_once(kind, steps, thinking, 
 
     async def main():
         settlers = [
-            asyncio.create_task(settle(regions, name, kind, decide, thinking_ms))
+            asyncio.create_task(settle(regions, name, kind, decide, thinking_ms, takes_turns))
             for name, thinking_ms in thinking.items()
         ]
         for digit, (name, cuts, pause_ms) in enumerate(steps):
@@ -147,8 +161,9 @@ def test_regions_that_settle_facts_differently_come_to_rest(key, trust, is_new):
 
     async def model(fact):
         calls.append(fact)
-        side = fact.claims[len(calls) % 2]
-        return {"text": f"Ann lives in town {len(calls)}."} if is_new else {"dot": side.dot}
+        side, town = fact.claims[len(calls) % 2], len(calls)
+        await regions.advance(ms=1_000)
+        return {"text": f"Ann lives in town {town}."} if is_new else {"dot": side.dot}
 
     async def main():
         facts = facts_in(regions, "eu")
@@ -157,7 +172,7 @@ def test_regions_that_settle_facts_differently_come_to_rest(key, trust, is_new):
         if key is None:
             await facts.relate(oslo.id, "conflicts", rome.id)
         await regions.converge()
-        calling = [facts_in(regions, name, trust).settle(model) for name in NAMES]
+        calling = [facts_in(regions, name, trust).settle(named(model, name)) for name in NAMES]
         await check_rest(regions, [*map(asyncio.create_task, calling)])
         holding = [fact for fact in await facts.get_all() if not fact.replaced_by]
         if trust:

@@ -41,6 +41,10 @@ class _Facts(Protocol):
     _backend: InternalBackend
     _space: SpaceName
     _trust: int
+    scopes: dict[str, str]
+
+    @property
+    def _has_all_users(self) -> bool: ...
 
     async def get(self, fact_id: str, /, *, as_of: Context | None = None) -> Fact | None: ...
 
@@ -87,6 +91,27 @@ class FactSettler(Settler[str, Fact]):
             await self._feed._continue_with(await self._backend.changes(self._space, groups=False))
         self._is_feed_new = False
         return nullcontext(self._feed)
+
+    def _selection(self) -> object:
+        return sorted(self._facts.scopes.items()), self._facts._has_all_users
+
+    async def _has_remote_side(self, places: list[str]) -> bool:
+        for place in places:
+            if (fact := await self._facts.get(place)) and (fact.contested or fact.heads_conflict):
+                claims = *_claims_of(fact), *fact.rivals.values()
+                if any(claim.region != self._backend.region for claim in claims):
+                    return True
+        return False
+
+    def _listed_up_to(self, feed: Disagreements) -> Context:
+        return feed.cursor
+
+    async def _causes(self, place: str, contest: Contest[Fact]) -> frozenset[int]:
+        """Add the fact's other entries, since a verdict may set old claims against each other."""
+        if contest.is_one_place:
+            return dots_of(contest.sides)
+        reading = await self._backend.read(self._space, FactType.code, place)
+        return dots_of([*contest.sides, *reading.siblings])
 
     async def _present(self) -> list[str]:
         return [fact.id for fact in await self._facts.conflicts()]

@@ -1,7 +1,7 @@
 """Judges facts as they arrive, from this region or another, within a budget of calls.
 
 Each process follows the change feed of its own replica. For each batch of changes it waits until
-either the holder of the lease (``judge_lease``) has judged them, or it holds the lease itself.
+either the holder of the lease (``jobs.lease``) has judged them, or it holds the lease itself.
 Without a cursor, or if the history no longer reaches back to it, all present facts are visited
 first. Verdicts are stored one by one, so a process that takes over repeats no call.
 
@@ -18,11 +18,11 @@ from typing import Final
 
 from crdtmem.api.backend import ChangeFeed
 from crdtmem.api.facts.fact import Fact
-from crdtmem.api.facts.judge_lease import Lease
 from crdtmem.api.facts.judging import Judged, Judging
 from crdtmem.api.facts.model_calls import CallBudget
 from crdtmem.api.jobs.following import Follower
 from crdtmem.api.jobs.job import Job
+from crdtmem.api.jobs.lease import Lease, covers_all
 from crdtmem.api.jobs.problems import Item
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.common.backoff import Backoff
@@ -123,7 +123,7 @@ class FollowingJudge(Follower[ChangeFeed]):
             changes = await self._next_changes(feed)
             dots = [dot for some in changes.values() for dot in some]
             await self._work(
-                partial(self._claimed, changes), feed.cursor, partial(_covers_all, dots)
+                partial(self._claimed, changes), feed.cursor, partial(covers_all, dots)
             )
 
     async def _next_changes(self, feed: ChangeFeed) -> _Changes:
@@ -196,7 +196,3 @@ class FollowingJudge(Follower[ChangeFeed]):
             raise _StartAgain
         self._budget.spend()
         return await self._judging.call(earlier, later)
-
-
-def _covers_all(dots: list[int], cursor: Context) -> bool:
-    return all(map(cursor.vector.covers, dots))

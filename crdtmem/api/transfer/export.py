@@ -61,6 +61,7 @@ from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.facts.verdicts import other_of
 from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.name_changes import CHANGES, exported_changes
+from crdtmem.crdt.own_records import is_unlisted
 from crdtmem.crdt.policy import HIDDEN_SPACES, IMPORTS_SPACE, SYSTEM_SPACE, policy_key, policy_space
 from crdtmem.crdt.policy_choices import value_of
 from crdtmem.crdt.resolvers import EDITS, MERGE
@@ -160,7 +161,7 @@ def export_records(
             yield from _policy_records(replica, name, now_us)
         codes = {*in_space.get(name, ()), FactType.code}
         leftovers = _leftovers(views, name, SpaceReader(now_us, policy))
-        for code in [] if name in HIDDEN_SPACES else sorted(codes):
+        for code in [] if is_unlisted(name) else sorted(codes):
             for table in tables_of(replica, name, code):
                 if table is None:
                     yield None

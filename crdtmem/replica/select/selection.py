@@ -32,8 +32,9 @@ from crdtmem.crdt.datatypes.fact import CLAIM, CLAIM_NAMES
 from crdtmem.crdt.entries import MOVED, Siblings
 from crdtmem.crdt.facts.moves import MOVING
 from crdtmem.crdt.facts.user_spaces import is_user_space, main_space_of
+from crdtmem.crdt.own_records import is_unlisted
 from crdtmem.crdt.packed import Packed
-from crdtmem.crdt.policy import HIDDEN_SPACES, resolver_text
+from crdtmem.crdt.policy import resolver_text
 from crdtmem.crdt.resolvers import require_resolver
 from crdtmem.crdt.slices import SLICE, sliced
 from crdtmem.crdt.table import Table
@@ -180,7 +181,7 @@ class Scan:
         self.now_us = now_us
         self.test: ValueFilter | None = compile_value_filter(query.where)
         self.kind = DATATYPES_BY_CODE[query.datatype]
-        self.hidden = frozenset() if query.prefix in HIDDEN_SPACES else HIDDEN_SPACES
+        self._shows_unlisted = is_unlisted(query.prefix)
         self.items: list[Item] = []
         self.last: KeyPosition = (), ""
         """The key of the last item, and the space in which it is stored."""
@@ -208,7 +209,7 @@ class Scan:
         start = space[: len(self._composed)]
         return (
             (start == self._composed or composed(start) == self._composed)
-            and space not in self.hidden
+            and (self._shows_unlisted or not is_unlisted(space))
             and (self._among is None or self._among(space))
         )
 

@@ -1,9 +1,9 @@
-"""Decides which of the processes that keep judging a space asks its judge.
+"""Decides which of the processes that run one job, such as the judge of a space, does its work.
 
-A register in the space names the *holder* of the lease, and a cursor up to which all facts are
-judged. The holder renews it while it works, and writes nothing while there is no work. Another
-process takes the lease once it has watched an unchanged register for a while, although it has facts
-that the cursor does not cover. So no clocks are compared.
+A register names the *holder* of the lease, and a cursor up to which the work is done. The holder
+renews it while it works, and writes nothing while there is no work. Another process takes the lease
+once it has watched an unchanged register for a while, although it has work that the cursor does not
+cover. So no clocks are compared.
 
 The lease never makes a region wait for another: during a cut each side gets a holder of its own.
 When they meet, the register has two values, and the holder with the lower name stays.
@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.crdt.batch import SpaceName
@@ -94,10 +94,15 @@ class Lease:
         """Return the context up to which all facts are judged; ``None`` before the first pass."""
         return cursor_of(await self._read())
 
-    async def acquire(self, is_done: Callable[[Context], bool]) -> bool:
+    async def acquire(
+        self,
+        is_done: Callable[[Context], bool],
+        is_needed: Callable[[], Awaitable[bool]] | None = None,
+    ) -> bool:
         """Wait until this process holds the lease, or return ``False`` once the work is done.
 
-        ``is_done`` returns whether the holder's cursor covers the caller's work.
+        ``is_done`` returns whether the holder's cursor covers the caller's work. ``is_needed``
+        returns whether that work still exists, and is asked after each pause.
         """
         clock = asyncio.get_running_loop().time
         watched, since_s = None, clock()
@@ -112,6 +117,8 @@ class Lease:
             if not lease["holder"] or clock() - since_s > self._takeover_s:
                 await self._set(self._name, lease["cursor"])
             await asyncio.sleep(self.pause_s)
+            if is_needed is not None and not await is_needed():
+                return False
 
     async def renew(self, cursor: Context | None = None) -> bool:
         """Return whether this process holds the lease; renew it if due, or with a new cursor."""
@@ -144,6 +151,11 @@ def _is_lease(value: Any) -> bool:
         and type(value.get("holder")) is str
         and isinstance(value.get("cursor", 0), str | None)
     )
+
+
+def covers_all(dots: Iterable[int], cursor: Context) -> bool:
+    """Return whether the cursor of a lease covers some writes."""
+    return all(map(cursor.vector.covers, dots))
 
 
 def cursor_of(lease: Mapping[str, Any]) -> Context | None:
