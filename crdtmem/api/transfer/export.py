@@ -43,7 +43,14 @@ from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.member import member_field, parse_field
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.datatypes.yjs_removed import without_removed
-from crdtmem.crdt.edits import MARKS, are_marked, exported_marks, folded, is_stub, marks_in
+from crdtmem.crdt.edits import (
+    MARKS,
+    are_merged,
+    exported_marks,
+    folded,
+    is_stub,
+    marks_in,
+)
 from crdtmem.crdt.entries import (
     OPERATION_ID,
     ORIGIN,
@@ -584,7 +591,11 @@ def _slot_operations(
     kind: DataType, slot: Slot, reader: SpaceReader
 ) -> Iterator[_ExportedOperation]:
     live = sorted(reader.live(slot), key=_write_order)
-    if kind.name == "register" and reader.policy.resolver == EDITS and are_marked(live):
+    if (
+        kind.name == "register"
+        and reader.policy.resolver == EDITS
+        and are_merged(live, reader.schemas)
+    ):
         live = _as_merged(live, reader)
     if kind.name in ("register", "multi_value"):
         for entry in live:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.packed import Packed
+from crdtmem.crdt.policy import SYSTEM_SPACE, policy_space
 from crdtmem.crdt.slices import SLICE, sliced
 from crdtmem.crdt.table import Table
 from crdtmem.crdt.text.spelling import composed
@@ -97,6 +98,17 @@ class CacheEntry(ABC):
             if packing.decodings >= last:
                 return
 
+    def note_policy(self, space: SpaceName) -> bool:
+        """Note the items with siblings at and below a space, which a new policy may merge anew."""
+        names = [
+            (table.space, key)
+            for table in self._replica.census.contested()
+            if table.datatype == self._datatype and table.space[: len(space)] == space
+            and composed(table.space)[: len(self._prefix)] == composed(self._prefix)
+            for key, _ in table.contested
+        ]  # fmt: skip
+        return self.note(names)
+
     def note_packed(self, space: SpaceName) -> bool:
         """Note that a table is packed; return false if the entry should be dropped."""
         self._packed_count += self._listed.pop(space, 0)
@@ -120,14 +132,23 @@ class PrefixCache[D: CacheEntry]:
         for batch in batches if self._entries else ():
             for segment in batch.segments:
                 space = composed(segment.space)
+                keys = (segment.keys,) if type(segment.keys) is str else segment.keys
+                for changed in (
+                    filter(None, map(policy_space, keys)) if space == SYSTEM_SPACE else ()
+                ):
+                    self._note_policy(changed)
                 for length in range(len(space) + 1):
                     name = space[:length], segment.datatype
                     entry = self._entries.get(name)
                     if entry is None:
                         continue
-                    keys = (segment.keys,) if type(segment.keys) is str else segment.keys
                     if not entry.note([(segment.space, key) for key in keys]):
                         del self._entries[name]
+
+    def _note_policy(self, space: SpaceName) -> None:
+        for name, entry in [*self._entries.items()]:
+            if not entry.note_policy(space):
+                del self._entries[name]
 
     def _note_packed(self, table: Table) -> None:
         space = composed(table.space)

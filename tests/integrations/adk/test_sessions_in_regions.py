@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import asynccontextmanager
 from itertools import groupby
+from typing import Annotated, TypedDict
 
 import pytest
 from google.adk.errors.already_exists_error import AlreadyExistsError
@@ -15,7 +16,7 @@ from google.genai.types import FunctionResponse, ModelContent, Part
 from hypothesis import Phase, given, settings
 from hypothesis.strategies import sampled_from
 
-from crdtmem import Forbidden, NotCovered, connect
+from crdtmem import Forbidden, Merge, NotCovered, Policy, connect
 from crdtmem.integrations.adk import CrdtMemory, CrdtSessionService
 from crdtmem.testing import Regions
 from crdtmem.testing.strategies import schedules
@@ -370,3 +371,28 @@ def test_every_acknowledged_message_is_in_its_session_once(schedule):
                     )
                     assert [one.id for one in run[1:]] == [one.id for one in request.result]
                     assert here.state["user:cart"].count(str(request.number)) == 1
+
+
+def test_schema_of_the_app_says_how_each_name_merges():
+    tags = Annotated[list[str], Merge("set")]
+    state = TypedDict("state", {"best": Annotated[int, Merge("max")], "user:tags": tags})
+
+    @in_regions
+    async def scene(regions, eu, us):
+        await regions["eu"].space("adk", MAY["app_name"]).set_policy(Policy(schema=state))
+        sessions = await part(regions, eu, us, {"best": 1, "user:tags": ["a", "b"]})
+        deltas = {"best": 7, "user:tags": ["c", "b"]}, {"best": 3, "user:tags": ["b", "a", "c"]}
+        for service, session, delta in zip((eu, us), sessions, deltas, strict=True):
+            actions = EventActions(state_delta=delta)
+            await service.append_event(session, Event(author="clerk", actions=actions))
+            await regions.advance(1_000)
+        await heal(regions)
+        read = (await us.get_session(**MAY)).state
+        assert (read["best"], sorted(read["user:tags"])) == (7, ["b", "c"])
+        assert await conflicts(regions["us"]) == []
+        # This copy of the session has seen neither the other region's write nor the merge.
+        stale = Event(author="clerk", actions=EventActions(state_delta={"best": 5}))
+        await us.append_event(sessions[1], stale)
+        assert (await us.get_session(**MAY)).state["best"] == 7
+
+    scene()

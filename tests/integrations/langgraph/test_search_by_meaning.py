@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from langgraph.store.base import PutOp
 
-from crdtmem import InvalidValue, Memory, Shared, connect
+from crdtmem import InvalidValue, Memory, Policy, Shared, connect
 from crdtmem.integrations.langgraph import CrdtStore
 from crdtmem.integrations.langgraph.conformance import letters
 from crdtmem.replica.select import meanings, vectors
@@ -248,3 +248,24 @@ def test_search_ranks_the_items_of_several_shards() -> None:
                 assert (await store.asearch((), query=asked))[0].key == key
 
     inside.run(scenario)
+
+
+def test_items_are_read_filtered_and_ranked_as_a_late_schema_merges_them() -> None:
+    topics = [_TEXTS["work"], _TEXTS["trip"], _TEXTS["pet"]]
+    schema = {"properties": {"topic": {"enum": topics, "x-merge": "max"}}}
+    with Regions("eu", "us") as regions:
+        eu, us = [CrdtStore(regions.shared(name)) for name in regions]
+        eu.put(_ANN, "other", {"topic": "She has a cat."})
+        eu.put(_ANN, "latest", {"topic": topics[0]})
+        regions.converge()
+        regions.cut("eu")
+        eu.put(_ANN, "latest", {"topic": topics[2]})
+        regions.advance(ms=1_000)
+        us.put(_ANN, "latest", {"topic": topics[1]})
+        regions.heal()
+        regions.converge()
+        assert us.search(_ANN, query="golden retriever", limit=1)[0].key == "other"
+        regions.sync("us").space("store", "users").set_policy(Policy(schema=schema))
+        assert us.get(_ANN, "latest").value == {"topic": topics[2]}
+        assert [item.key for item in us.search(_ANN, filter={"topic": topics[2]})] == ["latest"]
+        assert us.search(_ANN, query="golden retriever", limit=1)[0].key == "latest"
