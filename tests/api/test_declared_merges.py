@@ -199,7 +199,7 @@ def test_export_holds_the_declared_merge_and_its_conflict(regions, tmp_path, pla
 
 def test_erasure_of_one_writer_leaves_the_version_of_the_other(regions):
     _, us = edit_apart(regions, *CROWDED)
-    regions.sync("us").erase("eu")
+    regions.sync("us").erase("eu", reason="asked")
     regions.converge()
     assert (us.get("game"), us.conflicts()) == (CROWDED[1], [])
 

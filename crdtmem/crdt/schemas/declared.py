@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from datetime import datetime
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
-from urllib.parse import unquote
 
 from crdtmem.crdt.codec import pack
+from crdtmem.crdt.schemas.schema_cost import unescaped
 
 if TYPE_CHECKING:
     from jsonschema_rs import Validator
@@ -189,7 +189,7 @@ def describing(schemas: Schemas, values: Sequence[Any]) -> Declared:
 
 def definition_name(reference: str) -> str:
     """Return the name of the definition that a reference leads to."""
-    return unquote(reference.removeprefix(REFERENCE_PREFIX)).replace("~1", "/").replace("~0", "~")
+    return unescaped(reference.removeprefix(REFERENCE_PREFIX)).replace("~1", "/").replace("~0", "~")
 
 
 def validator_of(schema: dict[str, Any]) -> Validator:

@@ -153,7 +153,7 @@ def _refuse_unbounded(schema: dict[str, Any]) -> None:
         part = left.pop()
         if type(part) is dict:
             # A reference to an unknown part counts as one to the whole schema, which has no end.
-            named = [_unescaped(str(part[name])) for name in ("$ref", *_UNBOUNDED) if name in part]
+            named = [unescaped(str(part[name])) for name in ("$ref", *_UNBOUNDED) if name in part]
             left += [shared.get(one, schema) for one in named]
             part = [*part.values()]
         if type(part) is list:
@@ -175,7 +175,7 @@ def dicts_in(value: Any) -> Iterator[dict[str, Any]]:
             left += part
 
 
-def _unescaped(reference: str) -> str:
+def unescaped(reference: str) -> str:
     """Return a reference without the escapes of URLs, such as ``%20``."""
     return _ESCAPES.sub(
         lambda run: bytes.fromhex(run[0].replace("%", "")).decode(errors="replace"), reference
@@ -184,7 +184,7 @@ def _unescaped(reference: str) -> str:
 
 def _resolve_reference(schema: dict[str, Any], reference: str) -> list[Any]:
     """Return the parts that a reference names, by a path or an anchor."""
-    fragment = _unescaped(reference).partition("#")[2]
+    fragment = unescaped(reference).partition("#")[2]
     if not fragment.startswith("/"):
         anchors = "$anchor", "$dynamicAnchor"
         return [one for one in dicts_in([*schema.values()]) if fragment in map(one.get, anchors)]
