@@ -2448,7 +2448,9 @@ class SyncSpace[R](Shell):
         To turn a setting off, name it: ``Policy(quota_keys=None)``. The spaces below inherit what
         they have not chosen, unless ``below`` is false. ``replace(space.policy(), ...)`` names what
         it changes, and an unchanged result of ``policy()`` brings that policy back. ``Policy()``
-        withdraws all that the space has chosen. Raises ``UnknownName`` for an unknown resolver.
+        withdraws all that the space has chosen. Raises ``UnknownName`` for an unknown resolver,
+        ``InvalidValue`` for a schema that merges cannot follow, and ``ConditionFailed`` for any
+        schema while a member of the cluster runs an older version.
         """
 
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pycrdt
 import pytest
 
-from crdtmem import connect_sync
+from crdtmem import connect, connect_sync
 from crdtmem.crdt.version_vector import Observed
 from tests.cli.conftest import Run
+from tests.support.overfilled import overfill
 from tests.support.processes import NodeProcess
 
 _KEPT = {"name": "Ada", "born": 1990, "plan": "free", "language": "en", "units": "SI", "seat": "4C"}
@@ -149,3 +152,20 @@ def test_settle_needs_the_member_of_a_map_and_enough_trust(ask: Run, node: NodeP
     assert [c["path"] for c in ask("conflicts", "members", "--json").json["conflicts"]] == [
         ["seats"]
     ]
+
+
+def test_complaint_of_the_schema_is_listed_without_control_characters(
+    ask: Run, node: NodeProcess
+) -> None:
+    async def write() -> None:
+        async with await connect(node.url) as memory:
+            await overfill(memory, "overfilled", "items\x1b[2J")
+
+    asyncio.run(write())
+    *_, last = ask("conflicts", "overfilled").out.splitlines()
+    assert last.startswith("overfilled ada: the merge fails the schema: ")
+    assert ("more than 2 items" in last, "\x1b" in last) == (True, False)
+    (conflict,) = ask("conflicts", "overfilled", "--json").json["conflicts"]
+    assert "more than 2 items" in conflict["siblings"][0]["complaint"]
+    ask("settle", "overfilled", "ada", "--side", "eu")
+    assert ask("get", "overfilled", "ada").json == {"items\x1b[2J": ["tea", "eu"]}

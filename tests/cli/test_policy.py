@@ -2,6 +2,12 @@
 
 from __future__ import annotations
 
+import io
+import json
+from pathlib import Path
+
+import pytest
+
 from tests.cli.conftest import Outcome, Run
 from tests.support.processes import NodeProcess
 
@@ -118,3 +124,49 @@ def test_facts_move_counts_then_moves_and_turns_the_policy_on(
         "moved 1 fact of 1 user\n"
         "at this node the space itself now holds 0 facts of users and 1 fact without a user\n"
     )
+
+
+_SCHEMA = {"title": "Café", "properties": {"items": {"maxItems": 2}}}
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_schema_is_read_from_a_file_shown_and_removed(ask: Run, encoding: str) -> None:
+    text = json.dumps(_SCHEMA, indent=2, ensure_ascii=False)
+    Path("cart.json").write_text(text, encoding=encoding, newline="\r\n")
+    table = ask("policy", "rules/carts", "--schema", "cart.json").out
+    assert ("Café, 59 characters" in table, "maxItems" in table) == (True, False)
+    assert ask("policy", "rules/carts", "--json").json["policy"] == PLAIN | {"schema": _SCHEMA}
+    ask("policy", "rules/carts", "--schema", "cart.json", "--no-schema", code=2)
+    assert ask("policy", "rules/carts", "--no-schema", "--json").json["policy"] == PLAIN
+
+
+def test_schema_is_read_from_standard_input(ask: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(json.dumps(_SCHEMA).encode())))
+    assert (
+        ask("policy", "rules/piped", "--schema", "-", "--json").json["policy"]["schema"] == _SCHEMA
+    )
+
+
+def test_schema_is_made_from_a_model_in_the_working_directory(ask: Run) -> None:
+    source = "import typing\nclass Cart(typing.TypedDict):\n    items: set[str]\n"
+    Path("models_of_a_shop.py").write_text(source)
+    shown = ask("policy", "rules/typed", "--schema", "models_of_a_shop:Cart", "--json").json
+    assert shown["policy"]["schema"]["properties"]["items"]["uniqueItems"] is True
+
+
+@pytest.mark.parametrize(
+    ("source", "content", "code", "cause"),
+    [
+        ("missing.json", "", 2, "No such file"),
+        ("cart.json", "{", 4, "cart.json"),
+        ("cart.json", "null", 4, "holds no JSON object"),
+        ("cart.json", '{"x-merge": "sum"}', 4, "declares a sum"),
+        ("no_such_models:Cart", "", 4, "No module named 'no_such_models'"),
+        ("json:Cart", "", 4, "has no attribute 'Cart'"),
+        ("json:loads", "", 4, "not an instance of function"),
+    ],
+)
+def test_bad_schema_is_refused(ask: Run, source: str, content: str, code: int, cause: str) -> None:
+    Path("cart.json").write_text(content)
+    assert cause in ask("policy", "rules/refusing", "--schema", source, code=code).err
+    assert ask("policy", "rules/refusing", "--json").json["policy"] == PLAIN

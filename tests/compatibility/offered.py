@@ -77,8 +77,11 @@ RELEASED = {
 """The names that the previous release documents."""
 
 ADDED = named("""
-Conflict: answer file parts
+Conflict: answer complaint file parts
 Files SyncFiles: conflict settle
+Merge
+Merge: how key
+Policy: schema
 """)
 """The Python names that this version documents too. Its list takes their place."""
 

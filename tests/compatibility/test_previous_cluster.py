@@ -5,13 +5,21 @@ from __future__ import annotations
 import json
 import shutil
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 
 import pytest
 
-from crdtmem import Forbidden, InvalidValue, Observed, Policy, SyncMemory, connect_sync
+from crdtmem import (
+    ConditionFailed,
+    Forbidden,
+    InvalidValue,
+    Observed,
+    Policy,
+    SyncMemory,
+    connect_sync,
+)
 from crdtmem.api.transfer.export import to_json
 from crdtmem.node.peers.keyring import create_ring, load_ring
 from crdtmem.version import PREVIOUS_RELEASE as OLD
@@ -240,3 +248,53 @@ def test_node_catches_up_with_a_node_of_the_other_version(
         writer.space("trip").put("day", number)
         assert reader._loop.run(lambda: reader._inner._catch_up(("trip",), PATIENCE_MS)) == []
         assert reader.space("trip").get("day") == number
+
+
+_CARTS = Policy(schema={"properties": {"items": {"maxItems": 2}}})
+
+
+def test_schema_is_refused_at_each_node_until_the_upgrade(cluster: Cluster, tmp_path: Path) -> None:
+    source, export = tmp_path / "source.db", tmp_path / "shop.jsonl"
+    with SyncMemory.open(f"sqlite:///{source}") as memory:
+        memory.space("shop").set_policy(_CARTS)
+        read = memory.space("shop").policy()
+    export.write_text(command(source, "export"))
+    causes = {OLD: "settings that this node does not know", NEW: "on record for old/n0"}
+    for version, cause in causes.items():
+        shop = cluster.clients[version].space("shop")
+        for policy in (_CARTS, read):
+            with pytest.raises((InvalidValue, ConditionFailed), match=cause):
+                shop.set_policy(policy)
+        refused = crdtmem("import", str(export), "--node", cluster.nodes[version].url)
+        assert cause in refused.stderr
+        assert shop.policy() == Policy()
+    cluster.restart(OLD, NEW)
+
+    def takes_schema() -> bool:
+        with suppress(ConditionFailed):
+            cluster.clients[NEW].space("shop").set_policy(_CARTS)
+        return cluster.clients[OLD].space("shop").policy() == _CARTS
+
+    wait_until(takes_schema, "the upgrade")
+
+
+_CHANGING = """
+import sys
+from dataclasses import replace
+from crdtmem import Policy, connect_sync
+
+with connect_sync(sys.argv[1], timeout_ms=60_000) as memory:
+    shop = memory.space("shop")
+    shop.set_policy(Policy(quota_keys=5))
+    saved = shop.policy()
+    shop.set_policy(replace(saved, history_days=7))
+    assert shop.policy() == Policy(quota_keys=5, history_days=7)
+    shop.set_policy(saved)
+"""
+
+
+def test_previous_client_keeps_a_schema_that_it_cannot_see(tmp_path: Path) -> None:
+    with node_of(NEW, tmp_path / "new") as node, connect_sync(node.url) as memory:
+        memory.space("shop").set_policy(_CARTS)
+        run_python(OLD, tmp_path, "-c", _CHANGING, node.url)
+        assert memory.space("shop").policy() == Policy(schema=_CARTS.schema, quota_keys=5)

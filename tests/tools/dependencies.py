@@ -43,6 +43,9 @@ TESTS: Final[Mapping[str, str]] = {
     "zstandard": "tests/integrations/sessions/test_rollouts.py",
 }
 
+_OF_SCHEMAS: Final = "tests/crdt/schemas/test_keywords.py", "tests/crdt/schemas/test_models.py"
+"""Replicas with the oldest validator must reach the same verdicts as those with the newest."""
+
 if __name__ == "__main__":
-    command = [sys.executable, "-m", "pytest", "-q", "-m", "", *sorted(set(TESTS.values()))]
-    sys.exit(subprocess.call(command))
+    files = sorted({*TESTS.values(), *_OF_SCHEMAS})
+    sys.exit(subprocess.call([sys.executable, "-m", "pytest", "-q", "-m", "", *files]))

@@ -33,6 +33,9 @@ MOST_BYTES: Final = 64 * 1024
 MOST_LEVELS: Final = 32
 """The limits of a schema's JSON text, and of the nesting of its subschemas."""
 
+_MOST_LEVELS_IN_ALL: Final = 100
+"""The limit of the nesting if each reference stands for its definition."""
+
 _MOST_STEPS: Final = 2_000
 """The most steps of ``schema_cost`` for any one part of a value: twenty microseconds."""
 
@@ -109,6 +112,7 @@ def checked(text: str) -> Declared:
     parts, definitions = [*subschemas(schema)], schema.get(DEFINITIONS, {})
     for place, part in parts:
         _check_keywords(place, part, definitions if type(definitions) is dict else {})
+    _check_references(parts)
     # This comes first, since it refuses a schema that would take long to compile.
     cost = cost_of(schema, _no_matcher, limits_patterns=False, checks_regex=False)
     if _most_steps(cost) > _MOST_STEPS:
@@ -133,7 +137,7 @@ def parsed_schema(text: str) -> dict[str, Any]:
         raise _refusal((), f"is longer than {MOST_BYTES:,} bytes", "leave out its descriptions")
     try:
         schema = json.loads(text)
-        json.dumps(schema, allow_nan=False)
+        json.dumps(schema, allow_nan=False, ensure_ascii=False).encode()
     except (ValueError, RecursionError) as error:
         raise _refusal((), f"is not valid JSON: {error}", hint) from error
     if type(schema) is not dict:
@@ -151,8 +155,8 @@ def _most_steps(cost: SchemaCost) -> float:
 
 
 def _refusal(place: Place, problem: str, hint: str) -> InvalidValue:
-    where = f" at {'/'.join(place):.200}" if place else ""
-    return InvalidValue(f"the schema{where} {problem}", hint=hint)
+    part = f"its part {'/'.join(place):.200}" if place else "it"
+    return InvalidValue(f"the schema cannot be used: {part} {problem}", hint=hint)
 
 
 def _check_keywords(place: Place, schema: dict[str, Any], definitions: dict[str, Any]) -> None:
@@ -177,6 +181,32 @@ def _check_keywords(place: Place, schema: dict[str, Any], definitions: dict[str,
             raise _refusal(place, f"refers to {reference!r:.80}, which it does not define", hint)
 
 
+def _check_references(parts: list[tuple[Place, dict[str, Any]]]) -> None:
+    """Refuse definitions that contain themselves, or each other through too many levels."""
+    # By a definition's name, or ``None`` for the top: its references, each with its level.
+    references: dict[str | None, list[tuple[str, int]]] = {}
+    for place, part in parts:
+        if "$ref" in part:
+            keyword, _, name = "".join(place[:1]).partition("/")
+            listed = references.setdefault(name if keyword == DEFINITIONS else None, [])
+            listed.append((definition_name(part["$ref"]), max(len(place), 1)))
+    hint = "declare the inner part as Any, or as true in JSON: it merges by the usual rules"
+    deepest: dict[str | None, int] = {}
+
+    def follow(name: str | None, level: int, above: tuple[str | None, ...]) -> None:
+        if name in above:
+            raise _refusal((), f"is recursive: {name!r:.60} contains itself", hint)
+        if level > _MOST_LEVELS_IN_ALL:
+            raise _refusal((), f"is nested too deeply at {name!r:.60}", hint)
+        if level > deepest.get(name, -1):
+            deepest[name] = level
+            for inner, depth in references.get(name, ()):
+                follow(inner, level + depth, (*above, name))
+
+    for name in references:
+        follow(name, 0, ())
+
+
 def _check_declaration(place: Place, declared: Declared) -> None:
     """Refuse a declaration that no merge could follow."""
     how, key = next(iter(declared.terms(MERGE)), None), declared.key
@@ -187,7 +217,8 @@ def _check_declaration(place: Place, declared: Declared) -> None:
             place,
             "declares a sum, but a write states a value and not a change: two resets from 5 to 0 "
             "would read -5",
-            "count in a map with counters: space.map(key).counter(name).increment(amount)",
+            "count in a map with counters: "
+            'space.map(key).apply(name, "counter", "increment", amount)',
         )
     if declared.terms(MERGE) and how not in (ATOMIC, SET, *EXTREMES):
         hint = f"write {ATOMIC}, {SET}, max or min, or give a list a key"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, NewType, TypeAliasType, get_origin
 
 from crdtmem.crdt.schemas.declared import ATOMIC, MERGE, MERGE_KEY
 from crdtmem.crdt.schemas.keywords import (
@@ -96,6 +96,11 @@ def _dumped(schema: dict[str, Any]) -> str:
 
 def _schema_of(model: Any) -> dict[str, Any]:
     """Return the schema of the values that a program stores of a model, with or without aliases."""
+    if not isinstance(model, type | TypeAliasType | NewType) and get_origin(model) is None:
+        raise InvalidValue(
+            f"a schema must be a type or JSON, not an instance of {type(model).__name__}",
+            hint=_HINT,
+        )
     from pydantic import PydanticUserError, TypeAdapter
 
     try:
@@ -104,7 +109,7 @@ def _schema_of(model: Any) -> dict[str, Any]:
             adapter.json_schema(by_alias=by_alias, mode="serialization")
             for by_alias in (False, True)
         ]
-    except (PydanticUserError, NameError, TypeError, AttributeError) as error:
+    except (PydanticUserError, NameError, TypeError, AttributeError, KeyError) as error:
         reason = str(error).partition("\n")[0]
         raise InvalidValue(
             f"{model!r:.80} has no JSON Schema: {reason:.200}", hint=_HINT
@@ -135,9 +140,10 @@ def _add_aliases(schema: Any, aliased: Any) -> None:
 def _declare_computed(schema: dict[str, Any]) -> None:
     """Make a record with a computed field atomic, since a merge cannot compute that field again."""
     fields = schema.get("properties", {})
-    if computed := {
-        name for name, part in fields.items() if part is not True and "readOnly" in part
-    }:
+    computed = {
+        name for name, part in fields.items() if type(part) is dict and part.get("readOnly")
+    }
+    if computed:
         schema.setdefault(MERGE, ATOMIC)
         schema["required"] = [name for name in schema.get("required", ()) if name not in computed]
 
@@ -152,9 +158,10 @@ def _keep_stable(place: Place, schema: dict[str, Any]) -> None:
         schema.setdefault(MERGE, ATOMIC)
     if patterns := schema.get("patternProperties"):
         schema["additionalProperties"] = next(iter(patterns.values()))
-    if schema.get("format") == "binary":
-        # A value may hold bytes, which JSON lacks.
-        schema.clear()
     kept = KEYWORDS - ANNOTATIONS | {"format"} | (set() if place else {"title"})
+    options = [schema, *schema.get("anyOf", ())]
+    if any(type(option) is dict and option.get("format") == "binary" for option in options):
+        # A value may hold bytes, which JSON lacks.
+        kept = frozenset()
     for keyword in [name for name in schema if name not in kept and not name.startswith(MERGE)]:
         del schema[keyword]

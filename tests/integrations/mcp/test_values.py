@@ -10,6 +10,7 @@ from mcp import Client
 from crdtmem import Memory, Observed
 from crdtmem.integrations.mcp.server import MemoryServer, ServedSpace
 from tests.integrations.mcp.serving import result_of, text_of
+from tests.support.overfilled import overfill
 
 _KEPT = {"name": "Ada", "born": 1990, "plan": "free", "language": "en"}
 
@@ -73,5 +74,15 @@ def test_long_conflict_is_cut_to_its_parts_or_left_out() -> None:
         assert (conflict["key"], "cut" in conflict, listed["more"]) == ("long", True, True)
         assert "Oslo" in str(conflict)
         assert len(str(listed)) < 1_000
+
+    asyncio.run(body())
+
+
+def test_agent_is_told_the_complaint_of_the_schema() -> None:
+    async def body() -> None:
+        async with await Memory.open("memory:") as memory, _client(memory) as client:
+            await overfill(memory, "memory")
+            (conflict,) = (await result_of(client, "conflicts"))["values"]
+            assert "more than 2 items" in conflict["complaint"]
 
     asyncio.run(body())

@@ -5,6 +5,8 @@ from __future__ import annotations
 import io
 import json
 from contextlib import redirect_stderr, redirect_stdout
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 from crdtmem.api.transfer.export import from_json, to_json
@@ -189,7 +191,11 @@ def _set_policy(door, parts, policy):
     switches = {name: one for name, one in chosen.items() if type(one) is bool}
     flags = {name if is_on else f"no_{name}": True for name, is_on in switches.items()}
     given = {"resolver": chosen.get("resolver"), **limits, **removed, "no_quota": quotas, **flags}
-    return in_json(door.run("policy", parts.space_text, **given))
+    with TemporaryDirectory() as folder:
+        if policy.schema is not None:
+            given["schema"] = Path(folder, "schema.json")
+            given["schema"].write_text(policy.schema, encoding="utf-8")
+        return in_json(door.run("policy", parts.space_text, **given))
 
 
 # ------------------------------------------------------------------ facts

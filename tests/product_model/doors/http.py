@@ -414,6 +414,8 @@ def _read_blob(door, parts):
 @ROUTES.of("space.set_policy")
 def _set_policy(door, parts, policy):
     chosen = {name: getattr(policy, name) for name in policy.chosen}
+    if policy.schema is not None:
+        chosen["schema"] = policy.as_shown()["schema"]
     return in_json(door.send(parts, "PUT", "policy", chosen))
 
 

@@ -85,9 +85,6 @@ def _known(released: Any, present: Any) -> Any:
     if type(released) is dict and type(present) is dict:
         if CLASS not in released:
             return {name: _known(released.get(name), one) for name, one in present.items()}
-        if present.get(CLASS) == "Policy" and present["trust_ordered"] is None:
-            # The release has only two values for this field, and ``True`` protects more.
-            present["trust_ordered"] = False
         return {name: _known(released[name], present.get(name)) for name in released}
     if type(present) in (list, tuple) and type(released) in (list, tuple):
         if len(present) == len(released):

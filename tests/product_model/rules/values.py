@@ -330,6 +330,8 @@ def set_policy(step: Step) -> None:
         "facts_per_user": step.one_of(True, True, False),
         "task_handover": step.one_of(False, False, True),
         "tasks_hours": step.one_of(None, 24),
+        # It describes no value, so it must change no read.
+        "schema": step.one_of({"const": "a value that no rule writes"}, None),
     }
     step.write(step.space.set_policy(Policy(**fields)), role="admin")
     step.model.choose(step.labels, fields)

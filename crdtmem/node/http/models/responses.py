@@ -198,7 +198,9 @@ class ConflictSibling(Sibling):
         None, description="Where the forms of a map's name clash: the datatype of this one."
     )
     observed: str | None = Field(None, description="With `datatype`: all entries of this form.")
-    complaint: str | None = Field(None, description="Why the space's schema refuses the merge.")
+    complaint: str | None = Field(
+        None, description="Why the space's schema refuses the merge with this side's edits."
+    )
 
 
 class ConflictAnswer(AnswerModel):

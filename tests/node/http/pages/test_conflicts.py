@@ -12,6 +12,7 @@ import pytest
 
 from crdtmem.crdt.version_vector import Observed
 from tests.node.http.pages.page_reader import Page, look, press
+from tests.support.overfilled import overfill
 from tests.support.serving import Served, run
 
 _PROFILE = {
@@ -236,5 +237,18 @@ def test_form_stores_nothing_after_a_further_side_has_arrived(tmp_path: Path) ->
         page = await look(served, (await press(served, _PATH, fields)).headers["location"])
         assert "the conflict has changed since you opened it" in page.text
         assert len(await _dots(served)) == 3
+
+    run(tmp_path, scene)
+
+
+def test_schema_and_its_complaint_are_shown_as_text(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        await overfill(served.node.memory, "team", _EVIL)
+        text = (await look(served, "/spaces/team")).text
+        assert (f"Schema: {_EVIL[:40]}" in text, '"maxItems": 2' in text) == (True, True)
+        text = (await look(served, _PATH)).text
+        assert f"fails the space's schema: {_EVIL}: it has more than 2 items" in text
+        await _settle(served, {"chosen": (await _dots(served))["eu"]})
+        assert await _space(served).get("ada") == {_EVIL: ["tea", "eu"]}
 
     run(tmp_path, scene)

@@ -154,6 +154,24 @@ def test_policy_is_read_and_replaced(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+def test_schema_is_an_object_that_other_changes_keep(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        path = "/v1/spaces/shop/policy"
+        schema = {"$defs": {"Item": {"required": ["sku"]}}, "items": {"$ref": "#/$defs/Item"}}
+        await served.good("PUT", path, {"schema": schema})
+        await served.good("PUT", path, {"history_days": 30})
+        for wrong in ({"schema": "{}"}, {"schema": {"x-merge": "sum"}}, {"schema_": {}}):
+            assert (await served.ask("PUT", path, wrong)).code == "invalid_value"
+        shown = (await served.good("GET", path))["policy"]
+        assert (shown["schema"], shown["history_days"]) == (schema, 30)
+        await served.good("PUT", path, {"schema": None})
+        assert "schema" not in (await served.good("GET", path))["policy"]
+        await served.good("PUT", path, shown)
+        assert (await served.good("GET", path))["policy"] == shown
+
+    run(tmp_path, scene)
+
+
 def test_system_space_can_be_read_but_not_written(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         path = "/v1/spaces/crdtmem/register/member%3Ax"

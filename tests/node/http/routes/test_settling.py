@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+from tests.support.overfilled import overfill
 from tests.support.serving import Served, run
 
 _SETTLE = "/v1/spaces/team/conflicts/settle"
@@ -62,5 +63,15 @@ def test_settlement_is_refused_if_it_does_not_fit_or_an_edit_has_arrived(tmp_pat
         dots = [sibling["dot"] for sibling in conflict["siblings"]]
         await served.good("POST", _SETTLE, {"key": "ada", "dots": dots, "side": "eu"})
         assert (await space.get("ada"), await space.conflicts()) == (later | {"dose": 5}, [])
+
+    run(tmp_path, scene)
+
+
+def test_conflict_has_the_complaint_of_the_schema(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        await overfill(served.node.memory, "team")
+        (conflict,) = (await served.good("GET", "/v1/conflicts"))["conflicts"]
+        complaints = [side.get("complaint") for side in conflict["siblings"]]
+        assert complaints == ["items: it has more than 2 items", None]
 
     run(tmp_path, scene)
