@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Sequence
 from datetime import datetime
@@ -138,25 +139,24 @@ class Declared:
             time = datetime.fromisoformat(value) if _TIME.fullmatch(value) else None
         except ValueError:
             return None, value
-        return time and ("moment" if time.tzinfo else "local time"), time
+        return (None, value) if time is None else ("moment" if time.tzinfo else "local time", time)
 
     @cached_property
     def _validator(self) -> Validator:
         return validator_of({DEFINITIONS: self._definitions, "allOf": [*self._schemas]})
 
     def accepts(self, value: Any) -> bool:
-        """Return whether a value is valid. Bytes are valid only where nothing is checked."""
-        try:
-            return not self or self._validator.is_valid(value)
-        except ValueError:
-            return False
+        """Return whether a value is valid."""
+        return not self or self._validator.is_valid(_as_json(value))
 
     def complaint(self, value: Any) -> str:
         """Return why a value is not valid, without quoting it."""
         # The innermost schema says more than a union around it.
         parts = [*[self._of([layer]) for layer in reversed(self._layers)], self]
         try:
-            next(part for part in parts if not part.accepts(value))._validator.validate(value)
+            next(part for part in parts if not part.accepts(value))._validator.validate(
+                _as_json(value)
+            )
         except ValueError as error:
             path = ".".join(map(str, getattr(error, "instance_path", ())))
             reason = getattr(error, "message", str(error))
@@ -198,6 +198,11 @@ def validator_of(schema: dict[str, Any]) -> Validator:
     from jsonschema_rs import Draft202012Validator
 
     return Draft202012Validator(schema, offline=True, validate_formats=False, mask="it")
+
+
+def _as_json(value: Any) -> Any:
+    """Return a value with texts in place of bytes, which validators do not all treat alike."""
+    return json.loads(json.dumps(value, default=lambda data: data.decode("latin-1")))
 
 
 def _options(schema: dict[str, Any]) -> list[Any]:

@@ -159,9 +159,5 @@ def _keep_stable(place: Place, schema: dict[str, Any]) -> None:
     if patterns := schema.get("patternProperties"):
         schema["additionalProperties"] = next(iter(patterns.values()))
     kept = KEYWORDS - ANNOTATIONS | {"format"} | (set() if place else {"title"})
-    options = [schema, *schema.get("anyOf", ())]
-    if any(type(option) is dict and option.get("format") == "binary" for option in options):
-        # A value may hold bytes, which JSON lacks.
-        kept = frozenset()
     for keyword in [name for name in schema if name not in kept and not name.startswith(MERGE)]:
         del schema[keyword]

@@ -40,6 +40,7 @@ CERTAIN = {
     "maximum": (MAX, 1, 7, 3, 7),
     "maximum that one writer lowers": (MAX, 5, 2, 5, 2),
     "maximum that both lower": (MAX, 5, 2, 1, 2),
+    "bytes as a text": ({"items": {"type": "string"}}, [b"a"], [b"a", b"\xff"], [], [b"\xff"]),
     "minimum": (MIN, 9.0, 2, 4.5, 2),
     "furthest status": (STATUS, "pending", "done", "running", "done"),
     "latest time in two zones": (
