@@ -75,7 +75,8 @@ VERDICTS: list[tuple[dict[str, Any], list[Any], list[Any]]] = [
     ({"properties": {"a": {}}, "required": ["a"]}, [{"a": _NAN}, {"a": b"x"}], []),
     ({"type": "number"}, [], [_NAN, _INFINITY]),
     ({"type": "null"}, [], [_NAN, _INFINITY, b""]),
-    (_TEXT, [], [b"x"]),
+    (_TEXT | {"maxLength": 1}, [b"x", b"\xff"], [b"xy"]),
+    ({"additionalProperties": {"maxLength": 1}}, [{"b": b"x"}], [{"b": b"xy"}]),
     ({"maxItems": 1}, [[b"x"]], [[b"x", b"y"]]),
     ({"uniqueItems": True}, [[_NAN, None]], [[b"x", b"x"]]),
 ]  # fmt: skip
