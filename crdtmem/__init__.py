@@ -40,6 +40,7 @@ api.facts.spread SpreadFacts
 learning.counts Learned
 learning.extractor Extractor NewFact
 learning.failed_turns FailedTurn
+api.models Merge
 api.moved_facts MovedFacts
 api.select Item Selected
 api.session MemoryProtocol OpenTransaction Session
@@ -58,7 +59,6 @@ client.client Client connect
 crdt.limits Limits
 crdt.edits.values ABSENT
 crdt.policy Policy
-crdt.schemas.models Merge
 crdt.space_names parse_space space_text
 crdt.streams.event Event EventsRead
 crdt.version_vector Context Observed

@@ -35,6 +35,7 @@ from crdtmem.api.handles import Log as Log
 from crdtmem.api.handles import Map as Map
 from crdtmem.api.handles import Register as Register
 from crdtmem.api.handles import Set as Set
+from crdtmem.api.models import Merge as Merge
 from crdtmem.api.moved_facts import MovedFacts as MovedFacts
 from crdtmem.api.select import Item as Item
 from crdtmem.api.select import Selected as Selected
@@ -70,7 +71,6 @@ from crdtmem.client.client import connect as connect
 from crdtmem.crdt.edits.values import ABSENT as ABSENT
 from crdtmem.crdt.limits import Limits as Limits
 from crdtmem.crdt.policy import Policy as Policy
-from crdtmem.crdt.schemas.models import Merge as Merge
 from crdtmem.crdt.space_names import parse_space as parse_space
 from crdtmem.crdt.space_names import space_text as space_text
 from crdtmem.crdt.streams.event import Event as Event

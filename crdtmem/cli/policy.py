@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import click
 
+from crdtmem.api.models import schema_text
 from crdtmem.api.policies import change_policy, find_policy
 from crdtmem.cli.base import ask, find_space, node_options
 from crdtmem.cli.exit_codes import print_json
@@ -27,7 +28,7 @@ from crdtmem.crdt.policy import (
     Policy,
 )
 from crdtmem.crdt.resolvers import RESOLVERS
-from crdtmem.crdt.schemas.models import schema_summary, schema_text
+from crdtmem.crdt.schemas.texts import schema_summary
 from crdtmem.errors import InvalidValue
 
 _RESOLVER: Final = click.Choice(sorted({name for name, _ in RESOLVERS}))

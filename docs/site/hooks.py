@@ -51,7 +51,7 @@ _TOPICS: Final = {
     "streams": ("Streams and views", "api.streams crdt.streams"),
     "tasks": ("Tasks", "api.tasks replica.tasks"),
     "history": ("Changes and history", "api.backend api.undo api.versions replica.changes"),
-    "values": ("Values", "api.handles api.select crdt.schemas replica.read_results"),
+    "values": ("Values", "api.handles api.models api.select replica.read_results"),
     "memory": ("Memories, sessions and spaces", ""),
 }
 """For each page of the reference, its title and the modules whose names it shows.

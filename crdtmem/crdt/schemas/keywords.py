@@ -39,6 +39,8 @@ _MOST_LEVELS_IN_ALL: Final = 100
 _MOST_STEPS: Final = 2_000
 """The most steps of ``schema_cost`` for any one part of a value: twenty microseconds."""
 
+HINT: Final = "pass a Pydantic model, a dataclass, a TypedDict or a JSON Schema"
+
 _DRAFT: Final = "https://json-schema.org/draft/2020-12/schema"
 
 ANNOTATIONS: Final = frozenset({
@@ -132,16 +134,15 @@ def checked(text: str) -> Declared:
 
 def parsed_schema(text: str) -> dict[str, Any]:
     """Return the object in a JSON text; raises ``InvalidValue``."""
-    hint = "pass a Pydantic model, a dataclass, a TypedDict or a JSON Schema"
     if len(text.encode(errors="replace")) > MOST_BYTES:
         raise _refusal((), f"is longer than {MOST_BYTES:,} bytes", "leave out its descriptions")
     try:
         schema = json.loads(text)
         json.dumps(schema, allow_nan=False, ensure_ascii=False).encode()
     except (ValueError, RecursionError) as error:
-        raise _refusal((), f"is not valid JSON: {error}", hint) from error
+        raise _refusal((), f"is not valid JSON: {error}", HINT) from error
     if type(schema) is not dict:
-        raise _refusal((), "must be a JSON object", hint)
+        raise _refusal((), "must be a JSON object", HINT)
     return schema
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from crdtmem.api.models import schema_text
 from crdtmem.crdt.codec import freeze, pack, thaw, unpack
 from crdtmem.crdt.edits import (
     MARKS,
@@ -17,7 +18,6 @@ from crdtmem.crdt.edits import (
 )
 from crdtmem.crdt.entries import Entry, Stamp, pack_dot
 from crdtmem.crdt.schemas.keywords import checked
-from crdtmem.crdt.schemas.models import schema_text
 
 NOTHING: Any = object()
 

@@ -35,8 +35,12 @@ def pet(kind, lives, name):
 
 # The schema of a part, its base, the earlier and the later write, and what is read.
 CERTAIN = {
-    "atomic part of one writer": (ATOMIC, money(1, "EUR"), money(2, "EUR"), money(1, "EUR"), money(2, "EUR")),
-    "atomic part changed alike": (ATOMIC, money(1, "EUR"), money(2, "EUR"), money(2, "EUR"), money(2, "EUR")),
+    "atomic part of one writer": (
+        ATOMIC, money(1, "EUR"), money(2, "EUR"), money(1, "EUR"), money(2, "EUR"),
+    ),
+    "atomic part changed alike": (
+        ATOMIC, money(1, "EUR"), money(2, "EUR"), money(2, "EUR"), money(2, "EUR"),
+    ),
     "maximum": (MAX, 1, 7, 3, 7),
     "maximum that one writer lowers": (MAX, 5, 2, 5, 2),
     "maximum that both lower": (MAX, 5, 2, 1, 2),
@@ -97,24 +101,34 @@ LISTED = {
     "times with and without a zone": (
         MAX, None, "2027-01-10T09:00:00Z", "2027-01-10T08:00:00", "2027-01-10T08:00:00", "",
     ),
-    "too many items": ({"maxItems": 2}, ["x"], ["x", "y"], ["x", "z"], ["x", "z"], "part: it has more"),
+    "too many items": (
+        {"maxItems": 2}, ["x"], ["x", "y"], ["x", "z"], ["x", "z"], "part: it has more",
+    ),
     "too few items": ({"minItems": 1}, ["x", "y"], ["x"], ["y"], ["y"], "part: it has less"),
-    "too long a text": ({"maxLength": 7}, "a\nb", "xxx\na\nb", "a\nb\nzzz", "a\nb\nzzz", "part: it is long"),
+    "too long a text": (
+        {"maxLength": 7}, "a\nb", "xxx\na\nb", "a\nb\nzzz", "a\nb\nzzz", "part: it is long",
+    ),
     "fields that exclude each other": (
         {"not": {"required": ["card", "cash"]}}, {"n": 1}, {"n": 1, "card": 1}, {"n": 1, "cash": 1},
         {"n": 1, "cash": 1}, "part: ",
     ),
-    "invalid change of the later writer": ({"type": "integer"}, 1, 1, "two", 1, "part: it is not of"),
+    "invalid change of the later writer": (
+        {"type": "integer"}, 1, 1, "two", 1, "part: it is not of",
+    ),
     "full list within a record": (
         BY_ROW | {"items": {"properties": {"row": {}, "notes": {"maxItems": 1}}}},
         [seat(1), seat(2)], [seat(1, "Ann", "p"), seat(2)], [seat(1, "", "q"), seat(2), seat(3)],
         [seat(1, "Ann", "q"), seat(2), seat(3)], "part.notes: it has more",
     ),
-    "field of one record": (BY_ROW, [seat(1)], [seat(1, "Ann", "p")], [seat(1, "Bo")], [seat(1, "Bo", "p")], ""),
+    "field of one record": (
+        BY_ROW, [seat(1)], [seat(1, "Ann", "p")], [seat(1, "Bo")], [seat(1, "Bo", "p")], "",
+    ),
     "edited record that the other replaces": (
         BY_ROW, [seat(1)], [seat(1, "Ann")], [seat(2)], [seat(1, "Ann"), seat(2)], "",
     ),
-    "repeated key": (BY_ROW, [seat(1)], [seat(1), seat(2)], [seat(1), seat(1)], [seat(1), seat(1)], ""),
+    "repeated key": (
+        BY_ROW, [seat(1)], [seat(1), seat(2)], [seat(1), seat(1)], [seat(1), seat(1)], "",
+    ),
     "two variants of a union": (
         {"oneOf": [CAT, DOG]}, pet("cat", 9, "a"), pet("cat", 6, "a"), pet("dog", 9, "a"),
         pet("dog", 9, "a"), "",

@@ -12,6 +12,7 @@ from typing import Annotated, Any, TypedDict
 import pytest
 
 from crdtmem import ConditionFailed, InvalidValue, Memory, Merge, Policy, SyncMemory
+from crdtmem.api.models import schema_text
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_key
 from crdtmem.crdt.policy_choices import CHOICES, as_stored
@@ -34,7 +35,7 @@ class Cart(TypedDict):
     gift: Annotated[Item, Merge("atomic")]
 
 
-CARTS = Policy(schema=Cart)
+CARTS = Policy(schema=schema_text(Cart))
 
 
 @pytest.fixture
@@ -157,7 +158,7 @@ def test_schema_reaches_each_shard_once_that_is_upgraded(monkeypatch: pytest.Mon
             with pytest.raises(ConditionFailed, match="only some shards: a schema needs"):
                 await app.set_policy(CARTS)
             assert (await fleet.compare(other))["lacks"] == 1
-            assert engines[other].replica.policy(("app",)) == Policy(schema=Item)
+            assert engines[other].replica.policy(("app",)) == Policy(schema=schema_text(Item))
             behind.clear()
             await fleet.compare(other)
             assert [engine.replica.policy(("app",)) for engine in engines] == [CARTS, CARTS]

@@ -13,7 +13,7 @@ from pydantic import Field
 
 from crdtmem.api.policies import find_policy
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.schemas.models import schema_summary
+from crdtmem.crdt.schemas.texts import schema_summary
 from crdtmem.crdt.space_names import LAST_CHARACTER
 from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.parts import path_to, space_in_url

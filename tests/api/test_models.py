@@ -16,12 +16,13 @@ import pytest
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, computed_field, create_model
 
 from crdtmem import InvalidValue, Merge, Policy
+from crdtmem.api.models import schema_text
 from crdtmem.crdt.schemas.declared import Declared
 from crdtmem.crdt.schemas.keywords import checked
 
 
 def declared(model: Any) -> Declared:
-    text = Policy(schema=model).schema
+    text = schema_text(model)
     assert text is not None
     return checked(text)
 
@@ -244,13 +245,13 @@ class Unfinished:
 )
 def test_value_that_is_no_type_is_refused(given: Any) -> None:
     with pytest.raises(InvalidValue, match=f"not an instance of {type(given).__name__}"):
-        Policy(schema=given)
+        schema_text(given)
 
 
 @pytest.mark.parametrize("model", [Plain, Unfinished, list[Plain], Annotated[int, Merge]])
 def test_type_without_a_json_schema_is_refused(model: Any) -> None:
     with pytest.raises(InvalidValue, match="has no JSON Schema"):
-        Policy(schema=model)
+        schema_text(model)
 
 
 @pytest.mark.parametrize(
@@ -287,8 +288,8 @@ def test_dict_that_is_no_json_is_refused(schema: dict[Any, Any]) -> None:
 
 @pytest.mark.slow
 def test_model_has_the_same_text_in_every_process() -> None:
-    program = f"from {__name__} import *; print(Policy(schema=Order | Bill | Cat | Cart).schema)"
+    program = f"from {__name__} import *; print(schema_text(Order | Bill | Cat | Cart))"
     for seed in "12":
         environment = os.environ | {"PYTHONHASHSEED": seed}
         text = subprocess.check_output([sys.executable, "-c", program], env=environment, text=True)
-        assert text.strip() == Policy(schema=Order | Bill | Cat | Cart).schema
+        assert text.strip() == schema_text(Order | Bill | Cat | Cart)

@@ -2,25 +2,20 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import dataclass
-from functools import lru_cache
-from typing import Any, Final, Literal, NewType, TypeAliasType, get_origin
+from typing import Any, Literal, NewType, TypeAliasType, get_origin
 
 from crdtmem.crdt.schemas.declared import ATOMIC, MERGE, MERGE_KEY
 from crdtmem.crdt.schemas.keywords import (
     ANNOTATIONS,
+    HINT,
     KEYWORDS,
-    MOST_BYTES,
     Place,
     conditions_above,
-    parsed_schema,
     subschemas,
 )
-from crdtmem.crdt.text.counted import counted
+from crdtmem.crdt.schemas.texts import json_text
 from crdtmem.errors import InvalidValue
-
-_HINT: Final = "pass a Pydantic model, a dataclass, a TypedDict or a JSON Schema"
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,48 +45,8 @@ class Merge:
 
 
 def schema_text(given: Any) -> str:
-    """Return a JSON Schema, or that of a type, as a policy holds it; raises ``InvalidValue``.
-
-    Every text is accepted, because a policy that was read must be usable whatever its schema is.
-    ``keywords.checked`` refuses a bad one when it is set.
-    """
-    if isinstance(given, str):
-        return _normalized(given) if len(given) <= MOST_BYTES else given
-    return _dumped(given if isinstance(given, dict) else _schema_of(given))
-
-
-def stored_schema(value: Any) -> str | None:
-    """Return a replicated schema as a text, also one that a later release stores otherwise."""
-    return value if value is None or type(value) is str else repr(value)
-
-
-def shown_schema(text: str) -> Any:
-    """Return a policy's schema as a dict, or as it is if this release cannot parse it."""
-    try:
-        return parsed_schema(text)
-    except InvalidValue:
-        return text
-
-
-def schema_summary(text: str) -> str:
-    """Return the title and the size of a policy's schema."""
-    schema = shown_schema(text)
-    title = schema.get("title") if type(schema) is dict else None
-    return f"{title or 'untitled'!s:.40}, {counted(len(text), 'character')}"
-
-
-@lru_cache(maxsize=256)
-def _normalized(text: str) -> str:
-    """Return JSON in one spelling. Cached: each space that inherits a schema builds its policy."""
-    schema = shown_schema(text)
-    return text if schema is text else _dumped(schema)
-
-
-def _dumped(schema: dict[str, Any]) -> str:
-    try:
-        return json.dumps(schema, sort_keys=True, separators=(",", ":"), allow_nan=False)
-    except (TypeError, ValueError, RecursionError) as error:
-        raise InvalidValue(f"the schema is not valid JSON: {error}", hint=_HINT) from error
+    """Return a JSON Schema, or that of a type, as a policy holds it; raises ``InvalidValue``."""
+    return json_text(given if isinstance(given, str | dict) else _schema_of(given))
 
 
 def _schema_of(model: Any) -> dict[str, Any]:
@@ -99,7 +54,7 @@ def _schema_of(model: Any) -> dict[str, Any]:
     if not isinstance(model, type | TypeAliasType | NewType) and get_origin(model) is None:
         raise InvalidValue(
             f"a schema must be a type or JSON, not an instance of {type(model).__name__}",
-            hint=_HINT,
+            hint=HINT,
         )
     from pydantic import PydanticUserError, TypeAdapter
 
@@ -111,9 +66,7 @@ def _schema_of(model: Any) -> dict[str, Any]:
         ]
     except (PydanticUserError, NameError, TypeError, AttributeError, KeyError) as error:
         reason = str(error).partition("\n")[0]
-        raise InvalidValue(
-            f"{model!r:.80} has no JSON Schema: {reason:.200}", hint=_HINT
-        ) from error
+        raise InvalidValue(f"{model!r:.80} has no JSON Schema: {reason:.200}", hint=HINT) from error
     _add_aliases(schema, aliased)
     for place, part in subschemas(schema):
         _declare_computed(part)
