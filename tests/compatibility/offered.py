@@ -51,7 +51,7 @@ DOCUMENTED = {
     "crdtmem.integrations.pydantic_ai": "CrdtMemory",
     "crdtmem.testing": "Regions NotConverged Stuck Schedule Fault Turn report save_picture "
     "Request Summary save_summary ProgramFailed asgi_client load",
-    "crdtmem.testing.laws": "check_laws LawBroken NothingChecked",
+    "crdtmem.testing.laws": "check_laws LawBroken NothingChecked ModelReport MergeExample",
     "crdtmem.testing.strategies": "schedules",
     "simulations.stage": "Stage",
 }
@@ -82,6 +82,7 @@ Files SyncFiles: conflict settle
 Merge
 Merge: how key
 Policy: schema
+crdtmem.testing.laws: MergeExample ModelReport
 """)
 """The Python names that this version documents too. Its list takes their place."""
 

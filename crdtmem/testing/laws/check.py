@@ -1,7 +1,4 @@
-"""Defines ``check_laws``: it checks its arguments, and lets Hypothesis search for a counterexample.
-
-The search sets all settings that could change its outcome, so no profile of the user's applies.
-"""
+"""Defines ``check_laws``: it checks its arguments, and searches for a counterexample."""
 
 from __future__ import annotations
 
@@ -10,10 +7,8 @@ from annotationlib import Format
 from collections.abc import Callable, Collection, Sequence
 from contextlib import closing
 from itertools import combinations
-from random import Random
-from typing import Any, Final
+from typing import Any, Final, TypeAliasType, get_origin
 
-from hypothesis import Phase, Verbosity, find, settings
 from hypothesis import strategies as st
 from hypothesis.errors import Flaky, NoSuchExample, Unsatisfiable
 
@@ -21,6 +16,9 @@ from crdtmem.errors import InvalidValue
 from crdtmem.testing.laws.awaiting import Awaiter
 from crdtmem.testing.laws.callers import CALLERS, Caller
 from crdtmem.testing.laws.failures import OPTIONAL, Kind, Law, LawBroken, NothingChecked
+from crdtmem.testing.laws.model import Model
+from crdtmem.testing.laws.model_check import ModelCheck, ModelReport
+from crdtmem.testing.laws.search import sample, smallest
 from crdtmem.testing.laws.siblings import Sibling, conflicts
 from crdtmem.testing.laws.trial import Trial
 
@@ -33,8 +31,8 @@ _MOST_KEPT: Final = 3
 
 
 def check_laws(
-    function: Callable[..., Any],
-    values: st.SearchStrategy[Any],
+    function: Any,
+    values: st.SearchStrategy[Any] | list[Any] | None = None,
     *,
     kind: Kind | None = None,
     skip: Collection[str] = (),
@@ -44,8 +42,8 @@ def check_laws(
     equal: Callable[[Any, Any], bool] | None = None,
     examples: int = 200,
     seed: int = 0,
-) -> dict[str, int]:
-    """Check a function on permuted, regrouped and repeated siblings that are drawn from ``values``.
+) -> Any:
+    """Check a function on permuted, regrouped and repeated siblings, or the merges of a model.
 
     Raises ``LawBroken`` with a shrunk counterexample, or ``NothingChecked`` if no example has put a
     law to the test. Otherwise returns the number of examples that have tested each law.
@@ -86,9 +84,36 @@ def check_laws(
 
     The check draws up to ``examples`` conflicts, without a deadline or an example database. The
     same ``seed``, program and version of Hypothesis give the same examples.
+
+    In place of the function, pass a model or a JSON Schema, as for ``Policy(schema=…)``. The check
+    then merges edits of ``examples`` values, and returns a ``ModelReport``. It raises ``LawBroken``
+    if the model's own validators reject a merge that lists no conflict, and ``NothingChecked`` if
+    they reject every drawn edit of a part. ``values``, a list or a strategy, replaces the values
+    that are drawn from the model's fields. Of the other options, only ``seed`` applies.
     """
+    if kind is None and (isinstance(function, type | dict | TypeAliasType) or get_origin(function)):
+        has_options = bool(skip or key != "key" or restamp or (stamps, equal) != (None, None))
+        return _check_model(function, values, examples, seed, has_options=has_options)
+    return _check_function(
+        function, values, kind, skip, key, stamps, restamp, equal, examples, seed
+    )
+
+
+def _check_function(
+    function: Callable[..., Any],
+    values: object,
+    kind: Kind | None,
+    skip: Collection[str],
+    key: str,
+    stamps: st.SearchStrategy[dict[str, Any]] | None,
+    restamp: bool,
+    equal: Callable[[Any, Any], bool] | None,
+    examples: int,
+    seed: int,
+) -> dict[str, int]:
     kind = _checked_kind(function, kind)
-    _check_options(values, stamps, equal, examples, seed)
+    strategy = _checked_values(values)
+    _check_options(stamps, equal, examples, seed)
     _check_conflict(kind, key, has_stamps=stamps is not None or restamp)
     laws = _laws_of(kind, skip)
     with closing(Awaiter()) as awaiter:
@@ -96,12 +121,27 @@ def check_laws(
             function=function, awaiter=awaiter, key=key, equal=equal, may_mutate="mutation" in skip
         )
         search = _Search(caller, laws, restamp=restamp)
-        drawn = conflicts(values, stamps, caller.accepted, is_crowded=kind == "resolver")
+        drawn = conflicts(strategy, stamps, caller.accepted, is_crowded=kind == "resolver")
         failure = search.run(drawn, examples, seed)
     if failure is not None:
         # The frames of the search tell the user nothing. An error of the function is the cause.
         raise failure.with_traceback(None)
     return search.tested
+
+
+def _check_model(
+    model: object, values: Any, examples: int, seed: int, *, has_options: bool
+) -> ModelReport:
+    if has_options:
+        raise InvalidValue(
+            "a model takes no skip, key, stamps, restamp or equal", hint="leave them out"
+        )
+    _check_options(None, None, examples, seed)
+    if not isinstance(values, list | None):
+        values = sample(_checked_values(values), examples=examples, seed=seed)
+    if values == []:
+        raise InvalidValue("values draws nothing", hint="pass some valid values, or leave it out")
+    return ModelCheck(Model(model), values or [], seed).run(examples)
 
 
 class _Search:
@@ -117,17 +157,8 @@ class _Search:
         self, drawn: st.SearchStrategy[list[Sibling]], examples: int, seed: int
     ) -> AssertionError | None:
         """Return the failure of the check, if it has one."""
-        chosen = settings(
-            backend="hypothesis",
-            max_examples=examples,
-            database=None,
-            deadline=None,
-            derandomize=False,
-            phases=(Phase.generate, Phase.shrink),
-            verbosity=Verbosity.quiet,
-        )
         try:
-            self._drop_bystanders(find(drawn, self._fails, settings=chosen, random=Random(seed)))  # noqa: S311
+            self._drop_bystanders(smallest(drawn, self._fails, examples=examples, seed=seed))
         except NoSuchExample, Unsatisfiable:
             return self._untested()
         except Flaky:
@@ -180,8 +211,8 @@ def _checked_kind(function: object, kind: object) -> Kind:
     kinds = ", ".join(map(repr, CALLERS))
     if not callable(function):
         raise InvalidValue(
-            f"only a function has laws, not {function!r:.60}",
-            hint="pass a rule or a merge function, and then a strategy",
+            f"only a function or a model has laws, not {function!r:.60}",
+            hint="pass a model, or a rule or merge function and then a strategy",
         )
     if kind is not None and not (isinstance(kind, str) and kind in CALLERS):
         raise InvalidValue(f"there is no kind {kind!r:.60}", hint=f"pass one of {kinds}")
@@ -219,23 +250,30 @@ def _guessed_kind(signature: inspect.Signature) -> Kind:
     return "fact_rule" if is_of_facts else "rule"
 
 
-def _check_options(
-    values: object, stamps: object, equal: object, examples: object, seed: object
-) -> None:
+def _checked_values(values: object) -> st.SearchStrategy[Any]:
     if not isinstance(values, st.SearchStrategy):
         raise InvalidValue(
             f"values must be a strategy of Hypothesis, not {values!r:.60}",
             hint="pass one such as st.integers(0, 100) or st.sampled_from([…])",
         )
+    _refuse_empty(values)
+    return values
+
+
+def _refuse_empty(strategy: st.SearchStrategy[Any] | None) -> None:
+    if strategy is not None and strategy.is_empty:
+        raise InvalidValue(
+            "a strategy is empty, and draws nothing", hint="pass one that draws several values"
+        )
+
+
+def _check_options(stamps: object, equal: object, examples: object, seed: object) -> None:
     if not isinstance(stamps, st.SearchStrategy | None):
         raise InvalidValue(
             f"stamps must be a strategy of Hypothesis, not {stamps!r:.60}",
             hint='pass one such as st.fixed_dictionaries({"trust": st.integers(0, 3)})',
         )
-    if values.is_empty or (stamps is not None and stamps.is_empty):
-        raise InvalidValue(
-            "a strategy is empty, and draws nothing", hint="pass one that draws several values"
-        )
+    _refuse_empty(stamps)
     if equal is not None and not callable(equal):
         raise InvalidValue(
             f"equal must be a function, not {equal!r:.60}", hint="pass one that takes two answers"

@@ -14,7 +14,7 @@ type Law = Literal[
 ]
 """The name of a law."""
 
-_WIDTH: Final = 88
+WIDTH: Final = 88
 
 _STATEMENTS: Final[dict[Law, str]] = {
     "totality": "it must give a valid answer for all siblings",
@@ -74,12 +74,12 @@ OPTIONAL: Final[tuple[Law, ...]] = ("order", "repetition", "regrouping", "mutati
 
 
 class LawBroken(AssertionError):
-    """A function breaks a law. The message shows the siblings, the answers and the consequence."""
+    """A function or model breaks a law. The message shows an example and the consequence."""
 
     law: str = ""
     """The name of the law, such as ``"order"``."""
     values: tuple[object, ...] = ()
-    """The values of the siblings in the counterexample."""
+    """The values of the siblings in the counterexample; for a model, their base comes first."""
 
 
 class NothingChecked(AssertionError):
@@ -90,7 +90,7 @@ def explanation(name: str, kind: Kind, law: Law, evidence: Sequence[str]) -> str
     """Return the message for a broken law, around the lines that show the counterexample."""
     lines = [f"{name} breaks the law of {law}: {_STATEMENTS[law]}."]
     lines += [f"  {line}" for line in evidence]
-    lines.append(fill(f"In production, {_CONSEQUENCES[kind][law]}", _WIDTH))
+    lines.append(fill(f"In production, {_CONSEQUENCES[kind][law]}", WIDTH))
     if law in OPTIONAL:
         lines.append(f'If you accept that, pass skip=["{law}"].')
     return "\n".join(lines)
