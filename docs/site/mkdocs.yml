@@ -80,6 +80,7 @@ nav:
       - subjects.md
       - import.md
   - Shared state:
+      - state.md
       - datatypes.md
       - select.md
       - budgets.md

@@ -3,6 +3,9 @@
 A shape has a first value, the edit that its application makes, and the application's rule for a
 valid value. Each writer's values are valid. Several shapes cannot merge by any general rule, such
 as an order with its total; a right result for those is a listed conflict.
+
+Each shape also has the model that its application would give to ``Policy(schema=…)``. A model
+declares a part atomic only if no general rule keeps it valid. The model of a text is ``str``.
 """
 
 from __future__ import annotations
@@ -10,10 +13,15 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterable
 from copy import deepcopy
+from datetime import datetime
 from itertools import count, pairwise
 from random import Random
 from string import ascii_lowercase
-from typing import Any, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple
+
+from pydantic import BaseModel, Field
+
+from crdtmem import Merge
 
 type Shows = Callable[[Any], bool]
 """Returns whether a value still shows one edit."""
@@ -36,6 +44,61 @@ class Shape(NamedTuple):
     first: Callable[[Draw], Any]
     edit: Callable[[Any, Draw], tuple[Any, Shows]]
     is_valid: Callable[[Any], bool]
+    model: Any = str
+
+
+class Message(BaseModel):
+    role: Literal["user", "assistant"]
+    content: str
+
+
+class Contact(BaseModel):
+    name: str
+    notes: list[str]
+
+
+class Todo(BaseModel):
+    content: str
+    status: Literal["pending", "completed"]
+
+
+class Ticket(BaseModel):
+    id: int
+    title: str
+
+
+class Board(BaseModel):
+    todo: set[str]
+    doing: set[str]
+    done: set[str]
+
+
+class Hit(BaseModel):
+    text: str
+    score: float
+
+
+class Line(BaseModel):
+    sku: str
+    cents: int
+
+
+class Order(BaseModel):
+    customer: str
+    currency: str
+    lines: list[Line]
+    total: int
+
+
+class Profile(BaseModel):
+    notes: list[str]
+    last_seen: Annotated[datetime, Merge("max")]
+
+
+class Plan(BaseModel):
+    steps: list[str]
+    next: int
+    done: list[str]
 
 
 def _distinct(names: Iterable[Any]) -> bool:
@@ -180,45 +243,61 @@ SHAPES = {
         lambda draw: _chat_turn([], draw)[0],
         _chat_turn,
         lambda read: all(a["role"] != b["role"] for a, b in pairwise(read)),
+        list[Message],
     ),
     "contacts by name": Shape(
         lambda draw: [{"name": name, "notes": _words(draw, 1)} for name in "ABC"],
         _note_on_contact,
         lambda read: _distinct(contact["name"] for contact in read),
+        Annotated[list[Contact], Merge(key="name")],
     ),
     "todos without ids": Shape(
         lambda draw: [{"content": task, "status": "pending"} for task in _words(draw, 4)],
         _finish_or_plan,
         lambda read: _distinct(todo["content"] for todo in read),
+        Annotated[list[Todo], Merge(key="content")],
     ),
     "tickets with the next number": Shape(
         lambda draw: _next_ticket([], draw)[0],
         _next_ticket,
         lambda read: _distinct(ticket["id"] for ticket in read),
+        Annotated[list[Ticket], Merge(key="id")],
     ),
     "board": Shape(
         lambda draw: {"todo": _words(draw, 4), "doing": [], "done": _words(draw, 1)},
         _move_card,
         lambda read: _distinct(card for column in read.values() for card in column),
+        Board,
     ),
     "seats": Shape(
-        lambda draw: draw.choices(["free", "sold"], k=8), _sell_seat, lambda read: len(read) == 8
+        lambda draw: draw.choices(["free", "sold"], k=8),
+        _sell_seat,
+        lambda read: len(read) == 8,
+        Annotated[list[Literal["free", "held", "sold"]], Field(min_length=8, max_length=8)],
     ),
-    "last five searches": Shape(lambda draw: _words(draw, 5), _search, lambda read: len(read) == 5),
+    "last five searches": Shape(
+        lambda draw: _words(draw, 5),
+        _search,
+        lambda read: len(read) == 5,
+        Annotated[list[str], Field(min_length=5, max_length=5)],
+    ),
     "ranking": Shape(
         lambda draw: [{"text": draw.word(), "score": score} for score in (0.8, 0.6, 0.4, 0.2)],
         _add_hit,
         lambda read: all(a["score"] >= b["score"] for a, b in pairwise(read)),
+        list[Hit],
     ),
     "order with its total": Shape(
         lambda _: {"customer": "alice", "currency": "EUR", "lines": [], "total": 0},
         _buy,
         lambda read: read["total"] == sum(line["cents"] for line in read["lines"]),
+        Annotated[Order, Merge("atomic")],
     ),
     "profile with a time": Shape(
         lambda _: {"notes": [], "last_seen": "2027-01-08T09:00:00Z"},
         _visit,
         lambda read: len(read) == 2,
+        Profile,
     ),
     "checklist in Markdown": Shape(
         lambda draw: _checklist(*[[f"- {task}" for task in _words(draw, n)] for n in (4, 2)]),
@@ -241,6 +320,7 @@ SHAPES = {
         lambda draw: {"steps": _words(draw, 4), "next": 0, "done": []},
         _step_or_insert,
         lambda read: read["done"] == read["steps"][: read["next"]],
+        Annotated[Plan, Merge("atomic")],
     ),
 }
 

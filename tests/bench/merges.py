@@ -12,9 +12,10 @@ are a register with the resolver ``latest``, and ``git merge-file``. A result is
 - *silently wrong* if it is neither equal nor flagged, and is incomplete or has a sentence that
   nobody wrote.
 
-``shapes`` replays the drawn edits of ``merge_shapes`` through a register. A result is *flagged* if
-a conflict is listed after the value was written back. Otherwise it is *right* if it is valid and
-shows every edit, *lost* if it is valid and lacks an edit, or else *invalid*.
+``shapes`` replays the drawn edits of ``merge_shapes`` through a register, without a schema and
+with the shape's model. A result is *flagged* if a conflict is listed after the value was written
+back; *flagged invalid* counts those of them that are not valid. Any other is *right* if it is valid
+and shows every edit, *lost* if it is valid and lacks an edit, or else *invalid*.
 
 ``costs`` is the processor time of writes in an embedded memory without a disk, in a space that
 merges and in one with the resolver ``latest``. Both write by turns; the figure is the median.
@@ -30,7 +31,7 @@ import shutil
 import subprocess
 import tempfile
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from importlib.util import find_spec
@@ -215,15 +216,16 @@ def _rows(name: str, found: dict[str, float], *limit: Any) -> Iterator[Row]:
         yield Row(f"{name}: {rate}", found[rate], "%")
 
 
-def _replay_shapes(cases: list[Case], policy: Policy | None) -> Iterator[tuple[Any, bool]]:
+def replay_shape(cases: list[Case], policy: Policy | None) -> Iterator[tuple[Any, bool]]:
     """Yield the value that each case reads as, and whether a conflict is listed."""
-    with Regions("eu", "us") as regions:
-        eu, us = spaces = [regions.sync(name).space("state") for name in regions]
+    with Regions(*("eu", "us", "ap")[: len(cases[0].writes)]) as regions:
+        eu, us, *_ = spaces = [regions.sync(name).space("state") for name in regions]
         if policy is not None:
             eu.set_policy(policy)
         eu.put_many({str(at): case.first for at, case in enumerate(cases)})
         regions.converge()
-        regions.cut("eu")
+        for name in regions:
+            regions.cut(name)
         for side, space in enumerate(spaces):
             for at, case in enumerate(cases):
                 for value in case.writes[side]:
@@ -232,6 +234,8 @@ def _replay_shapes(cases: list[Case], policy: Policy | None) -> Iterator[tuple[A
         regions.heal()
         regions.converge()
         values = {str(at): eu.get(str(at)) for at in range(len(cases))}
+        if any(space.get(key) != value for space in spaces[1:] for key, value in values.items()):
+            raise SystemExit("two regions read different values")
         eu.put_many(values)
         regions.converge()
         listed = {conflict.key for conflict in us.conflicts()}
@@ -240,18 +244,25 @@ def _replay_shapes(cases: list[Case], policy: Policy | None) -> Iterator[tuple[A
 
 
 def _shapes(plan: Plan) -> Iterator[Row]:
-    cases = [drawn_case(name, seed) for name in SHAPES for seed in range(plan.cases)]
-    for name, policy in (("register", None), ("latest", _LATEST)):
-        outcomes = Counter[str]()
-        for case, (value, is_listed) in zip(cases, _replay_shapes(cases, policy), strict=True):
-            is_valid = case.shape.is_valid(value)
-            is_right = is_valid and all(shows(value) for shows in case.edits)
-            outcomes["right" if is_right else "lost" if is_valid else "invalid"] += not is_listed
-            outcomes["flagged"] += is_listed
-        for outcome in ("right", "flagged", "lost", "invalid"):
-            yield Row(
-                f"shapes, {name}: {outcome}", round(100 * outcomes[outcome] / len(cases), 2), "%"
-            )
+    outcomes = defaultdict[str, Counter[str]](Counter)
+    for name, shape in SHAPES.items():
+        cases = [drawn_case(name, seed) for seed in range(plan.cases)]
+        policies = {"register": None, "schema": Policy(schema=shape.model), "latest": _LATEST}
+        for by, policy in policies.items():
+            for case, (value, is_listed) in zip(cases, replay_shape(cases, policy), strict=True):
+                is_valid = shape.is_valid(value)
+                if is_listed:
+                    outcomes[by].update(["flagged"] if is_valid else ["flagged", "flagged invalid"])
+                elif is_valid:
+                    outcomes[by][
+                        "right" if all(shows(value) for shows in case.edits) else "lost"
+                    ] += 1
+                else:
+                    outcomes[by]["invalid"] += 1
+    for by, counts in outcomes.items():
+        for outcome in ("right", "flagged", "flagged invalid", "lost", "invalid"):
+            percent = 100 * counts[outcome] / (plan.cases * len(SHAPES))
+            yield Row(f"shapes, {by}: {outcome}", round(percent, 2), "%")
 
 
 _Writes = Callable[[Memory, str, int], Awaitable[None]]

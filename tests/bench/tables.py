@@ -121,16 +121,18 @@ def _merges() -> Lines:
 
 
 def _merged_shapes() -> Lines:
-    """Yield the share of drawn edits with each outcome, in a register and under ``latest``."""
-    yield "result", "a register", "last write wins"
+    """Yield the share of drawn edits with each outcome, by the policy of the register."""
+    yield "result", "a register", "with a schema", "last write wins"
     for outcome, label in {
         "right": "valid, with all edits, and no conflict",
         "flagged": "flagged as a conflict",
+        "flagged invalid": "flagged, and invalid until it is settled",
         "lost": "an edit is silently lost",
         "invalid": "silently invalid",
     }.items():
         rows = [
-            row_of("merges-shapes", f"shapes, {by}: {outcome}") for by in ("register", "latest")
+            row_of("merges-shapes", f"shapes, {by}: {outcome}")
+            for by in ("register", "schema", "latest")
         ]
         yield label, *(figure(row["value"], "%") for row in rows)
 
