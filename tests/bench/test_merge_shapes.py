@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from crdtmem import Policy
+from crdtmem.api.models import schema_text
 from crdtmem.crdt.schemas.keywords import checked
-from crdtmem.crdt.schemas.models import schema_text
 from tests.bench.merge_shapes import SHAPES, drawn_case
 from tests.bench.merges import replay_shape
 

@@ -12,11 +12,11 @@ from typing import Any, Final, NamedTuple
 
 from pydantic import TypeAdapter, ValidationError
 
+from crdtmem.api.models import schema_text
 from crdtmem.crdt.codec import freeze, thaw
 from crdtmem.crdt.edits import PartPath
 from crdtmem.crdt.schemas.declared import DEFINITIONS, UNDECLARED, Declared
 from crdtmem.crdt.schemas.keywords import checked, subschemas
-from crdtmem.crdt.schemas.models import schema_text
 
 _ANY: Final = TypeAdapter[Any](Any)
 
