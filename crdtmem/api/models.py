@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Literal, NewType, TypeAliasType, get_origin
 
-from crdtmem.crdt.schemas.declared import ATOMIC, MERGE, MERGE_KEY
+from crdtmem.crdt.schemas.declared import ALIASES, ATOMIC, MERGE, MERGE_KEY
 from crdtmem.crdt.schemas.keywords import (
     ANNOTATIONS,
     HINT,
@@ -84,6 +84,9 @@ def _add_aliases(schema: Any, aliased: Any) -> None:
             _add_aliases(schema[name], aliased[name])
         if type(fields := schema.get("properties")) is dict:
             _add_aliases([*fields.values()], [*aliased["properties"].values()])
+            pairs = zip(fields, aliased["properties"], strict=False)
+            if aliases := {name: alias for name, alias in pairs if name != alias}:
+                schema[ALIASES] = aliases | {alias: name for name, alias in aliases.items()}
             schema["properties"] = dict(zip(aliased["properties"], fields.values(), strict=False))
             schema["properties"] |= fields
         if type(required := schema.get("required")) is list:

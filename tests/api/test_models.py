@@ -293,3 +293,11 @@ def test_model_has_the_same_text_in_every_process() -> None:
         environment = os.environ | {"PYTHONHASHSEED": seed}
         text = subprocess.check_output([sys.executable, "-c", program], env=environment, text=True)
         assert text.strip() == schema_text(Order | Bill | Cat | Cart)
+
+
+def test_key_is_found_under_the_alias_of_its_field() -> None:
+    class Line(BaseModel):
+        item_id: str = Field(alias="itemId")
+
+    declared = checked(schema_text(Annotated[list[Line], Merge(key="item_id")]))
+    assert [declared.key_in({name: "a"}) for name in ("item_id", "itemId")] == ["item_id", "itemId"]

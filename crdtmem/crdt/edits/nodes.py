@@ -117,8 +117,8 @@ def doubted(born: int, guess: Node, write: int) -> Node:
 
 def with_move(node: Node, write: int) -> Node:
     """Return the node of a member that is no dict, after a write has moved it."""
-    born, changed, _, _, _ = long(node)
-    return short(born, changed, born if changed == write else write, None, ())
+    born, changed, _, _, fence = long(node)
+    return short(born, changed, born if changed == write else write, None, fence)
 
 
 def add_runs(runs: list[Run], more: Sequence[Run]) -> None:

@@ -203,7 +203,7 @@ class Rewrite:
                 map(Style.of(new, old).lines, (old, new)) if type(old) is str else (old, new)
             )
             if type(old) is not str:
-                named = declared_naming(self._declared)
+                named = declared_naming(self._declared, (old, new))
                 self._naming = named or naming_of((old, new), is_text=False)
             pairs = zip(self._node.keyed(len(before)), before, strict=True)
             self._keyed = {key: (value, own) for (key, own), value in pairs}

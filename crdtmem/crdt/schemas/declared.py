@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 MERGE: Final = "x-merge"
 MERGE_KEY: Final = "x-merge-key"
+ALIASES: Final = "x-merge-aliases"
 ATOMIC: Final = "atomic"
 SET: Final = "set"
 EXTREMES: Final = {"max": max, "min": min}
@@ -25,7 +26,10 @@ DEFINITIONS: Final = "$defs"
 REFERENCE_PREFIX: Final = f"#/{DEFINITIONS}/"
 
 _NULL: Final = {"type": "null"}
-_TIME: Final = re.compile(r"\d{4}-\d\d-\d\d(T\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)?)?", re.ASCII)
+_TIME: Final = re.compile(
+    r"\d{4}-\d\d-\d\d([T ]\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)?)?", re.ASCII
+)
+_FINITE: Final = {"Infinity": 1e308, "-Infinity": -1e308, "NaN": 0.5}
 _LONGEST_COMPLAINT: Final = 200
 
 
@@ -64,13 +68,23 @@ class Declared:
     @cached_property
     def how(self) -> str | None:
         """The declared way of merging; ``None`` for the usual rules, also of a list with a key."""
-        is_set = True in self.terms("uniqueItems") and self.key is None
-        return next(iter(self.terms(MERGE)), SET if is_set else None)
+        if declared := self.terms(MERGE):
+            return str(declared[0])
+        if self.terms("prefixItems"):
+            # The items of a tuple mean something by their places, which a merge may shift.
+            return ATOMIC
+        return SET if True in self.terms("uniqueItems") and self.key is None else None
 
     @cached_property
     def key(self) -> str | None:
         """The field by which the records of a list are matched."""
         return next(iter(self.terms(MERGE_KEY)), None)
+
+    def key_in(self, record: Any) -> str | None:
+        """Return the name under which a record of a list has the key, which may be an alias."""
+        aliases = (self.items.narrowed([record]) or self.items).terms(ALIASES)
+        is_aliased = aliases and type(record) is dict and self.key not in record
+        return aliases[0].get(self.key, self.key) if is_aliased else self.key
 
     @cached_property
     def fields(self) -> frozenset[str]:
@@ -105,18 +119,37 @@ class Declared:
                     {name: term for name, term in layer.items() if name not in _links(layer, union)}
                     for layer in self._layers
                 ]
-                return [self._of([*common, option]) for option in options]
+                return [Declared([*common, option], self._definitions) for option in options]
         return []
 
     def narrowed(self, values: Sequence[Any]) -> Declared | None:
         """Return the alternative of a union that some values are; ``None`` if they differ in it."""
         if not self.variants:
             return self
-        first, *others = {
-            next((variant for variant in self.variants if variant.accepts(value)), None)
-            for value in values
-        }
-        return None if others or first is None else first.narrowed(values)
+        first, *others = {describing(self.variants, [value]) for value in values}
+        return None if others or not first else first.narrowed(values)
+
+    def fit(self, value: Any) -> tuple[int, bool] | None:
+        """Return how many names of a value are fields, and whether it is valid.
+
+        Returns ``None`` if the schema does not describe the value. It describes a dict that has
+        only its fields even if that is not valid, as when the model has got another field since.
+        """
+        is_valid, names = self.accepts(value), value.keys() if type(value) is dict else ()
+        known = max(
+            [len(variant.fields.intersection(names)) for variant in self.variants or [self]]
+        )
+        return (known, is_valid) if is_valid or 0 < known == len(names) else None
+
+    def with_sorted_sets(self, value: Any) -> Any:
+        """Return a frozen value in which each declared set has one fixed order."""
+        own = self.narrowed([value])
+        if not own or type(value) not in (dict, tuple):
+            return value
+        if type(value) is dict:
+            return {name: own.below(name).with_sorted_sets(part) for name, part in value.items()}
+        items = [*map(own.items.with_sorted_sets, value)]
+        return tuple(sorted(items, key=pack) if own.how == SET else items)
 
     def extreme(self, values: Sequence[Any]) -> int | None:
         """Return the place of the declared maximum or minimum; ``None`` without an order."""
@@ -167,7 +200,7 @@ class Declared:
 UNDECLARED: Final = Declared()
 
 type Schemas = tuple[Declared, ...]
-"""What may describe the values of a place. The first that accepts any of them does."""
+"""What may describe the values of a place: see ``describing``."""
 
 
 def schemas_at(whole: Declared, key: str, path: Sequence[str]) -> Schemas:
@@ -182,9 +215,12 @@ def schemas_at(whole: Declared, key: str, path: Sequence[str]) -> Schemas:
     return tuple(dict.fromkeys(filter(None, [*parts, whole])))
 
 
-def describing(schemas: Schemas, values: Sequence[Any]) -> Declared:
-    """Return the schema that describes the concurrent values of a place."""
-    return next((schema for schema in schemas if any(map(schema.accepts, values))), UNDECLARED)
+def describing(schemas: Sequence[Declared], values: Sequence[Any]) -> Declared:
+    """Return the schema that fits any of some values best; of equally good ones the first."""
+    fits = [
+        (fit, -at) for at, schema in enumerate(schemas) for fit in map(schema.fit, values) if fit
+    ]
+    return schemas[-max(fits)[1]] if fits else UNDECLARED
 
 
 def definition_name(reference: str) -> str:
@@ -201,8 +237,9 @@ def validator_of(schema: dict[str, Any]) -> Validator:
 
 
 def _as_json(value: Any) -> Any:
-    """Return a value with texts in place of bytes, which validators do not all treat alike."""
-    return json.loads(json.dumps(value, default=lambda data: data.decode("latin-1")))
+    """Return a value without the bytes and endless floats that validators do not treat alike."""
+    text = json.dumps(value, default=lambda data: data.decode("latin-1"))
+    return json.loads(text, parse_constant=_FINITE.__getitem__)
 
 
 def _options(schema: dict[str, Any]) -> list[Any]:

@@ -15,6 +15,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from crdtmem.crdt.schemas.declared import (
+    ALIASES,
     ATOMIC,
     DEFINITIONS,
     EXTREMES,
@@ -63,7 +64,7 @@ _BY_NAME: Final = frozenset({DEFINITIONS, "dependentSchemas", "properties"})
 _NESTING: Final = (
     _CONDITIONS | _BY_NAME | {"additionalProperties", "allOf", "anyOf", "items", "oneOf"}
 )
-KEYWORDS: Final = ANNOTATIONS | _CHECKS | _NESTING | {"$ref", MERGE, MERGE_KEY}
+KEYWORDS: Final = ANNOTATIONS | _CHECKS | _NESTING | {"$ref", ALIASES, MERGE, MERGE_KEY}
 
 _UNSTABLE: Final = frozenset({"multipleOf", "pattern", "patternProperties"})
 _TIMES: Final = frozenset({"date", "date-time"})
@@ -172,6 +173,9 @@ def _check_keywords(place: Place, schema: dict[str, Any], definitions: dict[str,
         similar = get_close_matches(keyword, sorted(KEYWORDS), 1)
         hint = f"write {similar[0]}, or remove it" if similar else "remove it"
         raise _refusal(place, f"uses the unknown keyword {keyword!r:.60}", hint)
+    aliases = schema.get(ALIASES, {})
+    if type(aliases) is not dict or any(type(alias) is not str for alias in aliases.values()):
+        raise _refusal(place, f"has {ALIASES} that are no names", 'write {"item_id": "itemId"}')
     if place and DEFINITIONS in schema:
         raise _refusal(place, f"has {DEFINITIONS} below its top", "move them to the top")
     if "$ref" in schema:

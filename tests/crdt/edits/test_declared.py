@@ -87,6 +87,25 @@ CERTAIN = {
         BY_ROW | {"items": {"properties": {"row": {}, "n": MAX}}},
         [], [{"row": 1, "n": 4}], [{"row": 1, "n": 2}], [{"row": 1, "n": 4}],
     ),
+    "atomic part whose set one writer only reorders": (
+        ATOMIC | {"properties": {"roles": SET}},
+        {"n": 1, "roles": ["a", "b"]}, {"n": 2, "roles": ["a", "b"]}, {"n": 1, "roles": ["b", "a"]},
+        {"n": 2, "roles": ["a", "b"]},
+    ),
+    "removed record whose set the other only reorders": (
+        {"additionalProperties": {"properties": {"roles": SET}}},
+        {"bob": {"roles": ["a", "b"]}}, {}, {"bob": {"roles": ["b", "a"]}}, {},
+    ),
+    "maximum of booleans": (MAX, None, True, False, True),
+    "endless maximum": (MAX | {"type": "number"}, 1.0, float("inf"), 2.0, float("inf")),
+    "key under its alias": (
+        {"x-merge-key": "seat_row", "items": {"x-merge-aliases": {"seat_row": "row"}}},
+        [seat(1)], [seat(1, "Ann")], [seat(1, "", "q")], [seat(1, "Ann", "q")],
+    ),
+    "variant that has the value's fields": (
+        {"anyOf": [{"properties": {"other": {}}}, CAT]},
+        pet("cat", 9, "a"), pet("cat", 6, "a"), pet("cat", 8, "a"), pet("cat", 6, "a"),
+    ),
     "variant of a union": (
         {"oneOf": [CAT, DOG]}, pet("cat", 9, "a"), pet("cat", 6, "b"), pet("cat", 8, "a"),
         pet("cat", 6, "b"),
@@ -128,6 +147,26 @@ LISTED = {
     ),
     "repeated key": (
         BY_ROW, [seat(1)], [seat(1), seat(2)], [seat(1), seat(1)], [seat(1), seat(1)], "",
+    ),
+    "tuple": (
+        {"prefixItems": [{}, {}]}, ["Rome", "Oslo"], ["Oslo", "Rome"], ["Rome", "Paris"],
+        ["Rome", "Paris"], "",
+    ),
+    "atomic part from which one writer only removes": (
+        ATOMIC, ["a", "b"], ["a"], ["a", "b", "c"], ["a", "b", "c"], "",
+    ),
+    "clashes in most fields beside a maximum": (
+        {"properties": {"best": MAX}}, *[dict.fromkeys(["best", "a", "b"], n) for n in (1, 9, 3)],
+        {"best": 9, "a": 3, "b": 3}, "",
+    ),
+    "clash in new records beside a maximum": (
+        BY_ROW | {"items": {"properties": {"row": {}, "n": MAX}}},
+        [], [{"row": 1, "n": 4, "by": "a"}], [{"row": 1, "n": 2, "by": "b"}],
+        [{"row": 1, "n": 4, "by": "b"}], "",
+    ),
+    "side that would be empty": (
+        BY_ROW | {"minItems": 1}, [seat(1), seat(2)], [seat(2)], [seat(1, "Ann")],
+        [seat(1, "Ann")], "part: it has less",
     ),
     "two variants of a union": (
         {"oneOf": [CAT, DOG]}, pet("cat", 9, "a"), pet("cat", 6, "a"), pet("dog", 9, "a"),
@@ -212,6 +251,56 @@ def test_schema_that_describes_no_version_is_ignored():
     schema = ATOMIC | {"required": ["sku"]}
     register = healed({"a": 0, "b": 0}, {"a": 1, "b": 0}, {"a": 0, "b": 1}, schema=schema)
     assert (register.read(), register.is_listed) == ({"a": 1, "b": 1}, False)
+
+
+@pytest.mark.parametrize("more", [{}, {"note": None}], ids=["missing field", "invalid field"])
+def test_markers_hold_for_a_value_that_has_only_fields_of_the_schema(more):
+    schema = {"properties": {"price": ATOMIC, "note": {"type": "string"}}, "required": ["note"]}
+    prices = money(1, "EUR"), money(5, "EUR"), money(1, "JPY")
+    register = healed(*[{"price": price} | more for price in prices], schema=schema)
+    assert (register.read()["price"], register.is_listed) == (prices[-1], True)
+
+
+def test_put_of_the_same_value_does_not_contest_an_atomic_one():
+    register = healed(money(1, "EUR"), money(2, "EUR"), money(1, "EUR"), schema=ATOMIC)
+    assert (register.read(), register.is_listed) == (money(2, "EUR"), False)
+
+
+@pytest.mark.parametrize("schema", [None, {"properties": {"seats": BY_ROW}}])
+def test_record_stays_removed_if_the_other_writer_has_only_merged_it(schema):
+    def cart(a, b):
+        return {"note": "", "seats": [{"id": 1, "row": 1, "a": a, "b": b}]}
+
+    eu, us = healed(cart(0, 0), cart(1, 0), cart(0, 1), schema=schema), Register(2, schema=schema)
+    us.pull(eu)
+    us.sequence = 9
+    us.put({"note": "", "seats": []}, 40)
+    eu.put(cart(1, 1) | {"note": "later"}, 50)
+    exchange(eu, us)
+    assert (us.read(), us.is_listed) == ({"note": "later", "seats": []}, False)
+
+
+@pytest.mark.parametrize(("seen", "read"), [(1, "aby"), (2, "ab")])
+def test_item_that_two_writers_add_stays_until_a_removal_has_seen_both(seen, read):
+    ap, eu, us = registers = [Register(replica, schema=SET) for replica in (1, 2, 3)]
+    ap.put(["a"], 10)
+    exchange(*registers)
+    ap.put(["a", "y"], 20)
+    eu.put(["a", "y"], 30)
+    for adder in (ap, eu)[:seen]:
+        us.pull(adder)
+    us.put(["a"], 40)
+    eu.pull(ap)
+    eu.put(["y", "b", "a"], 50)
+    exchange(*registers)
+    assert (sorted(us.read()), us.is_listed) == ([*read], False)
+
+
+def test_write_with_a_base_leads_though_it_fails_the_schema():
+    register = Register(1, schema={"properties": {"a": {"type": "integer"}, "b": {}}})
+    register.put({"a": 0, "b": 1}, 10)
+    register.put({"a": "x", "b": 0}, 20, base=freeze({"a": 0, "b": 0}))
+    assert (register.read(), register.is_listed) == ({"a": "x", "b": 0}, True)
 
 
 def test_declaration_comes_before_the_rule_for_stamps():

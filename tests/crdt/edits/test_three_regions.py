@@ -148,7 +148,7 @@ def test_choice_of_any_side_changes_only_contested_parts(seed: int, is_folded: b
             assert is_stub(entry) or _decoded(entry, entry[2].metadata[MARKS])
     merged, (_, alternatives) = register.read(), alternatives_of(register.entries)
     written = {word for side in (*sides, merged) for word in words_in(side)}
-    for choice, parts in alternatives.values():
+    for choice, parts, _ in alternatives.values():
         assert bool(parts) == register.is_listed
         chosen, expected = thaw(choice), words_in(merged)
         assert_valid(chosen)
@@ -160,7 +160,7 @@ def test_choice_of_any_side_changes_only_contested_parts(seed: int, is_folded: b
         contested = {path[0] if path else name for path in parts for name in merged}
         assert all(chosen[name] == merged[name] for name in merged.keys() - contested)
     if register.is_listed:
-        assert len({pack(choice) for choice, _ in alternatives.values()} | {pack(merged)}) > 1
+        assert len({pack(choice) for choice, _, _ in alternatives.values()} | {pack(merged)}) > 1
 
 
 def part_at(value: Any, path: tuple[Any, ...]) -> Any:

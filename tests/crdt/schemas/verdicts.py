@@ -70,10 +70,11 @@ VERDICTS: list[tuple[dict[str, Any], list[Any], list[Any]]] = [
      [{}, 1], []),
     ({"x-merge": "set"}, [[1, 1]], []),
     ({"x-merge-key": "id"}, [[{"id": 1}, {"id": 1}]], []),
+    ({"x-merge-aliases": {"a": "b"}}, [{"a": 1, "b": 2}], []),
     # Values that JSON lacks.
     ({"properties": {"a": {}, "b": _INTEGER}}, [{"a": b"x", "c": [b"x"]}], [{"b": b"x"}]),
     ({"properties": {"a": {}}, "required": ["a"]}, [{"a": _NAN}, {"a": b"x"}], []),
-    ({"type": "number"}, [], [_NAN, _INFINITY]),
+    ({"type": "number", "minimum": 0}, [_NAN, _INFINITY], [-_INFINITY]),
     ({"type": "null"}, [], [_NAN, _INFINITY, b""]),
     (_TEXT | {"maxLength": 1}, [b"x", b"\xff"], [b"xy"]),
     ({"additionalProperties": {"maxLength": 1}}, [{"b": b"x"}], [{"b": b"xy"}]),
