@@ -208,8 +208,8 @@ def _check_references(parts: list[tuple[Place, dict[str, Any]]]) -> None:
             for inner, depth in references.get(name, ()):
                 follow(inner, level + depth, (*above, name))
 
-    for name in references:
-        follow(name, 0, ())
+    for start in references:
+        follow(start, 0, ())
 
 
 def _check_declaration(place: Place, declared: Declared) -> None:
