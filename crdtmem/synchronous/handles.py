@@ -1136,10 +1136,10 @@ class SyncFacts(SyncFactsRead):
     ) -> Remembered:
         """Delete the fact with an id, or the one that was added with a ``key``.
 
-        A turn goes with the facts that were learned from it, a learned fact with its turn, and both
-        with the replies to that turn. The result names these ``linked`` memories, and deleting one
-        of them afterwards is a ``"noop"``. Later answers of an agent lose the sentences that repeat
-        it. ``linked=False`` deletes only the named fact or turn.
+        A message goes with all its parts and the facts that were learned or remembered from it, a
+        fact with its message, and both with the replies. The result names these ``linked``
+        memories, and deleting one of them afterwards is a ``"noop"``. Later answers of an agent
+        lose the sentences that repeat it. ``linked=False`` deletes only the named fact or turn.
 
         A fact's claim that another region writes concurrently survives; a turn's does not. The
         history keeps deleted claims until it expires: ``memory.erase`` removes a person's data for
@@ -1175,7 +1175,7 @@ class SyncFacts(SyncFactsRead):
         another source states it.
 
         Only matches are deleted, so a purge of turns keeps the facts that were learned from them.
-        ``linked=True`` also deletes the memories that ``delete`` would take with each match.
+        With ``linked=True``, and for a whole conversation, each match goes as with ``delete``.
         """
 
     def resolve(
