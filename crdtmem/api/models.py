@@ -27,9 +27,10 @@ class Merge:
     each item of a list once, in any order. ``key`` names the field that identifies its records.
 
     ```python
-    class Cart(BaseModel):
-        items: Annotated[list[Item], Merge(key="sku")]
-        price: Annotated[Money, Merge("atomic")]
+    from typing import Annotated
+
+    cart = Annotated[list[dict], Merge(key="sku")]
+    memory.space("carts").set_policy(Policy(schema=cart))
     ```
     """
 

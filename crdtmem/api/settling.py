@@ -175,12 +175,12 @@ class Settler[P, C](Follower[Any]):
         for _ in range(_ATTEMPTS):
             if (contest := await self._read(place)) is None:
                 break
-            dots = dots_of(contest.sides)
-            if dots == tried or dots in self._left_open:
+            causes = await self._causes(place, contest)
+            if causes == tried or dots_of(contest.sides) in self._left_open:
                 break
             if await self._try(place, contest):
                 return not contest.is_outranked
-            tried = dots
+            tried = causes
         return False
 
     async def _try(self, place: P, contest: Contest[C]) -> bool:

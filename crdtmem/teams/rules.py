@@ -18,7 +18,7 @@ from crdtmem.api.facts import Fact
 from crdtmem.api.facts.conflicts import Disagreements
 from crdtmem.api.facts.fact_settler import FactSettler
 from crdtmem.api.jobs.job import Job
-from crdtmem.api.settling import Contest
+from crdtmem.api.settling import Contest, dots_of
 from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.facts.findings import Mark, ids_in
 from crdtmem.crdt.facts.votes import Vote, counted, vote_of_claim
@@ -84,6 +84,10 @@ class TeamSettler(FactSettler):
         now_us = self._backend.now_us()
         ends = [(one, one.entry[2].expires_at_us) for one in found.values()]
         return votes + [one for one, end_us in ends if end_us is None or end_us > now_us] or live
+
+    async def _causes(self, place: str, contest: Contest[Fact]) -> frozenset[int]:
+        """Add the overruled votes: once one is erased, the rule has to be asked without it."""
+        return await super()._causes(place, contest) | dots_of(self._sources(contest, []))
 
     async def _each_write_once(self, place: str, ranked: list[EntryView]) -> list[EntryView]:
         """Return the entries as they are, since the rule gets the votes of ``_read`` instead."""

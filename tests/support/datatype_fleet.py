@@ -54,6 +54,7 @@ class HarnessReader:
     """A ``Reader`` at one moment, with the default resolver."""
 
     lists_one = False
+    schemas = ()
     policy = DEFAULT_POLICY
     team = None
     trust_ordered = False
@@ -61,6 +62,9 @@ class HarnessReader:
 
     def __init__(self, now_us: int = 0) -> None:
         self.now_us = now_us
+
+    def of_member(self, field: Any) -> HarnessReader:
+        return self
 
     def live(self, slot: Slot | None) -> tuple[Entry, ...]:
         """Return the entries that have not expired."""

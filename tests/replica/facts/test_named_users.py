@@ -187,7 +187,7 @@ def test_filter_of_two_users_tests_no_fact_of_another_user_in_one_table(monkeypa
 
     def noting_tester(scan, table):
         test = tester(scan, table)
-        return lambda slot: viewed.add(slot["claim"][1]["user"]) or test(slot)
+        return lambda key, slot: viewed.add(slot["claim"][1]["user"]) or test(key, slot)
 
     def noting_view(views, key):
         found = view(views, key)
