@@ -21,13 +21,13 @@ from crdtmem.agent.thinking import is_binding, thinking_in_turn, without_stale_t
 from crdtmem.agent.user_ids import UserId, field_of, only_user, user_text, users_in
 from crdtmem.api.facts.lines import line_of
 from crdtmem.api.facts.messages import Message, message_of, time_us
-from crdtmem.models.model_errors import check_finish, is_blocked, is_broken_off
+from crdtmem.models.model_errors import check_finish, is_blocked, is_broken_off, is_outage
 from crdtmem.synchronous.reach import AnyMemory, sync_method
 
 __all__ = [
     "AnyMemory", "Message", "OfferedTool", "Place", "UserId", "adapter_name", "as_sent",
     "calling_user", "check_finish", "ending_with", "field_of", "find_turns_by", "is_binding",
-    "is_blocked", "is_broken_off", "is_in_tool", "line_of", "mark_in", "message_of",
+    "is_blocked", "is_broken_off", "is_in_tool", "is_outage", "line_of", "mark_in", "message_of",
     "offered_tools", "only_user", "openai_mark", "sync_method", "thinking_in_turn", "time_us",
     "unanswered", "user_text", "user_texts", "users_in", "was_blocked", "with_breakpoints",
     "with_own_connections", "without_stale_thinking",

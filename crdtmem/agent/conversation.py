@@ -19,7 +19,6 @@ from crdtmem.agent.message_lists import TURN_GOES_ON, said_in, unanswered, witho
 from crdtmem.agent.message_store import MessageStore
 from crdtmem.agent.open_turns import OpenTurn, is_in_tool, turn_of_running_tool
 from crdtmem.agent.participant import AgentParts, Participant
-from crdtmem.agent.team_member import TeamMember
 from crdtmem.agent.thinking import thinking_in_turn
 from crdtmem.agent.turn import Turn
 from crdtmem.agent.user_tools import FACT, NO_USER, UserTools
@@ -99,6 +98,8 @@ class Conversation:
         asked, scopes = unanswered(course.said), self._speaker.scopes
         earlier = [one for one in asked[:-1] if not self._turns.is_rejected(scopes, one)]
         turn.pending = [*earlier, *asked[-1:]]
+        if asked:
+            course.writes.state = "tentative"  # Also without a user, for the team's tools.
         return turn
 
     def _course_of(
@@ -262,9 +263,6 @@ class Conversation:
         if speaker.user and isinstance(memory_id, str) and memory_id.strip():
             await speaker.ask(delete_everywhere, None, Look.FRESH)
 
-    def _in_team(self) -> TeamMember:
-        return TeamMember(self._speaker, self._current().began)
-
     async def ashare(
         self, text: str, *, topic: str = "", evidence: Iterable[str] = (), ttl_ms: int | None = None
     ) -> str | None:
@@ -274,7 +272,7 @@ class Conversation:
         shown, and stands beside all others. Raises ``InvalidValue`` in a user's turn, unless
         ``from_users`` is set.
         """
-        return await self._in_team().share(text, topic, evidence, ttl_ms) or None
+        return await self._current()._member.share(text, topic, evidence, ttl_ms) or None
 
     async def anote_tool_result(self, tool: str, arguments: object, result: object) -> None:
         """Share a tool's result as a finding of low trust, if the team's ``learn_from`` has it."""
@@ -286,11 +284,11 @@ class Conversation:
         A finding that has arrived since this agent's prompt stays. Raises ``InvalidValue`` unless
         the agent is among the ``settlers``, and ``ConditionFailed`` if the topic is not contested.
         """
-        return bool(await self._in_team().settle(topic, text))
+        return bool(await self._current()._member.settle(topic, text))
 
     async def ahandover(self) -> str:
         """Return a token for a message or task: ``before`` waits for all that is known here."""
-        return await self._in_team().handover()
+        return await self._current()._member.handover()
 
     async def acall_tool(self, name: str, argument: object) -> str:
         """Carry out a tool with its first argument or a dict of all; return text for the model.

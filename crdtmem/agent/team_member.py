@@ -2,13 +2,15 @@
 
 Invariant: during a user's turn, also in a sub-agent without a user, no text reaches the team unless
 ``from_users`` is set. Every write of such a turn is marked with the user, and made from the turn's
-first context, so the user's erasure takes it along.
+first context, so the user's erasure takes it along. A rejection of the agent's turn, or of any turn
+whose tool runs the agent, takes its writes back: see ``teams.tentative``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
 from crdtmem.agent.memories import Memories
@@ -18,33 +20,42 @@ from crdtmem.agent.open_turns import calling_turn
 from crdtmem.agent.participant import Participant
 from crdtmem.agent.team_state import UNNAMED, no_team
 from crdtmem.agent.team_tools import SEARCH, SETTLE, SHARE, TEAM_TOOLS
+from crdtmem.agent.tool_writes import TentativeWrite, ToolWrites, uncancelled
 from crdtmem.api.facts import Assembled
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
 from crdtmem.api.facts.prompts.dialogue import MAJOR, Dialogue
 from crdtmem.api.session import Session
-from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, UnknownName
+from crdtmem.learning.dated_writes import unless_erased
 from crdtmem.teams.answers import record_answer
 from crdtmem.teams.findings import Findings, call_text, value_text
 from crdtmem.teams.handover import await_handovers, handover_token, tokens_in
 from crdtmem.teams.paragraph import TEAM_HEADING, paragraph_of
 from crdtmem.teams.prompts import TeamPrompt
+from crdtmem.teams.tentative import TentativeClaims
 
 _FINDING: Final = "finding"
 """The role with which ``store_filter`` gets the texts of a finding."""
 
 
 class TeamMember:
-    """One agent of a team, in a turn that ``began`` at a context. Raises ``InvalidValue``."""
+    """One agent of a team, in a turn that ``began`` at a context. Raises ``InvalidValue``.
 
-    def __init__(self, speaker: Participant, began: Context | None) -> None:
+    ``turns`` are the writes of the turns that may yet reject what the agent writes.
+    """
+
+    def __init__(
+        self, speaker: Participant, began: Context | None, turns: Sequence[ToolWrites] = ()
+    ) -> None:
         if speaker.parts.team is None:
             raise no_team()
         self._state = speaker.parts.team
         self._team = self._state.team
         self._speaker = speaker
         self._began = began
+        self._turns = turns
+        self._claims = TentativeClaims() if turns else None
         self._agent = speaker.agent
         self._key = speaker.user, speaker.conversation, speaker.agent
         self._name = "" if speaker.agent == UNNAMED else speaker.agent
@@ -52,7 +63,7 @@ class TeamMember:
     def _findings(self, session: Session) -> Findings:
         user, name, _ = self._key
         run = f"{user}\0{name}" if user and name else name
-        return Findings(session, self._team, self._name, run, self._state.topics)
+        return Findings(session, self._team, self._name, run, self._state.topics, self._claims)
 
     def _note_shown(self, found: TeamPrompt) -> None:
         """Note the agent's own findings in a prompt. An agent without a name recognises none."""
@@ -128,14 +139,32 @@ class TeamMember:
                 session = session.made_from(outer_began)
             return await speaker.author.write(session, call)
 
-        return await speaker.ask(write, None)
+        async def ask() -> T | None:
+            try:
+                return await speaker.ask(write, None)
+            finally:
+                for writes in self._turns:
+                    speaker.parts.turns.unsettled.add(writes, TentativeWrite(self._end, self._end))
+                    if writes.state != "tentative":
+                        await writes.try_to_end()  # The turn has ended meanwhile.
+
+        # A guard that runs beside the model cancels the tool, and its write must still be known.
+        return await (uncancelled(ask()) if self._turns else ask())
+
+    async def _end(self) -> bool:
+        """Take the claims back at the first rejection, or confirm them at the last turn's end."""
+        is_rejected = any(one.state == "rejected" for one in self._turns)
+
+        async def end(session: Session) -> bool:
+            await self._findings(session).end_claims(is_rejected=is_rejected)
+            return True
+
+        if not is_rejected and any(one.state == "tentative" for one in self._turns):
+            return True
+        return await self._speaker.ask(partial(self._speaker.author.write, call=end), False)
 
     async def _write_unless_erased(self, call: Callable[[Session], Awaitable[object]]) -> None:
-        try:
-            await self._write(call)
-        except ConditionFailed as error:
-            if not is_refused_as_erased(error):
-                raise
+        await self._write(lambda by: unless_erased(by, None, call))
 
     async def _kept(self, text: str) -> str:
         """Return a text as it may enter the team. Raises ``InvalidValue`` if none may."""

@@ -144,6 +144,25 @@ def is_filter_error(raised: BaseException) -> bool:
     return outcome is not None and bool(outcome.details.get("filtered"))
 
 
+def is_outage(raised: BaseException) -> bool:
+    """Return whether an error is evidently that of a provider, a connection or the memory.
+
+    A cancellation counts too. A status such as 400 counts only with the response that had it,
+    since a guard may raise the error of a web framework. Ask ``was_blocked`` first, because a
+    provider's filter has a response too.
+    """
+    if isinstance(raised, BaseExceptionGroup):
+        return all(map(is_outage, raised.exceptions))
+    if isinstance(raised, CrdtmemError) or not isinstance(raised, Exception):
+        return True
+    if any(getattr(one, "response", None) is not None for one in (raised, raised.__cause__)):
+        return True
+    outcome = outcome_of(raised, "the model", "")
+    if isinstance(outcome, Response):
+        return isinstance(outcome.error("the model"), Unreachable)
+    return outcome is not None
+
+
 def is_broken_off(*finish_reasons: object) -> bool:
     """Return whether a content filter or a failure has ended a response that raised no error."""
     try:

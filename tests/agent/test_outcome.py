@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+from contextlib import suppress
 from functools import partial
 from unittest.mock import patch
 
@@ -468,6 +469,65 @@ def test_close_tells_of_a_rejection_that_the_memory_still_misses(shared, one, en
         with pytest.raises(KeyError if end == "error" else Unreachable, match="end of a turn"):
             {"close": one.close, "async with": lambda: asyncio.run(leave()), "error": fail}[end]()
         one.close()
+
+
+class StatusError(Exception):
+    """An error of a web framework or, with a response, of a provider's client."""
+
+    def __init__(self, status, response=None, body=None):
+        self.status_code, self.response, self.body = status, response, body
+
+
+@pytest.mark.parametrize("is_async", [False, True], ids=["with", "async with"])
+@pytest.mark.parametrize(
+    ("error", "kept"),
+    [
+        (PermissionError("no card numbers"), [FREE]),
+        (StatusError(400), [FREE]),
+        (StatusError(400, "response", {"code": "content_filter"}), []),
+        (StatusError(401, "response"), [CARD, FREE]),
+        (StatusError(503), [CARD, FREE]),
+        (ConnectionResetError(), [CARD, FREE]),
+        (TimeoutError(), [CARD, FREE]),
+        (Unreachable("the memory is down"), [CARD, FREE]),
+        (GeneratorExit(), [CARD, FREE]),
+    ],
+    ids=["guard", "web guard", "filter", "key", "busy", "reset", "slow", "memory", "left"],
+)
+def test_next_turn_stores_the_message_after_an_outage_but_not_after_a_guards_error(
+    shared, one, other, error, kept, is_async
+):
+    turn = one.of("alice", "may").turn(CARD)
+
+    def fail():
+        with turn:
+            turn.call_tool("remember", FREE)
+            raise error
+
+    async def afail():
+        async with turn:
+            await turn.acall_tool("remember", FREE)
+            raise error
+
+    with pytest.raises(type(error)):
+        asyncio.run(afail()) if is_async else fail()
+    say(other, [CARD, "Hello."], "")
+    assert stored(shared) == ["Hello.", *kept]
+
+
+def test_program_declares_an_unknown_error_an_outage_by_abandoning(shared, one):
+    with suppress(KeyError), one.of("alice", "may").turn(CARD) as turn:
+        turn.abandon()
+        raise KeyError("choices")
+    say(one, [CARD, "Hello."], "")
+    assert stored(shared) == ["Hello.", CARD]
+
+
+def test_guards_error_deletes_its_message_if_another_turn_has_carried_it(shared, one, other):
+    with suppress(PermissionError), one.of("alice", "may").turn(CARD):
+        say(other, [CARD, "Hello."], "")
+        raise PermissionError
+    assert stored(shared) == ["Hello."]
 
 
 def test_rejection_after_the_end_of_the_block_keeps_the_message_out(shared, one, other):

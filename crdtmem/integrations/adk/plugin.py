@@ -220,8 +220,9 @@ class CrdtMemory(BaseMemoryService, BasePlugin):
             await run.note_model_error(error)
 
     async def before_tool_callback(self, *, tool: Any, tool_args: Any, tool_context: Any) -> None:
-        """Mark a tool as part of the user's turn, so that its sub-agents share no user's words."""
-        if self._has_users and _turn_of_tool.get() is None:
+        """Mark a tool as part of its turn, whose user and rejection count for its sub-agents."""
+        outer = _turn_of_tool.get()
+        if outer is None or (self._has_users and not outer.user):
             _turn_of_tool.set(self._caller(tool_context))
 
     async def after_tool_callback(

@@ -12,7 +12,7 @@ from google.adk.events import Event
 from google.adk.utils import _sync_runner
 
 from crdtmem import Turn
-from crdtmem.agent import as_sent, is_broken_off, user_texts, was_blocked
+from crdtmem.agent import as_sent, is_broken_off, is_outage, user_texts, was_blocked
 from crdtmem.integrations.adk.events import (
     follows_user,
     is_block,
@@ -38,7 +38,8 @@ class Run:
         """Until the model has accepted the user's message: its agent, given texts and request."""
         self._answering: set[str] = set()
         """The agents that have got memories, and have not given their final response."""
-        self._last_call: Literal["asked", "failed", "going on", "answered"] = "asked"
+        self._last_call: Literal["asked", "down", "failed", "going on", "answered"] = "asked"
+        """A model is ``down`` after an outage. Any other failure may be that of a filter."""
 
     def expect(self, context: Any, request: Any) -> None:
         """Make the user's messages pending, and keep the request that shows their last form."""
@@ -58,26 +59,33 @@ class Run:
             self._answering.discard(agent)
             await self.turn.areject()
         elif is_broken_off(response.error_code):
-            self._last_call = "failed"
+            self._last_call = "down"
         else:
             parts = (response.content and response.content.parts) or ()
             goes_on = response.partial or any(one.function_call for one in parts)
             self._last_call = "going on" if goes_on else "answered"
             if self._first_request is not None and self._first_request[0] == agent:
-                _, given, request = self._first_request
-                self._first_request = None
-                self.turn.pending = as_sent(self.turn.pending, given, user_texts(said_in(request)))
+                self._note_sent()
+
+    def _note_sent(self) -> None:
+        """Keep the user's messages in the form that the model has got."""
+        if self._first_request is not None:
+            _, given, request = self._first_request
+            self._first_request = None
+            self.turn.pending = as_sent(self.turn.pending, given, user_texts(said_in(request)))
 
     async def note_model_error(self, error: BaseException) -> None:
         """Note a failed call of a model. ADK calls no further hook after a cancellation."""
-        self._last_call = "failed"
+        self._last_call = "down" if is_outage(error) else "failed"
         if was_blocked(error):
             await self.turn.areject()
         elif not isinstance(error, Exception):
             await self.accept()
 
     async def accept(self) -> None:
-        """Store the user's message, if the model has accepted it and the turn is open."""
+        """Store the user's message, if it has reached the model and the turn is open."""
+        if self._last_call == "down":
+            self._note_sent()
         if self.turn.state == "open" and self._first_request is None:
             await self.turn.aaccept()
 
@@ -86,7 +94,8 @@ class Run:
         if not (event.author in self._answering and event.is_final_response() and event.content):
             return
         self._answering.remove(event.author)
-        if self._first_request is not None and self._last_call == "failed":
+        if self._first_request is not None and self._last_call in ("down", "failed"):
+            await self.accept()
             await self.turn.aabandon("its model has failed")
         elif self._first_request is not None or is_block(event):
             await self.turn.areject()  # A guard has answered in place of the model.
@@ -95,7 +104,7 @@ class Run:
                 await self.turn.for_agent(event.author).afinish(answer)
 
     async def end(self, events: list[Event], error: Exception | None) -> None:
-        """End the turn. The message of a run that has gone past its first call is stored."""
+        """End the turn. Its message is stored if it has reached the model."""
         for event in reversed(events):
             await self.store_answer(event)
         is_unsent = self._first_request is not None and self._last_call == "asked"

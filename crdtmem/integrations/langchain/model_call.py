@@ -33,6 +33,8 @@ class ModelCall(BaseCallbackHandler):
         self.messages: list[Any] = []
         self.is_blocked = False
         """Whether a provider has blocked the last request, whatever middleware makes of that."""
+        self.has_failed = False
+        """Whether the model itself has raised an error for the last request."""
         self._copies: list[tuple[Any, Any]] = []
         self._tagged = ""
 
@@ -62,24 +64,25 @@ class ModelCall(BaseCallbackHandler):
         """Note whether a provider has blocked a request with an answer."""
         answers = [one for choices in response.generations for one in choices[:1]]
         self.is_blocked = any(was_blocked([one, one.generation_info]) for one in answers)
+        self.has_failed = False
 
     def on_llm_error(self, error: BaseException, **_: Any) -> None:
         """Note whether a provider has blocked a request with an error."""
-        self.is_blocked = was_blocked(error)
+        self.is_blocked, self.has_failed = was_blocked(error), True
 
     @contextmanager
     def unless_reported(self, sent: Any) -> Iterator[None]:
         """Note the request and the error of a block that calls a model, if no callback does."""
-        known, is_blocked = len(self.messages), False
+        known, is_blocked, has_failed = len(self.messages), False, False
         try:
             yield
         except BaseException as error:
-            is_blocked = was_blocked(error)
+            is_blocked, has_failed = was_blocked(error), True
             raise
         finally:
             if len(self.messages) == known and isinstance(sent, list):
                 self.messages += convert_to_messages(sent)
-                self.is_blocked = is_blocked
+                self.is_blocked, self.has_failed = is_blocked, has_failed
 
     def form_of(self, question: Message) -> list[Message]:
         """Return a question as the model has got it; nothing if a guard has removed it."""

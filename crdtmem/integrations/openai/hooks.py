@@ -35,7 +35,12 @@ def _tools_around() -> list[tuple[Turn, Verdicts]]:
     return [*filter(None, map(_runs_of_tools.get, callbacks_around()))]
 
 
-find_turns_by(lambda: next((turn for turn, _ in _tools_around() if turn.user), None))
+def _calling_turn() -> Turn | None:
+    """Return the turn of a tool that runs the caller; a user's goes before that of a team."""
+    return min((turn for turn, _ in _tools_around()), key=lambda turn: not turn.user, default=None)
+
+
+find_turns_by(_calling_turn)
 
 
 class MemoryHooks(RunHooks, UserFilter):

@@ -13,7 +13,7 @@ from pydantic_ai import DeferredToolRequests, FunctionToolset, RunContext, Tool
 from pydantic_ai._run_context import get_current_run_context
 from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering
 from pydantic_ai.direct import model_request
-from pydantic_ai.exceptions import AgentRunError, ModelRetry, UserError
+from pydantic_ai.exceptions import AgentRunError, ModelAPIError, ModelRetry, UserError
 from pydantic_ai.messages import (
     BinaryContent,
     ModelRequest,
@@ -33,6 +33,7 @@ from crdtmem.agent import (
     calling_user,
     check_finish,
     is_in_tool,
+    is_outage,
     message_of,
     offered_tools,
     only_user,
@@ -100,6 +101,8 @@ class CrdtMemory(AbstractCapability[Any]):
         self._has_reached_model = False
         self._is_blocked = False
         """Whether a provider has blocked the last call of the model."""
+        self._is_down = False
+        """Whether that call has failed by an outage. An unknown error may be that of a filter."""
         self._failure: BaseException | None = None
         """The last error of the model, or else of the run, unless a guard has raised it."""
         self._guards_error: Exception | None = None
@@ -124,6 +127,10 @@ class CrdtMemory(AbstractCapability[Any]):
                 said[-1] = said[-1]._replace(id=str(name))
             chat, resumes = self._conversation(ctx), not unanswered(said)
             self._turn = chat.turn(said, is_users=self._is_users, resumes=resumes)
+            # The history may keep a message that a guard has blocked before any hook of ours.
+            passed = _said([one for one in ctx.messages if one.run_id == ctx.run_id], ctx.prompt)
+            own = said[-max(len(unanswered(passed)), 1) :]
+            self._turn.pending = [one for one in self._turn.pending if one in own]
         return self._turn
 
     def _turn_for_tool(self, ctx: RunContext[Any]) -> Turn:
@@ -199,9 +206,12 @@ class CrdtMemory(AbstractCapability[Any]):
                 self._guards_error = error
             raise
 
-    async def on_model_request_error(self, ctx: Any, *, error: Exception, **_: Any) -> Any:
+    async def on_model_request_error(
+        self, ctx: Any, *, request_context: Any, error: Exception
+    ) -> Any:
         """Note a failure of the model, and whether a provider's filter has caused it."""
         self._failure, self._is_blocked = error, was_blocked(error)
+        self._unguarded, self._is_down = request_context, is_outage(error)
         raise error
 
     async def on_run_error(self, ctx: Any, *, error: BaseException) -> Any:
@@ -226,7 +236,7 @@ class CrdtMemory(AbstractCapability[Any]):
     ) -> ModelResponse:
         """Note the user's messages in the form that the model has accepted."""
         self._note_sent(ctx, request_context)
-        self._is_blocked = _is_block(response)
+        self._is_blocked, self._is_down = _is_block(response), False
         return response
 
     def _note_sent(self, ctx: RunContext[Any], request: ModelRequestContext) -> None:
@@ -236,7 +246,7 @@ class CrdtMemory(AbstractCapability[Any]):
             self._has_reached_model = True
 
     async def _store_prompt(self, ctx: RunContext[Any], turn: Turn) -> None:
-        """Store the prompt of a cancelled run, if the form that the model has got is known."""
+        """Store the prompt of a run without an answer, if the form that the model got is known."""
         if self._unguarded is not None:
             self._note_sent(ctx, self._unguarded)
         if self._has_reached_model:
@@ -264,7 +274,8 @@ class CrdtMemory(AbstractCapability[Any]):
         if self._is_blocked or is_guards:
             await turn.areject()
             return
-        if not is_exception:
+        # The error of a stream that has begun passes no hook of the model's request.
+        if self._is_down or isinstance(error, ModelAPIError) or not is_exception:
             await self._store_prompt(ctx, turn)
         await turn.aabandon(f"its run has ended by {type(error).__name__}")
 
@@ -272,6 +283,8 @@ class CrdtMemory(AbstractCapability[Any]):
         if self._is_blocked or not (self._has_reached_model or self._failure):
             await turn.areject()  # A provider or a guard has answered in place of the model.
         elif not self._has_reached_model:
+            if self._is_down:
+                await self._store_prompt(ctx, turn)
             await turn.aabandon("its model has failed")
         else:
             if isinstance(result.output, DeferredToolRequests):

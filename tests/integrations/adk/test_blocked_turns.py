@@ -88,6 +88,32 @@ def test_only_a_block_undoes_the_tools_of_a_run(shared, error, kept):
     assert stored(shared) == kept
 
 
+def test_message_is_stored_if_its_model_is_down_from_the_start(shared):
+    class Down(Replying):
+        async def generate_content_async(self, llm_request, stream=False):
+            raise self.replies[0]
+            yield
+
+    with pytest.raises(ConnectionError):
+        asyncio.run(chat(Down(replies=[ConnectionError()]), [CrdtMemory(shared)]))
+    assert stored(shared) == ["Hi"]
+
+
+@pytest.mark.parametrize("is_blocked", [False, True])
+def test_finding_of_a_sub_agent_goes_if_the_outer_run_is_blocked(shared, is_blocked):
+    memory = CrdtMemory(shared, team="scouts", users=False)
+
+    async def ask() -> str:
+        """Ask the scout."""
+        call = calling("share_finding", text="The port is closed.", topic="port", evidence="")
+        await chat(Replying(replies=[call, "Closed."]), [memory], memory.tools)
+        return "Closed."
+
+    model = Replying(replies=[calling("ask"), BLOCKS["filtered answer"] if is_blocked else "No."])
+    asyncio.run(chat(model, [memory], [ask]))
+    assert ("closed" in memory.memory.of().before("The port?").text) != is_blocked
+
+
 def test_message_is_stored_if_its_run_is_cancelled_in_a_tool(shared):
     async def cancel():
         async def wait() -> None:

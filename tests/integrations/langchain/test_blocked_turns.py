@@ -20,6 +20,7 @@ from langchain_core.messages import AIMessage, HumanMessage, ToolMessage
 from langchain_core.outputs import ChatGeneration, ChatResult
 from langchain_openai import ChatOpenAI
 from langgraph.checkpoint.memory import InMemorySaver
+from langgraph.graph import MessagesState, StateGraph
 from langgraph.types import Command
 from openai import BadRequestError
 
@@ -43,6 +44,8 @@ class Replying(BaseChatModel):
 
     def _generate(self, *_, **__):
         reply = self.replies.pop(0) if self.replies else AIMessage("Fine.")
+        if isinstance(reply, Exception):
+            raise reply
         return ChatResult(generations=[ChatGeneration(message=reply)])
 
 
@@ -137,6 +140,70 @@ def test_message_that_an_earlier_hook_blocks_is_not_stored_later(shared, hook, i
         say(CARD)
     say("Hello?", "Anybody there?")
     assert stored(shared) == ["Anybody there?", "Fine.", "Hello?"]
+
+
+def _refuse_cards(request, handler):
+    if request.messages[-1].text == CARD:
+        raise Refused
+    return handler(request)
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("is_nested", [False, True], ids=["agent", "node of a graph"])
+@pytest.mark.parametrize("texts", ["Hello?", ["Anybody there?", "Hello?"]], ids=["one", "two"])
+def test_run_stores_only_its_own_input_if_the_guard_is_listed_first(shared, texts, is_nested):
+    middleware = [wrap_model_call(_refuse_cards), CrdtMemory(shared, user="alice", tools=False)]
+    saver = InMemorySaver()
+    agent = create_agent(
+        Replying(replies=[]), middleware=middleware, checkpointer=None if is_nested else saver
+    )
+    if is_nested:
+        graph = StateGraph(MessagesState).add_node("clerk", agent)
+        agent = graph.set_entry_point("clerk").compile(saver)
+    with pytest.raises(Refused):
+        agent.invoke({"messages": CARD}, MAY)
+    agent.invoke({"messages": texts}, MAY)
+    assert stored(shared) == [*["Anybody there?"] * (texts != "Hello?"), "Fine.", "Hello?"]
+
+
+def test_own_input_is_stored_if_middleware_redacts_it_and_adds_to_it(shared):
+    def rewrite(state, runtime):
+        redacted = HumanMessage("My card is [card].", id=state["messages"][0].id)
+        return {"messages": [redacted, HumanMessage("Be brief.")]}
+
+    agent = agent_of(shared, Replying(replies=[]), before_model(rewrite))
+    agent.invoke({"messages": [CARD, "Hello?"]}, MAY)
+    assert stored(shared) == ["Be brief.", "Fine.", "Hello?", "My card is [card]."]
+
+
+def test_run_that_is_resumed_after_an_outage_stores_its_message_once(shared):
+    agent = agent_of(shared, Replying(replies=[ConnectionError()]))
+    with pytest.raises(ConnectionError):
+        agent.invoke({"messages": ["Anybody there?", "Hello?"]}, MAY)
+    agent.invoke(None, MAY)
+    assert stored(shared) == ["Anybody there?", "Fine.", "Hello?"]
+
+
+def test_outage_that_middleware_words_as_an_answer_stores_only_the_message(shared):
+    middleware = [ModelRetryMiddleware(max_retries=0), CrdtMemory(shared, user="alice")]
+    agent = create_agent(Replying(replies=[ConnectionError()]), middleware=middleware)
+    assert "ConnectionError" in agent.invoke({"messages": "Hello?"})["messages"][-1].text
+    assert stored(shared) == ["Hello?"]
+
+
+@pytest.mark.parametrize("is_blocked", [False, True])
+def test_finding_goes_if_a_guard_blocks_the_answer(shared, is_blocked):
+    def guard(state, runtime):
+        if is_blocked and not state["messages"][-1].tool_calls:
+            raise Refused
+
+    finding = {"text": "The port is closed.", "topic": "port", "evidence": ""}
+    call = AIMessage("", tool_calls=[{"name": "share_finding", "args": finding, "id": "1"}])
+    memory = CrdtMemory(shared, team="scouts")
+    agent = create_agent(Replying(replies=[call]), middleware=[memory, after_model(guard)])
+    with suppress(Refused):
+        agent.invoke({"messages": "Check the port."})
+    assert ("closed" in memory.memory.of().before("The port?").text) != is_blocked
 
 
 def test_message_of_a_tool_is_not_the_users_after_a_resumption(shared):

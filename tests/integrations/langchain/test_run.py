@@ -89,7 +89,8 @@ def test_failed_run_logs_its_dropped_message(caplog):
 
 
 @pytest.mark.parametrize("fails", ["guard", "late guard", "model"])
-def test_next_run_stores_the_message_of_a_failed_run_unless_a_guard_blocked_it(fails):
+@pytest.mark.parametrize("order", [1, -1], ids=["in order", "reversed"])
+def test_failed_run_stores_its_message_once_unless_a_guard_blocked_it(fails, order):
     failures = [fails]
 
     def fail(name):
@@ -105,12 +106,13 @@ def test_next_run_stores_the_message_of_a_failed_run_unless_a_guard_blocked_it(f
         lambda request, handler: [handler(request), fail("late guard")][0], name="b"
     )
     with Shared("memory:") as shared:
-        middleware = [late, CrdtMemory(shared, user="alice", tools=False), guard]
+        middleware = [late, CrdtMemory(shared, user="alice", tools=False), guard][::order]
         agent = create_agent(
             Flaky(responses=[]), middleware=middleware, checkpointer=InMemorySaver()
         )
         thread = {"configurable": {"thread_id": "may"}}
         with pytest.raises(ConnectionError):
             agent.invoke({"messages": SAID}, thread)
+        assert stored(shared) == [SAID] * (fails == "model")
         agent.invoke({"messages": "Hello?"}, thread)
         assert stored(shared) == ["Hello?", *[SAID] * (fails == "model"), ANSWER]

@@ -79,16 +79,17 @@ def test_cancelled_stream_stores_a_message_that_has_passed(has_passed, caplog):
     assert "may lack" not in caplog.text
 
 
-def test_failed_run_logs_its_dropped_message(caplog):
+@pytest.mark.parametrize(("error", "kept"), [(ConnectionError, [SAID]), (KeyError, [])])
+def test_failed_run_stores_its_message_after_an_outage_or_logs_its_loss(error, kept, caplog):
     class Down(ScriptedModel):
         async def get_response(self, *_, **__):
-            raise ConnectionError
+            raise error
 
     with Shared("memory:") as shared:
-        with pytest.raises(ConnectionError):
+        with pytest.raises(error):
             asyncio.run(Runner.run(Agent("clerk", model=Down([])), SAID, **options(shared)))
-        assert stored(shared) == []
-    assert "a turn drops 1 message" in caplog.text
+        assert stored(shared) == kept
+    assert ("a turn drops 1 message" in caplog.text) == (not kept)
 
 
 @pytest.mark.parametrize("is_erased", [False, True])

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from dataclasses import replace
 
 import pytest
-from pydantic_ai import Agent, ModelHTTPError, ToolReturn
+from pydantic_ai import Agent, ModelHTTPError, ToolReturn, capture_run_messages
 from pydantic_ai.capabilities import AbstractCapability
 from pydantic_ai.exceptions import SkipModelRequest
-from pydantic_ai.messages import ModelResponse, TextPart, ThinkingPart, ToolCallPart
+from pydantic_ai.messages import ModelRequest, ModelResponse, TextPart, ThinkingPart, ToolCallPart
 from pydantic_ai.models.function import DeltaToolCall, FunctionModel
 
 from crdtmem import Shared
@@ -61,7 +62,7 @@ ENDINGS = {
     "canned answer": (FINE, []),
     "validator": (FINE, []),
     "after_run": (FINE, []),
-    "outage": (ModelHTTPError(503, "m"), [NOTE]),
+    "outage": (ModelHTTPError(503, "m"), ["I have a horse.", NOTE]),
 }
 
 
@@ -81,6 +82,33 @@ def test_only_a_block_undoes_the_tools_of_a_run(shared, ending):
     with suppress(Refused, ModelHTTPError):
         agent.run_sync("I have a horse.")
     assert stored(shared) == kept
+
+
+@pytest.mark.parametrize("prompt", ["Hello?", None])
+def test_run_stores_a_message_of_its_history_only_if_it_has_no_prompt(shared, prompt):
+    history = [*map(ModelRequest.user_text_prompt, ["I ride.", "I swim."])]
+    agent = Agent(replying(FINE), capabilities=[CrdtMemory(shared, user="alice")])
+    agent.run_sync(prompt, message_history=history)
+    assert stored(shared) == ["Fine.", *([prompt] if prompt else ["I ride.", "I swim."])]
+
+
+def test_prompt_of_an_outage_is_stored_once_as_the_model_has_got_it(shared):
+    class Redacting(AbstractCapability):
+        async def prepare_model_request(self, ctx, request_context):
+            def redacted(part):
+                is_secret = part.content == "I have a viper."
+                return replace(part, content="I have a cat.") if is_secret else part
+
+            sent = [replace(m, parts=[*map(redacted, m.parts)]) for m in request_context.messages]
+            return replace(request_context, messages=sent)
+
+    capabilities = [CrdtMemory(shared, user="alice"), Redacting()]
+    agent = Agent(replying(ModelHTTPError(503, "m"), FINE), capabilities=capabilities)
+    with capture_run_messages() as history, pytest.raises(ModelHTTPError):
+        agent.run_sync("I have a viper.")
+    assert stored(shared) == ["I have a cat."]
+    agent.run_sync("Hello?", message_history=history)
+    assert stored(shared) == ["Fine.", "Hello?", "I have a cat."]
 
 
 def test_error_of_a_streams_reader_does_not_undo_the_tools(shared):
