@@ -24,9 +24,11 @@ class TentativeClaims:
         self.ids: set[bytes] = set()
         """The ids of its claims, one for each attempt."""
         self.fact_ids: list[str] = []
-        """The fact of its topic; after a settlement also the rivals of that fact."""
+        """The fact of its topic; after a settlement also its rivals. Empty once it is ended."""
         self.loser: Fact | None = None
         """The fact of a finding, if that had lost against another, which is to be contested."""
+        self.is_being_taken_back = False
+        """Whether a rejection has begun, whose retry must go on although the claims are gone."""
         self._replaced: set[bytes] = set()
 
     def note_finding(self, fact_id: str, before: Claimed | None, replaced: Sequence[Vote]) -> None:

@@ -34,8 +34,9 @@ from crdtmem.version import PREVIOUS_RELEASE
 PACKAGES = {"crdtmem", "gossip", "simulations"}
 DOCUMENTED = {
     "crdtmem.agent": "AnyMemory Message OfferedTool Place adapter_name as_sent check_finish "
-    "ending_with find_turns_by is_broken_off is_in_tool line_of mark_in message_of offered_tools "
-    "openai_mark sync_method time_us unanswered user_texts with_breakpoints with_own_connections",
+    "ending_with find_turns_by is_broken_off is_in_tool is_outage line_of mark_in message_of "
+    "offered_tools openai_mark sync_method time_us unanswered user_texts with_breakpoints "
+    "with_own_connections",
     "crdtmem.crdt.entries": "Entry",
     "crdtmem.crdt.resolvers.base": "recency",
     "crdtmem.integrations.adk": "CrdtMemory",
@@ -82,6 +83,7 @@ Files SyncFiles: conflict settle
 Merge
 Merge: how key
 Policy: schema
+crdtmem.agent: is_outage
 crdtmem.testing.laws: MergeExample ModelReport
 """)
 """The Python names that this version documents too. Its list takes their place."""

@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
-from crdtmem import AgentMemory, Team
+from crdtmem import AgentMemory, Team, Unreachable
 from crdtmem.teams.findings import Findings
 
 OPEN, CLOSED, FLOODED = "The port is open.", "The port is closed.", "The port is flooded."
@@ -158,6 +158,18 @@ def test_settlement_of_a_rejected_turn_leaves_the_dispute(scouts, ada, text, top
         settle(turn, text)
         assert "contested" not in scouts.told().text
         turn.reject()
+    assert scouts.told().text == before
+
+
+def test_next_turn_completes_the_rejection_of_a_settlement(scouts, ada):
+    rival = scouts.agent("bo").share(CLOSED, topic="harbour")
+    scouts.facts.relate(scouts.facts.get(key="port").id, "conflicts", rival)
+    before = scouts.told().text
+    with scouts.agent("planner").turn("Decide on the port.") as turn:
+        settle(turn, OPEN)
+        with patch.object(Findings, "_contest_again", side_effect=Unreachable("it is down")):
+            turn.reject()
+    scouts.agent("planner").before("Anything else?")
     assert scouts.told().text == before
 
 

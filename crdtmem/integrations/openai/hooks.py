@@ -37,7 +37,8 @@ def _tools_around() -> list[tuple[Turn, Verdicts]]:
 
 def _calling_turn() -> Turn | None:
     """Return the turn of a tool that runs the caller; a user's goes before that of a team."""
-    return min((turn for turn, _ in _tools_around()), key=lambda turn: not turn.user, default=None)
+    turns = [turn for turn, _ in _tools_around()]
+    return next((turn for turn in turns if turn.user), next(iter(turns), None))
 
 
 find_turns_by(_calling_turn)
