@@ -258,6 +258,7 @@ class State:
         "folds",
         "in_space",
         "index",
+        "is_upgraded",
         "packing",
         "prolonged",
         "shapes",
@@ -281,6 +282,8 @@ class State:
         self.evicted: Container[int] = frozenset()
         # These, and the ids that were never admitted.
         self.outsiders: Container[int] = frozenset()
+        # Whether the cluster is upgraded, as the membership knows it: see ``crdt.features``.
+        self.is_upgraded: Callable[[], bool] = lambda: False
         self.folds = Folds()
         self.packing: Packing[Table] = Packing()
 

@@ -87,6 +87,33 @@ def test_edits_merge_alike_after_the_only_node_with_the_mark_is_evicted(cluster:
     check_merge(cluster, "third", "second", OLD)
 
 
+def test_corrected_facts_keep_their_replacement_at_both_versions(cluster: Cluster) -> None:
+    def correct_at(name: str, user: str) -> set[str]:
+        """Correct two related facts; return the authors of the verdict as the nodes list it."""
+        facts = cluster.clients[name].space("care").facts.of(user=user)
+        old, new = facts.add("10 mg of warfrin.").id, facts.add("5 mg.").id
+        judge = cluster.clients[name].session(author="judge").space("care").facts.of(user=user)
+        judge.relate(new, "replaces", old)
+        facts.update(old, text="10 mg of warfarin.")
+        facts.update(new, text="4 mg.")
+        cluster.catch_up()
+        authors = set()
+        for memory in cluster.clients.values():
+            (listed,) = memory.space("care").facts.of(user=user).get_all(where={"id": old})
+            assert [*listed.replaced_by] == [new]
+            authors.add(listed.verdicts[0].author)
+        return authors
+
+    cluster.restart("founder", NEW)
+    assert correct_at("founder", "ann") == correct_at("second", "bea") == {""}
+    cluster.restart("second", NEW)
+    wait_until(lambda: regions_with(UPGRADED_MARK, cluster.clients["second"]), "the upgrade")
+    assert correct_at("second", "cy") == {"judge"}
+    for user in ("ann", "bea"):
+        facts = cluster.clients["second"].space("care").facts.of(user=user).get_all()
+        assert [str(one) for one in facts if not one.replaced_by] == ["4 mg."]
+
+
 def test_previous_release_is_refused_once_all_members_are_upgraded(
     cluster: Cluster, tmp_path: Path
 ) -> None:

@@ -295,6 +295,10 @@ class Fact(Claim):
         """The claims of the facts that replace this one, by id; empty claims if they are gone."""
         return self._related(REPLACED_BY) if self.verdicts else {}
 
+    @property
+    def _all_claims(self) -> tuple[Claim, ...]:
+        return self.claims or (self,)
+
     def _related(self, relation: str) -> dict[str, Claim]:
         return {one.fact_id: one.claim for one in self.verdicts if one.relation == relation}
 
@@ -312,7 +316,7 @@ class Fact(Claim):
     @property
     def observed(self) -> Observed:
         """A token for these claims: as ``expect`` it makes a write fail if they have changed."""
-        dots = [parse_dot(claim.dot) for claim in self.claims or (self,)]
+        dots = [parse_dot(claim.dot) for claim in self._all_claims]
         return Observed([dot for dot in dots if dot is not None])
 
     def as_value(self) -> dict[str, Any]:

@@ -15,15 +15,21 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from dataclasses import dataclass, field, fields
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from crdtmem.api.facts.fact import Claim, Fact, Verdict
+from crdtmem.api.facts.fact import Claim, Fact, Verdict, began_us
 from crdtmem.api.facts.model_calls import waiting_out_rate_limits
 from crdtmem.api.facts.nearest import are_of_one_replica
-from crdtmem.api.facts.verdicts import CARRIED_OVER
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.common.callbacks import run_callback
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
-from crdtmem.crdt.facts.verdicts import COMPATIBLE, CONFLICTS, JUDGED, RELATIONS, REPLACES
+from crdtmem.crdt.facts.verdicts import (
+    COMPATIBLE,
+    CONFLICTS,
+    CORRECTION,
+    JUDGED,
+    RELATIONS,
+    REPLACES,
+)
 from crdtmem.errors import (
     ConditionFailed,
     HistoryGap,
@@ -234,13 +240,13 @@ class Judging:
             return
         # A replaced fact is never among the nearest.
         verdicts = own.verdicts if (own := await facts.get(fact_id)) else ()
-        carried = [one.fact_id for one in verdicts if one.judge == CARRIED_OVER and not one.gone]
-        for other_id in dict.fromkeys([*[other.id for other in others], *carried]):
+        reworded = [one.fact_id for one in verdicts if one.judge == CORRECTION and not one.gone]
+        for other_id in dict.fromkeys([*[other.id for other in others], *reworded]):
             # Read just before the call, so that no deleted or erased text goes to a judge.
             fact, other = await facts.get(fact_id), await facts.get(other_id)
             if not (fact and other) or {fact.dot, other.dot} in self._unanswered:
                 continue
-            if (held := await facts.verdict(fact_id, other_id)) and held.judge != CARRIED_OVER:
+            if (held := await facts.verdict(fact_id, other_id)) and held.judge != CORRECTION:
                 continue
             earlier, later = sorted((fact, other), key=_age)
             is_stored = await self._passes(earlier, later) and await self._store(
@@ -315,4 +321,7 @@ class Judging:
 
 def _age(fact: Claim) -> tuple[int, tuple[int, int]]:
     """Return a key that sorts facts by the time since which their present claims hold."""
+    if isinstance(fact, Fact) and fact.replaced_by:
+        # Its correction is no news that could replace a later fact.
+        return began_us(fact), fact.order
     return fact.valid_at_us or fact.recorded_at_us, fact.order

@@ -24,7 +24,7 @@ A fact's user is a subject of every entry that is written to the fact, so an era
 from __future__ import annotations
 
 import unicodedata
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar, Final
 
 from crdtmem.crdt.batch import Segment
@@ -44,17 +44,22 @@ from crdtmem.crdt.entries import (
 )
 from crdtmem.crdt.facts.fact_ids import is_id_of_statement, is_same_statement, normalised
 from crdtmem.crdt.facts.moves import first_dot, first_position, is_of_move, without_pending
-from crdtmem.crdt.facts.turns import MESSAGE, SPEAKERS
+from crdtmem.crdt.facts.turns import CUT, MESSAGE, SPEAKERS
 from crdtmem.crdt.facts.verdicts import (
     COMPATIBLE,
     CONFLICTS,
     FIELD_PREFIX,
+    FORMER,
     JUDGED,
     MOST_VERDICTS,
+    NO_CLAIM,
+    REPLACED_BY,
+    REPLACES,
     VERDICTS,
     checked_verdict,
     digest_of,
     other_of,
+    wordings_in,
 )
 from crdtmem.crdt.resolvers.base import recency
 from crdtmem.crdt.resolvers.support import best_supported_claim
@@ -209,6 +214,8 @@ class FactType(NestedType):
             labels = [label for label in labels if label[0] != KIND_FIELD]
         dot = None if claim is None else self._claim(view, claim, changes)
         if claim is not None and is_claimed:
+            if CUT in changes.get("metadata", ()):
+                labels += _renewed_endings(view, claim)
             _remove_ended_verdicts(view)
         for field, value in labels:
             held = view.supersede_all(view.slot(field))
@@ -410,6 +417,9 @@ def _add_labels(shown: dict[str, Any], place: FieldSlots, reader: Reader) -> Non
             is_judged = True
     if is_judged:
         shown[JUDGED] = _stored_verdicts(place, reader)
+        claims = [one for one in reader.live(place[CLAIM]) if wordings_in(one[2].metadata)]
+        if claims and (former := former_wordings(claims, {claim_digest(shown)})):
+            shown[JUDGED] = [{**one, FORMER: [*former]} for one in shown[JUDGED]]
 
 
 def _is_add_without_key(view: WriteView, claim: Mapping[str, Any], decision: Any) -> bool:
@@ -491,12 +501,38 @@ def _stored_verdicts(place: FieldSlots, reader: Reader) -> list[dict[str, Any]]:
     return list(found.values())
 
 
+def former_wordings(claims: Iterable[Entry], digests: Collection[str]) -> list[str]:
+    """Return the digests of the former wordings of those claims that have some digests."""
+    named = [entry for entry in claims if claim_digest(entry[1]) in digests]
+    return [*dict.fromkeys([one for entry in named for one in wordings_in(entry[2].metadata)])]
+
+
+def _verdict_fields(view: WriteView) -> dict[Field, tuple[Entry, ...]]:
+    return {field: entries for field, entries in view.fields() if other_of(field)}
+
+
+def _renewed_endings(view: WriteView, rest: Mapping[str, Any]) -> list[tuple[str, Any]]:
+    """Return the endings of an answer for what a cut leaves, which must name no former wording."""
+    return [
+        (str(field), {**entry[1], "own": claim_digest(rest)})
+        for field, entries in _verdict_fields(view).items()
+        for entry in entries[-1:]
+        if entry[1]["other"] == NO_CLAIM and entry[2].trust <= view.trust
+    ]
+
+
 def _remove_ended_verdicts(view: WriteView) -> None:
-    """Remove the verdicts on claims that the fact no longer has, so that none can return."""
-    judged = [(field, entries) for field, entries in view.fields() if other_of(field)]
-    digests = {claim_digest(entry[1]) for entry in view.slot(CLAIM)} if judged else set()
-    for field, entries in judged:
-        view.remove(view.supersede_all([e for e in entries if e[1]["own"] not in digests]), field)
+    """Remove the verdicts on claims that the fact no longer has, so that none can return.
+
+    A replacement of a former wording stays, and so do the verdicts that may overrule it.
+    """
+    claims = view.slot(CLAIM) if (judged := _verdict_fields(view)) else ()
+    digests = {claim_digest(entry[1]) for entry in claims}
+    wordings = digests.union(former_wordings(claims, digests))
+    for field, entries in judged.items():
+        has_replacement = any(entry[1]["relation"] in (REPLACES, REPLACED_BY) for entry in entries)
+        named = wordings if has_replacement else digests
+        view.remove(view.supersede_all([e for e in entries if e[1]["own"] not in named]), field)
 
 
 def _make_room_for_verdicts(view: WriteView, labels: Mapping[str, Any]) -> None:
@@ -505,7 +541,7 @@ def _make_room_for_verdicts(view: WriteView, labels: Mapping[str, Any]) -> None:
     The least trusted go first; among these ``compatible``, which has no effect, then the oldest.
     Raises ``LimitExceeded``, and stages nothing, if there are not enough of them.
     """
-    held = {field: entries for field, entries in view.fields() if other_of(field)}
+    held = _verdict_fields(view)
     written = {field for field, value in labels.items() if other_of(field) and value is not None}
     staying = [field for field in held if field not in labels]
     excess = len(staying) + len(written) - MOST_VERDICTS

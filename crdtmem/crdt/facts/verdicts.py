@@ -9,6 +9,11 @@ the rescue of lost writes give a claim a new dot. It *holds* while both facts sh
 twin is there, and it hides no claim of higher trust. Of several verdicts on one pair, that with the
 highest trust *rules*, then the latest.
 
+A correction gives a statement another *wording*, and its claim lists the former ones by digest.
+The verdicts on the latest judged wordings rule. If these are former wordings, only a replacement
+holds: ``same``, ``conflicts`` and ``compatible`` were said of the words. An ``add`` over a key
+begins another statement.
+
 A replacement outlasts the newer fact: deleting "3 mg" does not make "10 mg" true again. The older
 fact's entry is then an *ending*, and holds without its twin until it is removed.
 
@@ -24,7 +29,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from functools import wraps
 from hashlib import blake2b
-from typing import Any, Final, cast
+from typing import Any, Final, NamedTuple, cast
 
 from crdtmem.crdt.entries import Field, Siblings, Slot
 from crdtmem.errors import InvalidValue
@@ -35,6 +40,24 @@ VERDICTS: Final = "verdicts"
 
 JUDGED: Final = "judged"
 """The name under which the value of a fact lists its stored verdicts, also those that ended."""
+
+FORMER: Final = "former"
+"""The name under which stored verdicts list the former wordings of their fact, the latest first."""
+
+WORDINGS: Final = "$wordings"
+"""The metadata of a corrected claim with the digests of its former wordings, the latest first."""
+
+CORRECTION: Final = "correction"
+"""The judge of a replacement whose newer fact has been reworded since. A judge is asked again."""
+
+SETTLEMENT: Final = "_settlement"
+"""The metadata that marks a fact which a settlement has added, with its sides' citations."""
+
+UNTIL_UPGRADE: Final = "$until_upgrade"
+"""The metadata of a write that repeats a verdict for nodes that know no former wordings.
+
+An upgraded cluster skips the write, so that the verdict stays that of its author.
+"""
 
 FIELD_PREFIX: Final = "verdict:"
 
@@ -72,9 +95,17 @@ def digest_of(content: bytes) -> str:
     return blake2b(content, digest_size=_DIGEST_BYTES).hexdigest()
 
 
-def opposite(relation: str) -> str:
-    """Return a relation as the other fact sees it."""
-    return {REPLACES: REPLACED_BY, REPLACED_BY: REPLACES}.get(relation, relation)
+def wordings_in(metadata: Mapping[str, Any]) -> list[str]:
+    """Return the former wordings in a claim's metadata, which any client may have written."""
+    held = metadata.get(WORDINGS)
+    return [one for one in held if type(one) is str] if type(held) is tuple else []
+
+
+def twin_of(verdict: Value) -> Value:
+    """Return a stored verdict as the other fact sees it."""
+    relation = verdict["relation"]
+    opposite = {REPLACES: REPLACED_BY, REPLACED_BY: REPLACES}.get(relation, relation)
+    return {**verdict, "relation": opposite, "own": verdict["other"], "other": verdict["own"]}
 
 
 def allowed(relation: str, trust: int, own_trust: int, other_trust: int) -> str:
@@ -124,6 +155,19 @@ def has_effects(fact: Mapping[str, Any]) -> bool:
 def began(fact: Mapping[str, Any]) -> int:
     """Return since when a fact holds, or else when it was first stated."""
     return int(fact.get("valid_at_us") or fact.get("created_at_us") or fact["recorded_at_us"])
+
+
+class Replacement(NamedTuple):
+    """A replacement that outlasts the rewording of a fact."""
+
+    newer: str
+    older: str
+    judge: str
+    version: str
+    is_gone: bool
+    """Whether the newer fact is gone."""
+    holds: bool
+    """Whether its stored verdict holds for the new words, so that it need not be stated again."""
 
 
 _UNKNOWN: Final = object()
@@ -216,17 +260,19 @@ class Rulings:
         return self._digest(self.fact(key) or {})
 
     @remembered
-    def between(self, key: str, other_key: str) -> Value | None:
-        """Return the verdict that rules on two facts, as the first one sees it, or ``None``."""
+    def _wordings(self, key: str) -> Sequence[str]:
+        """Return the digest of a fact's claim, and then those of its former wordings."""
+        stored = (self.fact(key) or {}).get(JUDGED) or [{}]
+        return self._digest_of(key), *stored[0].get(FORMER, ())
+
+    def _ruling(self, key: str, other_key: str) -> Value | None:
+        """Return the stored verdict that rules on the latest judged wordings of two facts."""
         own, other = self.fact(key), self.fact(other_key)
         if own is None or other is None or key == other_key or own.get("user") != other.get("user"):
             return None
-        digests = self._digest_of(key), self._digest_of(other_key)
-        here = _stored(own, other_key, digests)
-        there = [
-            {**one, "relation": opposite(one["relation"])}
-            for one in _stored(other, key, digests[::-1])
-        ]
+        mine, theirs = self._wordings(key), self._wordings(other_key)
+        here = _stored(own, other_key, mine, theirs)
+        there = [*map(twin_of, _stored(other, key, theirs, mine))]
         trusts = own["trust"], other["trust"]
         twinned = {*map(_stated, here)} & {*map(_stated, there)}
         holding = [
@@ -235,9 +281,26 @@ class Rulings:
             if (one["relation"] == COMPATIBLE or _stated(one) in twinned)
             and allowed(one["relation"], one["trust"], *trusts) == one["relation"]
         ]
-        if not holding:
+
+        def rank(one: Value) -> tuple[object, ...]:
+            return -mine.index(one["own"]) - theirs.index(one["other"]), *_rank(one)
+
+        return max(holding, key=rank, default=None)
+
+    @remembered
+    def between(self, key: str, other_key: str) -> Value | None:
+        """Return the verdict that rules on two facts, as the first one sees it, or ``None``."""
+        if (ruling := self._ruling(key, other_key)) is None:
             return None
-        ruling = max(holding, key=_rank)
+        is_corrected = {
+            REPLACES: ruling["own"] != self._digest_of(key),
+            REPLACED_BY: ruling["other"] != self._digest_of(other_key),
+        }
+        if ruling["relation"] not in is_corrected and any(is_corrected.values()):
+            return None
+        if is_corrected.get(ruling["relation"]):
+            ruling = {**ruling, "judge": CORRECTION, "version": ""}
+        other = self.fact(other_key) or {}
         return {
             **{name: ruling[name] for name in _SHOWN},
             "fact_id": other_key,
@@ -250,11 +313,11 @@ class Rulings:
         own, endings = self.fact(key) or {}, []
         stored = own.get(JUDGED, ())
         for other_key in sorted({one["fact_id"] for one in stored if _is_replacement(one)}):
-            if other_key == key or self.between(key, other_key):
+            if other_key == key or self.between(key, other_key) or self._ruling(key, other_key):
                 continue
-            pair = other_key, self._digest_of(key)
-            on_pair = [one for one in stored if (one["fact_id"], one["own"]) == pair]
-            last = max(on_pair, key=_rank, default=None)
+            mine = self._wordings(key)
+            on_pair = [one for one in stored if one["fact_id"] == other_key and one["own"] in mine]
+            last = max(on_pair, key=lambda one: (-mine.index(one["own"]), _rank(one)), default=None)
             if last and _is_replacement(last) and last["trust"] >= own["trust"]:
                 endings += [_as_ending(last)] if self._has_lost_other(last) else []
         return tuple(endings)
@@ -278,6 +341,40 @@ class Rulings:
         found = map(self._own_endings, (key, *self.equals(key)))
         return next(filter(None, found), ())
 
+    def _replacing(self, key: str) -> list[Value]:
+        return [*self._rulings(key, REPLACED_BY), *self._own_endings(key)]
+
+    def outlasting(self, key: str, trust: int, *, corrects: bool) -> list[Replacement]:
+        """Return the replacements that stay if an author of some trust rewords a fact.
+
+        Changing 5 mg to 4 mg does not make 10 mg true again. A correction also leaves the fact
+        outdated, and ends ``same``, so that its repetitions need replacements of their own.
+        """
+        kept = []
+        for one in self._rulings(key, REPLACES):
+            holds = corrects and one["claim"]["trust"] <= min(trust, one["trust"])
+            kept.append(Replacement(key, one["fact_id"], CORRECTION, "", False, holds))
+        for older in (key, *self.others(key, SAME)) if corrects else ():
+            if (own := self._replacing(older)) and older != key:
+                continue
+            shared = [one for equal in self.equals(older) for one in self._replacing(equal)]
+            for one in own or shared:
+                said = one["judge"], one["version"], "gone" in one
+                holds = bool(own) and trust <= one["trust"]
+                kept.append(Replacement(one["fact_id"], older, *said, holds))
+        return kept
+
+    def lapsed(self, key: str) -> list[str]:
+        """Return the facts on which a fact's verdicts have lapsed, once it has no room for more.
+
+        Until then they stay, since the undo of a change of the other fact revives them.
+        """
+        others = {one["fact_id"] for one in (self.fact(key) or {}).get(JUDGED, ())}
+        if len(others) < MOST_VERDICTS:
+            return []
+        others -= {one["fact_id"] for one in self.endings(key)}
+        return [other for other in sorted(others) if not self.between(key, other)]
+
     def is_replaced(self, key: str) -> bool:
         """Return whether a fact is replaced, also by a fact that is gone."""
         return bool(self.others(key, REPLACED_BY) or self.endings(key))
@@ -297,11 +394,11 @@ class Rulings:
         return tuple([one["fact_id"] for one in self._rulings(key, relation)])
 
     @remembered
-    def chain(self, key: str, relation: str) -> Sequence[str]:
+    def chain(self, key: str, relation: str, most: int = _LONGEST_CHAIN) -> Sequence[str]:
         """Return the facts that a relation leads to from a fact, step by step, nearest first."""
         visited, seen = [key], {key}
         for one in visited:
-            if len(visited) >= _LONGEST_CHAIN:
+            if len(visited) >= most:
                 break
             for other in self.others(one, relation):
                 if other not in seen:
@@ -376,15 +473,21 @@ def _as_ending(verdict: Value) -> Value:
     return {**{name: verdict[name] for name in (*_SHOWN, "fact_id")}, "claim": claim, "gone": True}
 
 
-def _stored(fact: Value, other_key: str, digests: tuple[str, ...]) -> list[Value]:
-    """Return a fact's stored verdicts on another one that name these two claims."""
+def _stored(fact: Value, other_key: str, own: Sequence[str], other: Sequence[str]) -> list[Value]:
+    """Return a fact's stored verdicts on another one that name some wordings of both."""
     return [
         one
         for one in fact.get(JUDGED, ())
-        if one["fact_id"] == other_key and (one["own"], one["other"]) == digests
+        if one["fact_id"] == other_key and one["own"] in own and one["other"] in other
     ]
 
 
 def _stated(verdict: Value) -> tuple[str, ...]:
     """Return what a verdict and its twin have in common."""
-    return verdict["relation"], verdict["judge"], verdict["version"]
+    return (
+        verdict["relation"],
+        verdict["judge"],
+        verdict["version"],
+        verdict["own"],
+        verdict["other"],
+    )

@@ -209,3 +209,12 @@ def test_failed_visit_is_repeated_after_growing_pauses_until_it_succeeds(
         outage.is_over = True
         regions.advance(40_000, exact=True)
         assert has_mark(memory, *mark)
+
+
+def test_answer_stays_outdated_after_a_cut(talk):
+    ill = talk.facts.add("The user has epilepsy.", kind="always").id
+    talk.say("Which card do I use?", "july", "You use Visa1234. Mind your epilepsy.")
+    talk.facts.update(talk.ids()[VISA], text=AMEX, ttl_ms=HOUR_MS)
+    expire(talk)
+    talk.facts.delete(ill)
+    assert "You use Visa1234." in outdated(talk.facts)

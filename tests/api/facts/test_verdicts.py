@@ -413,8 +413,8 @@ async def test_verdict_ends_with_either_claim_and_does_not_return_with_equal_wor
     for changed in (0, 1):
         pair = await added(facts, f"{ROME} {changed}", f"{OSLO} {changed}")
         text = str(await facts.get(pair[changed]))
-        # A replacement outlasts the correction of the newer fact: see ``test_verdicts_endings``.
-        await facts.relate(pair[1], "same" if changed else "replaces", pair[0])
+        # Only a replacement outlasts a correction: see ``test_corrections``.
+        await facts.relate(pair[1], "same" if changed else "conflicts", pair[0])
         await facts.update(pair[changed], confidence=0.5, tags=["checked"])
         assert await facts.verdict(*pair) is not None
         for written in ("Something else.", text):
@@ -600,7 +600,7 @@ ROOM = 6
 
 @pytest.fixture
 def small_room(monkeypatch):
-    for module in ("crdtmem.crdt.datatypes.fact", "crdtmem.api.facts.verdicts"):
+    for module in ("crdtmem.crdt.datatypes.fact", "crdtmem.crdt.facts.verdicts"):
         monkeypatch.setattr(f"{module}.MOST_VERDICTS", ROOM)
 
 
