@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 from typing import Any
 
@@ -279,5 +280,35 @@ def test_answer_is_not_paired_with_the_message_of_another_user(tmp_path: Path) -
         for path in ("/conversations/s?user=ada&session=may", f"/prompts/s?turn={answer.id}"):
             text = (await look(served, path)).text
             assert ("Noted." in text, "secret" in text) == (True, False)
+
+    run(tmp_path, scene)
+
+
+@pytest.mark.slow
+def test_cut_answer_keeps_its_page_its_place_and_its_prompt(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        memory = served.node.memory
+        facts = memory.space("memories").facts.of(user="ada")
+        ill = await facts.add("The user has epilepsy.", kind="always")
+        await facts.add("The user owns a red canoe.", kind="always")
+        async with AgentMemory(memory) as agent:
+            chat = agent.of("ada", "may")
+            for number in range(30):
+                told = " Mind your epilepsy." * (number in (1, 2, 28))
+                await chat.aafter(f"Answer {number}.{told}", await chat.abefore(f"Ask {number}."))
+        await facts.delete(ill.id)
+        pages = [await look(served, "/conversations/memories?user=ada&session=may")]
+        while "Earlier turns" in pages[0].links:
+            pages.insert(0, await _follow(served, pages[0], "Earlier turns"))
+        shown = " ".join([one.text for one in pages])
+        said = [f"{word} {number}." for number in range(30) for word in ("Ask", "Answer")]
+        assert (len(pages), "epilepsy" in shown) == (3, False)
+        assert re.findall(r"(?<!to )(?:Ask|Answer) \d+\.", shown) == said
+        cut = (await by_text(facts))["Answer 1."]
+        assert "red canoe" in (await look(served, f"/prompts/memories?turn={cut.id}")).text
+        own = await look(served, f"/conversations/memories?user=ada&session=may&turn={cut.id}")
+        assert re.findall(r"(?:Ask|Answer) \d+\.", own.text) == said[:4]
+        wrong = await served.ask("GET", "/conversations/memories?user=ada&session=may&cursor=x")
+        assert wrong.code == "invalid_token"
 
     run(tmp_path, scene)

@@ -126,3 +126,24 @@ def test_stored_text_stays_text_and_foreign_data_makes_no_team(tmp_path: Path) -
         assert not page.italic
 
     run(tmp_path, scene)
+
+
+@pytest.mark.parametrize("is_rule", [False, True])
+def test_correction_settles_a_topic_and_keeps_its_findings(is_rule: bool, tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        memory = served.node.memory
+        facts = memory.space("teams", "scouts").facts.of(agent="scouts")
+        if is_rule:
+            await facts.add("Gate A1", key="gate", kind="always")
+        for agent in ("ann", "bea", "cy"):
+            name = await _agent(served, agent).share("Gate B12", topic="gate")
+        path = f"/facts/teams,scouts/{name}/correct"
+        fields = (await look(served, path)).fields | {"text": "Gate C3", "author": "eve"}
+        assert (await press(served, path, fields)).status == 303
+        topic = await facts.get(name)
+        assert (str(topic), topic.contested) == ("Gate C3", is_rule)
+        assert [*map(str, topic.claims)].count("Gate B12") == 3 * is_rule
+        await memory.undo(author="eve", since=0)
+        assert [*map(str, (await facts.get(name)).claims)].count("Gate B12") == 3
+
+    run(tmp_path, scene)
