@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import is_dataclass, replace
 from typing import Any
 
-from crdtmem.api.facts.messages import USER, message_of
+from crdtmem.api.facts.messages import TOOL_RESULT, USER, message_of
 
 
 def content_of(message: Any) -> Any:
@@ -26,10 +26,15 @@ def part_field(holder: Any, *path: str) -> Any:
 
 
 def last_question(messages: Sequence[Any]) -> int | None:
-    """Return the index of the user's last message. Bedrock gives a tool's result that role too."""
+    """Return the index of the user's last message without the result of a tool.
+
+    Providers refuse memories before such a result, and want the thinking that led to it.
+    """
     for at in reversed(range(len(messages))):
         parts = content if isinstance(content := content_of(messages[at]), list) else ()
-        is_result = any(part_field(one, "toolResult") for one in parts)
+        is_result = any(
+            part_field(one, "toolResult") or part_field(one, "type") == TOOL_RESULT for one in parts
+        )
         if message_of(messages[at]).role == USER and not is_result:
             return at
     return None

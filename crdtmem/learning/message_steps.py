@@ -1,4 +1,4 @@
-"""``MessageSteps``: stores one message by a step, and keeps the context at which its turn began.
+"""``MessageSteps``: stores messages by one step, and keeps the context at which its turn began.
 
 A message may take several attempts, such as one with another author. The first of them begins the
 turn, also if it is refused, so that an erasure between two attempts applies to the whole turn.
@@ -16,7 +16,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError
 from crdtmem.learning.steps import BEGAN, take_step
-from crdtmem.learning.turns import StoredTurn, store_turns
+from crdtmem.learning.turns import StoredTurn, first_key, store_turns
 from crdtmem.replica.transaction import Committed, Transaction
 
 
@@ -60,10 +60,10 @@ class MessageSteps:
     async def store(
         self, session: Session, parts: Sequence[tuple[str, Message]], **options: Any
     ) -> list[StoredTurn]:
-        """Store a message if it is new, with the ``options`` of ``store_turns``."""
+        """Store some messages if all are new, with the ``options`` of ``store_turns``."""
         # The keys of a message without an id are random.
         absent = tuple([key for key, turn in parts if turn.id])
-        unseen = absent[:1] if options.get("basis") is None else ()
+        unseen = (*dict.fromkeys(map(first_key, absent)),) if options.get("basis") is None else ()
         space, scopes = self._space, self._step.scopes
 
         async def commit(transaction: Transaction) -> Committed | None:

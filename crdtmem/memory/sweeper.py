@@ -27,6 +27,7 @@ from crdtmem.common.backoff import Backoff
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT, SET
 from crdtmem.crdt.entries import SEQUENCE_BITS
+from crdtmem.crdt.facts.turns import marker_lifetime_us
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import CrdtmemError
 from crdtmem.replica.facts.sweep_targets import (
@@ -43,10 +44,6 @@ from crdtmem.replica.facts.sweep_targets import (
 from crdtmem.replica.group_commit import Flight
 from crdtmem.runtime.asyncio_runtime import Runtime
 
-MARKER_DAYS: Final = 30
-"""The lifetime of a swept marker, unless its space has fewer ``history_days``."""
-
-_DAY_US: Final = 86_400_000_000
 _MOST_DUE: Final = 50_000
 _FIRST_RETRY_S: Final = 5.0
 _LOOK_AGAIN_S: Final = 60.0
@@ -230,8 +227,8 @@ class Sweeper:
         self._waiting.pop((space, memory_id), None)
         await sweep.run(lambda: replica.facts.users.place(space, memory_id) or {})
         if stable is not None:
-            days = min(replica.policy(space).history_days or MARKER_DAYS, MARKER_DAYS)
-            await sweep.let_expire(days * _DAY_US, lambda dot: self._is_ripe(dot, stable))
+            lifetime_us = marker_lifetime_us(replica.policy(space).history_days)
+            await sweep.let_expire(lifetime_us, lambda dot: self._is_ripe(dot, stable))
         if dots := await sweep.lasting():
             self._wait((space, memory_id), dots)
 

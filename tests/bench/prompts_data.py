@@ -21,9 +21,9 @@ from typing import Any, NamedTuple
 from crdtmem import Fact, Memory, NewFact
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
 from crdtmem.learning.turn_facts import MARK
-from crdtmem.learning.turns import store_turn
 from tests.recall.conversations import Conversation, conversations
 from tests.support.capabilities import SHARED_DATA
+from tests.support.turns import store_turn
 
 CASES = tomllib.loads(Path(__file__).with_name("prompts_cases.toml").read_text("utf-8"))
 MARKS = ("right", "wrong", "none", "missing", "turns")

@@ -16,9 +16,9 @@ from crdtmem.learning.authors import PreferredAuthor
 from crdtmem.learning.counts import Learned
 from crdtmem.learning.learner import Learner
 from crdtmem.learning.turn_facts import AUTHOR, MARK, TurnFacts
-from crdtmem.learning.turns import store_turn
 from crdtmem.testing import Regions
 from tests.support.scripted_model import homes_and_pets
+from tests.support.turns import store_turn
 
 SPACE = ("memories",)
 ALICE = {"user": "alice"}

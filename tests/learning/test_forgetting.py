@@ -18,12 +18,12 @@ from crdtmem.crdt.datatypes.fact import FactType
 from crdtmem.integrations.mcp.graph import KnowledgeGraph
 from crdtmem.learning import forgetting
 from crdtmem.learning.learner import Learner
-from crdtmem.learning.turns import store_turn
 from crdtmem.memory.sweeper import Sweeper
 from crdtmem.replica.transaction import Operation, Transaction
 from crdtmem.testing import Regions
 from tests.support import serving
 from tests.support.scripted_model import homes_and_pets
+from tests.support.turns import store_turn
 
 SPACE = ("mem0",)
 TURN, REPLY, FACT = "I have a cat.", "What a fine cat!", "The user has a cat."

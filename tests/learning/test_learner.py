@@ -15,10 +15,11 @@ from crdtmem.crdt.facts.turns import NO_TURNS
 from crdtmem.learning import known_facts, learner
 from crdtmem.learning.learner import Learner
 from crdtmem.learning.turn_facts import TurnFacts
-from crdtmem.learning.turns import parts_of, store_turn
+from crdtmem.learning.turns import parts_of
 from tests.support.inside import run
 from tests.support.regions import in_regions
 from tests.support.scripted_model import homes_and_pets
+from tests.support.turns import store_turn
 from tests.support.waiting import eventually
 
 SPACE = ("memories",)

@@ -25,10 +25,10 @@ from crdtmem.learning.counts import Learned
 from crdtmem.learning.learner import Learner
 from crdtmem.learning.relearning import _turns_of
 from crdtmem.learning.turn_comparer import TurnComparer
-from crdtmem.learning.turns import store_turn
 from crdtmem.recall.column_prompts import ColumnPrompts
 from tests.support.memories import fresh_url, with_memory
 from tests.support.scripted_model import homes_and_pets, with_later_turns
+from tests.support.turns import store_turn
 from tests.support.waiting import eventually_answered
 
 pytestmark = pytest.mark.slow

@@ -9,8 +9,8 @@ import pytest
 from crdtmem import NewFact
 from crdtmem.api.facts.messages import Message
 from crdtmem.learning.learner import Learner
-from crdtmem.learning.turns import store_turn
 from tests.support.memories import fresh_url, with_memory
+from tests.support.turns import store_turn
 
 SPACE = ("memories",)
 

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from itertools import count
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -12,32 +9,7 @@ from hypothesis import strategies as st
 from crdtmem import AgentMemory
 from crdtmem.api.facts.long_messages import PART_CHARACTERS
 from crdtmem.testing import Regions
-
-_names = count()
-
-
-class Chat:
-    """A new conversation. A script such as ``"a A b"`` has the user's messages in lower case."""
-
-    def __init__(self, regions):
-        self.regions, name = regions, f"talk {next(_names)}"
-        self.name = name
-        self.own = AgentMemory(regions.shared("eu")).of("alice", name)
-        self.facts = regions.sync("eu").space("memories").facts.of(user="alice", session=name)
-
-    @staticmethod
-    def said(script):
-        return [("user" if one.islower() else "assistant", one) for one in script.split()]
-
-    def store(self, *scripts):
-        for script in scripts:
-            self.own.store(self.said(script))
-
-    def forget(self, text):
-        self.own.forget(next(one.id for one in self.facts.every() if one.text == text))
-
-    def holds(self, script):
-        assert Counter(one.text for one in self.facts.every()) == Counter(script.split())
+from tests.support.scripted_chat import Chat
 
 
 @pytest.fixture(scope="module")

@@ -281,7 +281,7 @@ def test_request_that_names_no_matter_is_a_new_message_later(talk, other, flow, 
     assert sorted(map(str, talk.facts.every())) == [GENERIC, answer]
 
 
-@pytest.mark.parametrize(("name", "wait_ms"), [("3", 60_000), ("2", 60 * DAY_MS)])
+@pytest.mark.parametrize(("name", "wait_ms"), [("3", 60_000), ("2", 28 * DAY_MS)])
 @pytest.mark.parametrize("rest", ["", REST])
 @pytest.mark.parametrize("flow", ["before", "failed"])
 def test_retry_of_a_request_that_names_no_matter_stays_out(talk, other, flow, rest, name, wait_ms):
@@ -295,10 +295,11 @@ def test_retry_of_a_request_that_names_no_matter_stays_out(talk, other, flow, re
     assert [str(one) for one in talk.facts.every() if one.source] == ([rest] if rest else [])
 
 
-def test_request_that_names_its_matter_stays_out_under_any_id_for_ever(talk, other):
+@pytest.mark.parametrize(("name", "days"), [("3", 29), ("2", 60)])
+def test_request_stays_out_under_any_id_for_30_days_and_then_under_its_own(talk, other, name, days):
     forget(talk.chat(), talk.ids()[MARCO], message(ASKED, "2"))
-    talk.regions.advance(60 * DAY_MS)
-    retry(other.of("alice", "may"), message(ASKED, "3"), "turn")
+    talk.regions.advance(days * DAY_MS)
+    retry(other.of("alice", "may"), message(ASKED, name), "turn")
     assert not left(talk)
 
 

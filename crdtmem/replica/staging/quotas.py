@@ -48,8 +48,8 @@ _REMOVALS: Final = frozenset(
 """Operations that only remove; accepted even if they leave an entry behind as a guard."""
 
 _LEAST_ALLOWANCE: Final = 1_000
-_TRACES_PER_CLAIM: Final = 2
-"""A marker and a hole."""
+_TRACES_PER_CLAIM: Final = 3
+"""A marker, a hole, and the digest that the hole leaves to the history."""
 
 
 Held = Callable[[SpaceName], tuple[int, int]]

@@ -10,7 +10,6 @@ from crdtmem.api.facts.model_calls import CallBudget
 from crdtmem.learning.authors import PreferredAuthor
 from crdtmem.learning.counts import Learned
 from crdtmem.learning.turn_facts import AUTHOR, TurnFacts
-from crdtmem.learning.turns import store_turn
 from crdtmem.node.http.pages.parts import path_to
 from tests.product_model.calls import MEMORY
 from tests.product_model.model import REMOVED
@@ -18,6 +17,7 @@ from tests.product_model.rules.console import open_page
 from tests.product_model.rules.facts import check_facts, note_fact
 from tests.product_model.step import Step, rule
 from tests.product_model.stories import CHATS
+from tests.support.turns import store_turn
 from tests.support.waiting import eventually, eventually_answered
 
 
