@@ -6,9 +6,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from crdtmem.api.facts import Fact
+from crdtmem.api.facts.clauses import clauses_of
 from crdtmem.crdt.facts.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN, repeated_in, text_digest
 from crdtmem.crdt.text.sentences import sentences_of
-from crdtmem.learning.matters import clauses_of
 from crdtmem.learning.repetition import (
     Sentence,
     Statement,

@@ -20,6 +20,7 @@ from crdtmem.api.facts.search_query import WITHOUT_FLOOR
 from crdtmem.crdt.facts.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN
 from crdtmem.learning.echoes import repeating
 from crdtmem.learning.matters import words_of
+from crdtmem.learning.repetition import Statement, stems_of
 
 _HITS: Final = 40
 _MOST_HITS: Final = 500
@@ -50,8 +51,17 @@ async def aftermath(
     ]
     cuts = await facts._deleter().cuts_for(named, linked, found)
     left = {one.id: one for one in others} | {one.answer.id: one.applied() for one in cuts}
-    said = {name: words_of(str(one)) for name, one in left.items()}
-    return [left[name] for name in left if any(w and w <= said[name] for w in wanted)], cuts
+    values = [Statement.of(str(one), one.user or "").values for one in told or matter]
+
+    def mentions(memory: Fact) -> bool:
+        # An answer may have only the matter's name or number, as in "Oslo it is".
+        stems = stems_of(str(memory)) if _is_later_answer(memory, going) else set()
+        said = words_of(str(memory))
+        return any(own and own <= said for own in wanted) or any(
+            own and own <= stems for own in values
+        )
+
+    return [*filter(mentions, left.values())], cuts
 
 
 def _words_of_matter(fact: Fact, turns: Sequence[Fact]) -> set[str]:

@@ -7,7 +7,8 @@ sentence needs both the statement's *substance* and its *subject*:
 - Substance: two of its words, among them its code, or else one of its names, or else half of all
   words. The words of the question count too. Another number in the place of its own rules it out.
 - Subject: "you" or "your" leads to one of those words, or the sentence is the short answer to a
-  question of the user about that. A long code, such as a card's number, needs no subject.
+  question of the user about that. A long code, such as a card's number, needs no subject, and
+  neither does an address such as "12 Birch Lane".
 
 A user's message is held to more than a fact: a request in it is no statement, and half of its words
 are always needed. Paraphrases are not found, and the words for the subject are known best in
@@ -25,6 +26,7 @@ from crdtmem.crdt.text.sentences import sentences_of
 from crdtmem.recall.query_terms import meaningful_words, words
 
 _NAME: Final = re.compile(r"(?<=[\w,] )[A-Z]\w{2,}")
+_ADDRESS: Final = re.compile(r"\b\d+[a-z]?(?: [A-Z]\w+){2,}")
 _DATE: Final = re.compile(r"(?:19|20)\d\d|\d\d?(?:st|nd|rd|th|am|pm)")
 _WITHIN_NUMBER: Final = re.compile(r"(?<=\d)[ ,.'\u2019-](?=\d{3,4}\b)")
 _ENDING: Final = re.compile(r"(?<=[a-z]{3})(?:ing|ed|es|e|s)$")
@@ -152,6 +154,7 @@ class Statement(NamedTuple):
     is_personal: bool
     is_chat: bool = False
     """Whether it is from a message, whose short words, as in "I feel good", are common talk."""
+    addresses: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, text: str, user: str = "") -> Self:
@@ -162,7 +165,7 @@ class Statement(NamedTuple):
         names = () if codes else _NAME.findall(rest)
         values = stems & stems_of(" ".join(names)) if names else codes
         is_personal = bool(named or _ME.search(text)) or not own.isdisjoint(words(text))
-        return cls(stems, frozenset(values), is_personal)
+        return cls(stems, frozenset(values), is_personal, addresses=(*_ADDRESS.findall(text),))
 
     @classmethod
     def in_message(cls, clause: str, user: str) -> Self | None:
@@ -203,6 +206,8 @@ class Statement(NamedTuple):
         """Return whether a sentence says this again, after the ``own_question`` of the user."""
         said = sentence.stems
         if any(len(one) >= _LONG_CODE_LETTERS for one in _numbers(self.values) & said):
+            return True
+        if any(address in self.addresses for address in _ADDRESS.findall(sentence.text)):
             return True
         if self.is_chat and not self.values and sentence.text.endswith("?"):
             return False

@@ -18,6 +18,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import unpack_dot
 from crdtmem.crdt.fold_index import marks_in
@@ -33,6 +34,7 @@ from crdtmem.replica.select.selection import (
     select_by_key,
 )
 from crdtmem.replica.transaction import (
+    WriteOptions,
     check_space,
 )
 
@@ -206,7 +208,9 @@ class LocalReads:
             query = replace(query, as_of=await self.unfolded(query.as_of, timeout_ms))
             search = partial(recall_past, self._memory, self._memory.recall_indexer, space)
             return await with_room_to_fold(search, query)
-        return await self._memory.search_service.search(space, query)
+        return await self._memory.search_service.search(
+            space, await self._without_held(space, query)
+        )
 
     async def recall_plain(
         self, space: SpaceName, query: RecallQuery, *, timeout_ms: int = 10_000
@@ -217,7 +221,21 @@ class LocalReads:
 
             return encode_page(await self.recall(space, query, timeout_ms=timeout_ms))
         space = await self._space_to_search(space, query, timeout_ms)
-        return await self._memory.search_service.answer(space, query)
+        return await self._memory.search_service.answer(
+            space, await self._without_held(space, query)
+        )
+
+    async def _without_held(self, space: SpaceName, query: RecallQuery) -> RecallQuery:
+        """Return a question that finds none of the memories which its user has had forgotten."""
+        from crdtmem.api.facts.holds import hidden_by_holds
+
+        if not query.scopes or "user" not in query.scopes:
+            return query
+        facts = Session(self._memory, WriteOptions()).space(space).facts
+        holds = await hidden_by_holds(facts.of(user=query.scopes["user"]))
+        if not (held := [memory.id for hold in holds for memory in hold.memories]):
+            return query
+        return replace(query, where={"AND": [query.where], "id": {"nin": held}})
 
     async def _space_to_search(
         self, space: SpaceName, query: RecallQuery, timeout_ms: int
