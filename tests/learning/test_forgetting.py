@@ -412,15 +412,25 @@ def test_forget_takes_a_fact_with_an_equal_text_only_if_a_learner_has_stored_it(
     play(scene)
 
 
-def test_forget_of_a_programs_copy_takes_the_learned_fact_with_its_turn_and_reply():
+@pytest.mark.parametrize("verb", [forget, forget_by_mcp])
+def test_forget_of_a_programs_copy_takes_the_fact_that_was_learned_beside_it(verb):
     async def scene(_, memory):
-        for verb in (forget, forget_by_mcp):
-            await learn(
-                memory, await say(memory, f"{TURN} ({verb.__name__})", REPLY + verb.__name__)
-            )
-            copy = await facts_of(memory).of(session=verb.__name__).add(FACT)
-            await verb(memory, copy.id)
-            assert not await ids(memory)
+        copy = await facts_of(memory).of(session="may").add(FACT)
+        await learn(memory, await say(memory, TURN, REPLY))
+        await verb(memory, copy.id)
+        assert not await ids(memory)
+
+    play(scene)
+
+
+@pytest.mark.parametrize("verb", [forget, forget_by_mcp])
+def test_forget_lists_an_equal_text_that_no_verdict_links_and_leaves_it(verb):
+    async def scene(_, memory):
+        await learn(memory, await say(memory, TURN, REPLY))
+        before = await ids(memory)
+        copy = await facts_of(memory).of(session="may").add(FACT)
+        assert before[FACT] in str(await verb(memory, copy.id))
+        assert await ids(memory) == before
 
     play(scene)
 
@@ -482,7 +492,8 @@ def test_forget_without_a_scope_takes_the_repetitions_of_the_facts_user_only():
     async def scene(_, memory):
         everyone = memory.space(*SPACE).facts
         named = await facts_of(memory).of(session="may").add(FACT)
-        await facts_of(memory).of(session="june").add(FACT)
+        copy = await facts_of(memory).of(session="june").add(FACT)
+        await facts_of(memory).relate(copy.id, "same", named.id)
         await everyone.of(user="bob").add(FACT)
         await forgetting.forget(everyone, await everyone.get(named.id))
         assert [one.user async for one in everyone.every(everybody=True)] == ["bob"]

@@ -26,14 +26,15 @@ from crdtmem.api.facts.graph_keys import (
     observation_key,
     relation_key,
 )
-from crdtmem.api.facts.linked import highest_trust
+from crdtmem.api.facts.linked import highest_trust, is_learned
 from crdtmem.api.facts.unforgotten import CONTINUED
 from crdtmem.api.session import OpenTransaction, Session
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.facts.turns import SPEAKERS
 from crdtmem.crdt.facts.verdicts import SAME
 from crdtmem.crdt.slices import sliced
 from crdtmem.errors import InvalidValue, LimitExceeded, UnknownName
-from crdtmem.learning.forgetting import TEXT_ONLY, forget, is_from_conversation
+from crdtmem.learning.forgetting import TEXT_ONLY, forget
 from crdtmem.replica.transaction import Options
 
 _KINDS: Final = (ENTITY, OBSERVATION, RELATION)
@@ -238,7 +239,7 @@ class KnowledgeGraph:
                 )
             facts = self.facts()
             may_delete = highest_trust(fact) <= self._session.options.trust
-            if may_delete and await is_from_conversation(facts, fact):
+            if may_delete and (fact.user or fact.source in SPEAKERS or is_learned(fact)):
                 forgotten = await forget(facts, fact, text_only=text_only)
                 if forgotten.choices:
                     return Remembered(fact_id, "noop", forgotten.next_steps())

@@ -84,7 +84,7 @@ def test_two_places_share_one_budget(regions):
 @pytest.mark.parametrize("by_tool", [False, True])
 def test_forget_takes_a_sentence_from_both_places_and_nothing_else(regions, named, by_tool):
     both = places(regions.sync("eu"))
-    ids = [facts.add(BEES, key=f"k{at}").id for at, facts in enumerate(both)]
+    ids = [facts.of(session=f"talk {at}").add(BEES).id for at, facts in enumerate(both)]
     both[0].add(GOATS)
     both[1].add(RAIN)
     alice = AgentMemory(regions.shared("eu")).of("alice")
@@ -94,6 +94,13 @@ def test_forget_takes_a_sentence_from_both_places_and_nothing_else(regions, name
     else:
         alice.forget(ids[named])
     assert [one for one in stored(regions) if one != "Hello."] == [GOATS, RAIN]
+
+
+def test_forget_leaves_the_same_text_under_a_key_of_the_other_place(regions):
+    billing, birth = places(regions.sync("eu"))
+    birth.add("Berlin", key="birth city")
+    AgentMemory(regions.shared("eu")).of("alice").forget(billing.add("Berlin", key="billing").id)
+    assert stored(regions) == ["Berlin"]
 
 
 def test_rejected_turn_forgets_nothing_in_either_place(regions):
