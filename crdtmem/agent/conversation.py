@@ -175,8 +175,8 @@ class Conversation:
     async def astore(self, messages: Iterable[Any]) -> None:
         """Store all messages of the user and of the assistant, such as those of an earlier talk.
 
-        A whole conversation can be passed after each turn. In a named conversation, messages
-        without ids are matched by their overlap with the stored ones; in doubt they are new.
+        A whole conversation can be passed after each turn. Messages without ids are matched by
+        their overlap with the stored ones; in doubt they are new.
 
         A message's time is read from ``created_at``, ``timestamp``, ``createdAt``, ``create_time``
         or ``created``, in the message or in its ``metadata``, ``additional_kwargs`` or
@@ -221,8 +221,8 @@ class Conversation:
         it. If the user has a fact with this text, also a learned one, that fact gets the mark too.
         Raises ``ConditionFailed`` if that fact or its mark has higher trust.
 
-        A new fact belongs to this conversation, and is deleted with it. If a second conversation
-        remembers the same sentence, one fact of the user, with another id, takes its place.
+        A new fact belongs to this conversation, and is deleted with it. Each conversation that
+        remembers a sentence has its own copy, and prompts show one of them.
         """
         speaker = self._speaker
         if not speaker.user:

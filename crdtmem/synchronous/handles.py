@@ -1119,6 +1119,9 @@ class SyncFacts(SyncFactsRead):
         the facts with the verdict ``same`` get that kind too. ``ttl_ms`` applies to the whole fact,
         so it replaces the equal claims of other authors and sources that would last longer.
 
+        A corrected fact still replaces older facts, and stays replaced by newer ones; the result's
+        ``reason`` names them. Its other verdicts end if its words change.
+
         The fact keeps its id, so a later ``add`` of the new sentence creates a second fact; use a
         ``key`` to avoid that. A concurrent ``add`` of the old sentence makes the fact contested.
 
@@ -1191,7 +1194,7 @@ class SyncFacts(SyncFactsRead):
         The result replaces all claims that this replica holds, or with ``expect``, the ``observed``
         of the fact as it was read, only those. A claim that was not replaced is a new conflict, and
         claims of higher trust stay. A new statement is about the persons of all claims that it
-        settles, unless ``about`` is given.
+        settles, unless ``about`` is given. The result keeps the messages that they cite.
 
         A conflict with ``rivals`` is settled by verdicts: the fact that holds replaces the others,
         and none is deleted. ``dot`` may be that of a rival, and a new statement becomes a new fact
@@ -1237,8 +1240,8 @@ class SyncFacts(SyncFactsRead):
         trust, and ends when either claim changes. A claim of higher trust is not replaced: the
         facts conflict instead, and the ``reason`` of the result says so.
 
-        A replacement outlasts the deletion or expiry of the newer fact. To withdraw it then, pass
-        ``"compatible"`` and the id that the older fact has in ``replaced_by``.
+        A replacement outlasts the correction of either fact, and the deletion or expiry of the
+        newer one. To withdraw it, pass ``"compatible"`` and the id in ``replaced_by``.
 
         Name each fact by its id, or pass the ``Fact`` that you have read: then the call raises
         ``ConditionFailed`` if its claims have changed since. Raises ``UnknownName`` if this scope

@@ -170,11 +170,8 @@ def test_answer_stays_out_once_a_later_part_of_its_message_is_forgotten(talk):
     asked = [message("Hello there. " * (PART_CHARACTERS // 10) + "My allergy is nuts.")]
     talk.say(asked, answer="Beware of nuts.")
     talk.chat().forget(talk.ids()[NUTS])
-    held = talk.ids()
     talk.say(asked, answer="Beware of nuts.")
-    assert talk.ids() == held
-    assert held
-    assert not any("nuts" in text for text in held)
+    assert not talk.ids()
 
 
 @pytest.mark.parametrize("name", ["1", ""])

@@ -238,11 +238,12 @@ def test_forgetting_a_remembered_fact_takes_only_a_message_that_tells_nothing_el
         assert (text in talk.ids()) == (name == "2")
 
 
-def test_forgetting_a_part_of_a_long_message_lists_the_other_parts(talk):
+def test_forgetting_a_part_of_a_long_message_takes_the_other_parts(talk):
+    others = talk.ids()
     talk.say("Summarise this. " + "The budget has grown. " * 200 + "That was all.")
-    first, last = sorted([one for one in talk.ids() if "budget" in one], key=len, reverse=True)
-    answer = talk.chat().call_tool("forget", talk.ids()[first] + "_text")
-    assert talk.ids()[last] in answer
+    first, _ = [name for text, name in talk.ids().items() if "budget" in text]
+    assert talk.chat().call_tool("forget", first + "_text").startswith("Forgotten.")
+    assert talk.ids() == others
 
 
 def forget_in_turn(talk, asked, end, request="Scratch what I said of Marco."):

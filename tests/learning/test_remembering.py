@@ -15,14 +15,16 @@ pytestmark = pytest.mark.slow
 TEN = fact_text("dose", "ten")
 
 
-def test_sentence_of_several_conversations_is_one_fact_with_its_mark():
+def test_sentence_of_several_conversations_keeps_its_mark_until_the_last_is_deleted():
     with talking() as talk:
         talk.chat("may").remember(TEN, kind="always")
-        for name in ("june", "july", "may"):
+        for name in ("june", "july"):
             talk.chat(name).remember(TEN)
+        for name in ("may", "june", "july"):
+            assert {(fact.text, fact.kind) for fact in talk.facts.every()} == {(TEN, "always")}
+            assert talk.prompt("Hello").count(TEN) == 1
             talk.facts.of(session=name).delete_all()
-        (fact,) = talk.facts.every()
-        assert (fact.text, fact.kind) == (TEN, "always")
+        assert not [*talk.facts.every()]
 
 
 @pytest.mark.parametrize("kind", [None, "always"])

@@ -50,9 +50,6 @@ WORDINGS: Final = "$wordings"
 CORRECTION: Final = "correction"
 """The judge of a replacement whose newer fact has been reworded since. A judge is asked again."""
 
-SETTLEMENT: Final = "_settlement"
-"""The metadata that marks a fact which a settlement has added, with its sides' citations."""
-
 UNTIL_UPGRADE: Final = "$until_upgrade"
 """The metadata of a write that repeats a verdict for nodes that know no former wordings.
 

@@ -184,9 +184,8 @@ def test_mcp_reads_changes_and_forgets_in_both_places(tmp_path):
         assert GOATS in text
         await mcp.result_of(client, "remember", text=RAIN, replaces=bees)
         assert str(await own.get(bees)) == RAIN
-        await grouped.add(RAIN)
-        await mcp.result_of(client, "forget", id=bees)
-        assert [str(one) for facts in (own, grouped) for one in await facts.get_all()] == [GOATS]
+        await mcp.result_of(client, "forget", id=(await own.add(GOATS)).id)
+        assert [str(one) for facts in (own, grouped) for one in await facts.get_all()] == [RAIN]
 
     async def body():
         server = MemoryServer(

@@ -8,7 +8,6 @@ import pytest
 
 from crdtmem.api.transfer.export import record_transaction
 from crdtmem.crdt.datatypes.fact import claim_digest
-from crdtmem.crdt.facts.verdicts import SETTLEMENT
 from tests.support.fact_samples import added, alice, in_both_layouts, prompt, relations
 from tests.support.memories import fresh_url, opened, with_memory
 from tests.support.regions import in_regions
@@ -247,7 +246,7 @@ def test_settlement_by_a_new_text_cites_its_messages(key):
         settled = await facts.get((await facts.resolve(twenty, text="15 mg.")).id)
         cited = [one for one in settled.evidence if one.startswith("fact:")]
         assert cited == (turns[1:] if key else turns[::-1])
-        assert (settled.id == twenty, SETTLEMENT in settled.metadata) == (bool(key), not key)
+        assert (settled.id == twenty) == bool(key)
 
     with_memory(fresh_url(), body)
 
