@@ -47,7 +47,7 @@ class SettlingLease(Lease):
             backend, (*space, LEASES_LABEL), {}, self._commit, _TAKEOVER_MS,
             key=f"{JUDGE_LEASE} {text_digest(repr(kind))}", kept_ms=_KEPT_MS,
         )  # fmt: skip
-        self._members = lambda: backend._member_ids(space)
+        self._members = partial(backend._member_ids, space)
         self._visited: Context | None = None
         self._held_for: frozenset[int] | None = None
         """The causes of the present conflict, if this settler asks about it as the holder."""
