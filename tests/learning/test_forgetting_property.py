@@ -24,6 +24,7 @@ _region = st.sampled_from(REGIONS)
 _chat = st.sampled_from(["with ids", "without ids"])
 _step = st.one_of(
     st.tuples(st.sampled_from(["tell", "begin"]), _region, _chat),
+    st.tuples(st.just("note"), _region, st.booleans()),
     st.tuples(st.sampled_from(["ask", "remember", "lose"]), _region),
     st.tuples(
         st.just("forget"), _region, st.sampled_from(["tool", "call", "id"]), st.integers(0, 9)
@@ -34,7 +35,7 @@ _step = st.one_of(
 
 
 async def _extract(_, question):
-    codes = CODE.findall(json.loads(question)["user"])
+    codes = re.findall(r"^I own (\w+)", json.loads(question)["user"])
     return json.dumps({"facts": [{"quote": one, "text": f"The user owns {one}."} for one in codes]})
 
 
@@ -98,6 +99,14 @@ class World:
 
     def remember(self, region):
         self.agent(region).of("alice").remember(f"The user owns {self.code('s')}.", kind="always")
+
+    def note(self, region, has_id):
+        """Let the model remember a secret from the user's message."""
+        code = self.code("s")
+        said = self.message("user", f"Now I own {code}", "with ids" if has_id else "")
+        with self.agent(region).of("alice", f"note {self.count}").turn([said]) as turn:
+            turn.call_tool("remember", f"The user owns {code}.")
+            turn.finish(f"So you own {code}.")
 
     def ask(self, region):
         """Let the model repeat all secrets of its prompt, beside a booking that must stay."""
@@ -203,6 +212,10 @@ TOLD = [("tell", "us", "with ids"), ("tell", "us", "without ids")] * 2
 LATE = [("begin", "eu", "with ids"), ("remember", "us"), ("cut",), ("ask", "eu")]
 FORGETS = [("forget", "us", "call", 0), ("forget", "ap", "id", 9), ("finish",)]
 HISTORIES = {
+    "remembered facts": [
+        ("note", "us", True), ("note", "us", False), ("note", "us", False), ("cut",), ("ask", "eu"),
+        ("forget", "us", "id", 0), ("forget", "us", "id", 3), ("evict",),
+    ],
     "late answers": [*LATE, *FORGETS],
     "rescue": [*LATE, *FORGETS, ("evict",)],
     "rescue after the markers have expired": [*LATE, *FORGETS, ("evict",), ("wait",)],
