@@ -41,7 +41,7 @@ async def _chat(memory: Any, **options: Any) -> str:
             assert await agent.await_learning()
         await agent.of("ada", "monday").aafter("Noted.")
         memories = await agent.of("ada", "friday").abefore("Do I live in Rome?")
-        await agent.of("ada", "friday").aafter("No, in Oslo.", memories)
+        await agent.of("ada", "friday").aafter("No, in Oslo. Anything else?", memories)
     return " ".join(memories.prompt.text.splitlines())
 
 
