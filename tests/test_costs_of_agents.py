@@ -73,6 +73,21 @@ def test_recall_among_learned_turns_stays_within_its_calls():
     with_memory(fresh_url(), body)
 
 
+def test_unnamed_transcript_takes_no_more_calls_after_other_conversations():
+    async def body(memory):
+        async def store(user, number):
+            said = [("user", f"Question {number}"), ("assistant", f"Answer {number}")]
+            await agent.of(user).astore(said)
+
+        for user, turns in (("ann", 5), ("bo", 150)):
+            await filled(memory, user, turns)
+        async with AgentMemory(memory) as agent:
+            short, long = [await calls_of(partial(store, user)) for user in ("ann", "bo")]
+        assert 100 < long < 1.1 * short
+
+    with_memory(fresh_url(), body)
+
+
 def test_remember_takes_no_more_calls_after_a_long_history():
     async def body(memory):
         async def tell(facts, number):

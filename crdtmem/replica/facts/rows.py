@@ -7,7 +7,8 @@ former ones: the reader of a row must check which position counts.
 
 Each prompt and each learned turn reads a user's facts that are no turns. So these have further
 rows: one for all, one for each kind, and one for each piece of evidence. Each message with an id
-looks for its earlier turns, so turns have a row for the mark of their message.
+looks for its earlier turns, so turns have a row for the mark of their message. A user's unnamed
+conversation has a row, as a named one has by its scope.
 
 A deletion looks for the memories that name an origin, so each origin has a row. It also looks for
 the turns that follow a turn. So a row can also be read by ``created_at_us``,
@@ -41,6 +42,7 @@ from crdtmem.crdt.facts.turns import (
     ORIGINS,
     ORIGINS_FIELD,
     SPEAKERS,
+    TURNS,
 )
 from crdtmem.crdt.facts.verdicts import may_conflict
 from crdtmem.crdt.slices import sliced, sorted_in_slices
@@ -75,6 +77,7 @@ SENTENCE: Final = "$sentence"
 """The name of a filter's condition that a fact's text equals another once ``normalised``."""
 _SAYING: Final = "saying"
 _NO_TURN_OF: Final = "no turn of"
+_UNNAMED_TURN_OF: Final = "unnamed turn of"
 _OF_KIND: Final = "kind:"
 _CITING: Final = "citing"
 _NAMING: Final = "naming"
@@ -108,7 +111,10 @@ def _rows_for_prompts(place: Mapping[Any, Slot]) -> list[Row]:
         rows += _naming_rows(place)
     claims, kinds = as_siblings(place.get(CLAIM)), as_siblings(place.get(KIND_FIELD))
     for _, claim, stamp in claims:
-        if type(user := claim.get("user")) is not str or claim.get("source") in SPEAKERS:
+        if type(user := claim.get("user")) is not str:
+            continue
+        if claim.get("source") in SPEAKERS:
+            rows += [] if "session" in claim else [(_UNNAMED_TURN_OF, user)]
             continue
         rows.append((_NO_TURN_OF, user))
         rows += [(_OF_KIND + composed(kind), user) for _, kind, _ in kinds if type(kind) is str]
@@ -151,6 +157,10 @@ def _named_origin(where: Mapping[str, Any]) -> str | None:
 
 def _excludes_turns(where: Mapping[str, Any]) -> bool:
     return "NOT" in where and thaw(where["NOT"]) == NO_TURNS["NOT"]
+
+
+def _wants_unnamed_turns(where: Mapping[str, Any]) -> bool:
+    return where.get("session", "") is None and thaw(where.get("source")) == TURNS["source"]
 
 
 def _row_of_user(user: str, kind: object) -> Row:
@@ -310,6 +320,8 @@ class FactRows:
                 options.append([_saying_row(users[0], sentence)])
             if "OR" in where and (citing := _citing_rows(where["OR"])):
                 options.append(citing)
+        if users and _wants_unnamed_turns(where):
+            options.append([(_UNNAMED_TURN_OF, users[0])])
         if has_labels and type(mark := where.get(_MESSAGE_NAME)) is str:
             options.append([(_MESSAGE_NAME, composed(mark))])
         if has_labels and (origin := _named_origin(where)):
