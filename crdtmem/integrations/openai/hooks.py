@@ -91,6 +91,8 @@ class MemoryHooks(RunHooks, UserFilter):
         run = self.runs.of_runner(variables)
         if variables and isinstance(run, Run):
             run.questions.note_input(variables["context_wrapper"].turn_input)
+            histories = variables["session"], variables["server_conversation_tracker"]
+            run.has_session = any(history is not None for history in histories)
         given = user_texts(call.model_data.input)
         data = self.inner_filter(call) if self.inner_filter else call.model_data
         data = await data if inspect.isawaitable(data) else data

@@ -184,6 +184,13 @@ def test_run_that_is_resumed_after_an_outage_stores_its_message_once(shared):
     assert stored(shared) == ["Anybody there?", "Fine.", "Hello?"]
 
 
+def test_retries_without_a_thread_store_the_message_once(shared):
+    model = Replying(replies=[ConnectionError(), ConnectionError()])
+    agent = create_agent(model, middleware=[CrdtMemory(shared, user="alice")])
+    agent.with_retry(wait_exponential_jitter=False).invoke({"messages": "Hello?"})
+    assert stored(shared) == ["Fine.", "Hello?"]
+
+
 def test_outage_that_middleware_words_as_an_answer_stores_only_the_message(shared):
     middleware = [ModelRetryMiddleware(max_retries=0), CrdtMemory(shared, user="alice")]
     agent = create_agent(Replying(replies=[ConnectionError()]), middleware=middleware)

@@ -79,15 +79,19 @@ def test_cancelled_stream_stores_a_message_that_has_passed(has_passed, caplog):
     assert "may lack" not in caplog.text
 
 
-@pytest.mark.parametrize(("error", "kept"), [(ConnectionError, [SAID]), (KeyError, [])])
-def test_failed_run_stores_its_message_after_an_outage_or_logs_its_loss(error, kept, caplog):
+@pytest.mark.parametrize("has_session", [True, False])
+@pytest.mark.parametrize("error", [ConnectionError, KeyError])
+def test_failed_run_stores_its_message_after_an_outage_or_logs_its_loss(error, has_session, caplog):
+    kept = [SAID] if has_session and error is ConnectionError else []
+
     class Down(ScriptedModel):
         async def get_response(self, *_, **__):
             raise error
 
     with Shared("memory:") as shared:
+        given = options(shared) | {"session": SQLiteSession("may") if has_session else None}
         with pytest.raises(error):
-            asyncio.run(Runner.run(Agent("clerk", model=Down([])), SAID, **options(shared)))
+            asyncio.run(Runner.run(Agent("clerk", model=Down([])), SAID, **given))
         assert stored(shared) == kept
     assert ("a turn drops 1 message" in caplog.text) == (not kept)
 
