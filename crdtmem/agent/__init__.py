@@ -18,9 +18,9 @@ from crdtmem.agent.message_lists import as_sent, ending_with, unanswered, user_t
 from crdtmem.agent.open_turns import calling_user, find_turns_by, is_in_tool
 from crdtmem.agent.own_connections import with_own_connections
 from crdtmem.agent.thinking import is_binding, thinking_in_turn, without_stale_thinking
-from crdtmem.agent.user_ids import UserId, field_of, only_user, user_text, users_in
+from crdtmem.agent.user_ids import UserId, only_user, user_text, users_in
 from crdtmem.api.facts.lines import line_of
-from crdtmem.api.facts.messages import Message, message_of, time_us
+from crdtmem.api.facts.messages import Message, field_of, message_of, time_us
 from crdtmem.models.model_errors import check_finish, is_blocked, is_broken_off, is_outage
 from crdtmem.synchronous.reach import AnyMemory, sync_method
 

@@ -4,25 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import is_dataclass, replace
+from functools import reduce
 from typing import Any
 
-from crdtmem.api.facts.messages import TOOL_RESULT, USER, message_of
+from crdtmem.api.facts.messages import TOOL_RESULT, USER, field_of, message_of
 
 
 def content_of(message: Any) -> Any:
     """Return the content of a dict, a pair or an object: a text or a list of parts."""
-    if isinstance(message, Mapping):
-        content = message.get("content")
-    else:
-        content = message[1] if type(message) in (tuple, list) else getattr(message, "content", "")
-    return content or ""
+    return (message[1] if type(message) in (tuple, list) else field_of(message, "content")) or ""
 
 
 def part_field(holder: Any, *path: str) -> Any:
     """Return a field, or a field of a field, of a dict or an object; ``None`` if it is missing."""
-    for name in path:
-        holder = holder.get(name) if isinstance(holder, Mapping) else getattr(holder, name, None)
-    return holder
+    return reduce(field_of, path, holder)
 
 
 def last_question(messages: Sequence[Any]) -> int | None:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from enum import Enum
 from typing import Any
 from uuid import UUID
 
+from crdtmem.api.facts.messages import field_of
 from crdtmem.errors import InvalidValue
 
 UserId = str | int | UUID
@@ -18,13 +19,6 @@ def user_text(given: object) -> str:
     if given is None or isinstance(given, bool) or callable(given):
         return ""
     return str(given.value if isinstance(given, Enum) else given)
-
-
-def field_of(holder: Any, name: str) -> Any:
-    """Return a key of a mapping or an attribute of another object; ``None`` if it has none."""
-    if holder is None:
-        return None
-    return holder.get(name) if isinstance(holder, Mapping) else getattr(holder, name, None)
 
 
 def users_in(*holders: Any, name: str = "user_id") -> frozenset[str]:
