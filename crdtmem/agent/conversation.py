@@ -15,6 +15,7 @@ from crdtmem.agent.course import Course
 from crdtmem.agent.layout import Look
 from crdtmem.agent.memories import Memories
 from crdtmem.agent.memory_tools import ToolSpec
+from crdtmem.agent.message_content import as_list
 from crdtmem.agent.message_lists import TURN_GOES_ON, said_in, unanswered, without_blocked
 from crdtmem.agent.message_store import MessageStore
 from crdtmem.agent.open_turns import OpenTurn, is_in_tool, turn_of_running_tool
@@ -92,7 +93,7 @@ class Conversation:
         """
         is_users = not is_in_tool() if is_users is None else is_users
         course = self._course_of(messages, [TURN_GOES_ON] if resumes else [], is_users=is_users)
-        course.rewound = [replaces] if isinstance(replaces, str) else [*replaces]
+        course.rewound = as_list(replaces)
         turn = Turn(self._speaker, course)
         # A message that is sent again is judged again. One that only stays in the history is not.
         asked, scopes = unanswered(course.said), self._speaker.scopes
@@ -105,7 +106,7 @@ class Conversation:
     def _course_of(
         self, messages: Iterable[Any] | str, ending: list[Message], *, is_users: bool
     ) -> Course:
-        given = [messages] if isinstance(messages, str) else [*messages]
+        given = as_list(messages)
         said = [*said_in(given), *ending]
         opened = self._turns.continued(self._speaker.scopes, said, self._own_turn())
         course = Course(said, opened, is_users, calls=self._turns.calls_of(opened))
@@ -196,9 +197,7 @@ class Conversation:
     async def awithdraw(self, message_ids: Iterable[str]) -> None:
         """Delete some messages of the user with their facts and answers, as after a rewind."""
         speaker = self._speaker
-        if speaker.user and (
-            ids := [message_ids] if isinstance(message_ids, str) else [*message_ids]
-        ):
+        if speaker.user and (ids := as_list(message_ids)):
             with speaker.parts.link.unless_read_only():
                 await speaker.ask(
                     partial(MessageStore(speaker).withdraw, ids=ids), None, Look.FRESH

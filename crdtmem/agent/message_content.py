@@ -20,6 +20,11 @@ def part_field(holder: Any, *path: str) -> Any:
     return reduce(field_of, path, holder)
 
 
+def as_list(given: Iterable[Any] | str) -> list[Any]:
+    """Return the items of an argument for which a single text may stand."""
+    return [given] if isinstance(given, str) else [*given]
+
+
 def last_question(messages: Sequence[Any]) -> int | None:
     """Return the index of the user's last message without the result of a tool.
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from crdtmem.agent.blocked_answers import was_blocked
 from crdtmem.agent.memories import SYSTEM_ROLES, without_memories
-from crdtmem.agent.message_content import last_question
+from crdtmem.agent.message_content import as_list, last_question
 from crdtmem.api.facts.messages import USER, Message, message_of
 
 TURN_GOES_ON: Final = Message("tool", "")
@@ -17,7 +17,7 @@ TURN_GOES_ON: Final = Message("tool", "")
 
 def said_in(messages: Iterable[Any] | str) -> list[Message]:
     """Return the messages without system prompts and without memories."""
-    said = map(message_of, [messages] if isinstance(messages, str) else messages)
+    said = map(message_of, as_list(messages))
     spoken = [one for one in said if one.role not in SYSTEM_ROLES]
     return [one._replace(text=without_memories(one.text)) for one in spoken]
 
@@ -25,7 +25,7 @@ def said_in(messages: Iterable[Any] | str) -> list[Message]:
 def without_blocked(messages: Iterable[Any] | str) -> list[Any]:
     """Return a transcript without the exchanges whose answers tell of a provider's block."""
     kept: list[Any] = []
-    for one in [messages] if isinstance(messages, str) else messages:
+    for one in as_list(messages):
         if not was_blocked(one):
             kept.append(one)
         elif (asked := last_question(kept)) is not None:

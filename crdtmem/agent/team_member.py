@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from crdtmem.agent.memories import Memories
 from crdtmem.agent.memory_tools import FILTERED, UNREACHED, ToolSpec
+from crdtmem.agent.message_content import as_list
 from crdtmem.agent.message_lists import unanswered
 from crdtmem.agent.open_turns import calling_turn
 from crdtmem.agent.participant import Participant
@@ -188,8 +189,7 @@ class TeamMember:
         kept, topic = await self._kept(text), await self._kept(topic)
         if text and not kept:
             return ""
-        given = [evidence] if isinstance(evidence, str) else evidence
-        cited = [*filter(None, [await self._kept(one) for one in given])]
+        cited = [*filter(None, [await self._kept(one) for one in as_list(evidence)])]
         seen = self._state.own_findings(self._key, self._speaker)
         shared = await self._write(
             lambda by: self._findings(by).add(kept, topic, cited, ttl_ms, seen, is_of_run=is_of_run)

@@ -13,7 +13,13 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from crdtmem.agent.message_content import content_of, last_question, part_field, with_fields
+from crdtmem.agent.message_content import (
+    as_list,
+    content_of,
+    last_question,
+    part_field,
+    with_fields,
+)
 
 _LISTS: Final = ("thinking_blocks", "reasoning_details")
 """The fields in which LiteLLM and OpenRouter put Claude's thinking beside the content."""
@@ -23,7 +29,7 @@ _UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 def thinking_in_turn(messages: Iterable[Any] | str) -> int:
     """Return the number of answers since the user's last message that have bound thinking."""
-    given = [messages] if isinstance(messages, str) else [*messages]
+    given = as_list(messages)
     return sum(_without_thinking(one) is not one for one in given[last_question(given) or 0 :])
 
 
