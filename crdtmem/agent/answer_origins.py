@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from crdtmem.agent.participant import Participant
 from crdtmem.api.facts import Fact
-from crdtmem.api.facts.messages import USER, Message
+from crdtmem.api.facts.messages import Message, questions_in
 from crdtmem.api.session import Session
 from crdtmem.crdt.facts.turns import ALSO_ASKED, USER_TURN
 from crdtmem.learning.echoes import repeated_by
@@ -20,7 +20,7 @@ _MOST_HEARD: Final = 16
 
 async def turns_of(speaker: Participant, session: Session, said: Sequence[Message]) -> list[Fact]:
     """Return the last turns that the user's messages with ids have, stored or not."""
-    asked = [one for one in said if one.role == USER and one.id][-_MOST_HEARD:]
+    asked = [one for one in questions_in(said) if one.id][-_MOST_HEARD:]
     parts = [part for one in await speaker.as_stored(asked) for part in parts_of(one, 0)]
     return turns_of_parts(speaker, session, parts[-_MOST_HEARD:])
 

@@ -24,7 +24,7 @@ from crdtmem.agent.thinking import thinking_in_turn
 from crdtmem.agent.turn import Turn
 from crdtmem.agent.user_tools import FACT, NO_USER, UserTools
 from crdtmem.api.facts import Fact, Facts
-from crdtmem.api.facts.messages import ASSISTANT, USER, Message
+from crdtmem.api.facts.messages import ASSISTANT, USER, Message, questions_in
 from crdtmem.api.session import Session
 from crdtmem.common.html_tables import Results
 from crdtmem.errors import InvalidValue
@@ -115,7 +115,7 @@ class Conversation:
 
     def _may_be_retry(self, said: list[Message]) -> bool:
         """Return false if the history or this process shows that the user has repeated a text."""
-        asked = [one.text for one in said if one.role == USER]
+        asked = [one.text for one in questions_in(said)]
         if not asked or not self._speaker.conversation or asked[-2:-1] == asked[-1:]:
             return False
         last = self._turns.latest(self._speaker.scopes)

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from crdtmem.agent.open_turns import OpenTurn
 from crdtmem.agent.participant import Participant
-from crdtmem.api.facts.messages import USER, Message
+from crdtmem.api.facts.messages import Message, questions_in
 from crdtmem.api.session import Session
 from crdtmem.learning.forget_requests import UNANSWERED_US, ForgetRequests
 from crdtmem.learning.matters import is_about
@@ -22,7 +22,7 @@ async def follow_later_turn(
     """Return whether some answers are not those of a ``turn`` that has forgotten something."""
     turns, number = speaker.parts.turns, turn.number if turn else -1
     forgetting = turns.forgetting(speaker.scopes, number)
-    if not (said and forgetting.at_us) or any(one.role == USER for one in said):
+    if not (said and forgetting.at_us) or questions_in(said):
         return False
     if session._backend.now_us() - forgetting.at_us > UNANSWERED_US:
         return True

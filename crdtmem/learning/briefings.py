@@ -16,7 +16,7 @@ from typing import Final
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.briefing import Briefing, BriefingRequest, Known, Review, ReviewRequest
 from crdtmem.api.facts.holds import about_to_go
-from crdtmem.api.facts.linked import existing
+from crdtmem.api.facts.linked import existing, of_user
 from crdtmem.api.facts.long_messages import first_part_of
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import backend_of
@@ -148,11 +148,6 @@ async def turns_before(facts: Facts, turn: Fact, limit: int = TURNS_BEFORE) -> l
     facts = facts.of(**turn.scopes)
     page = await facts.get_all(where=where, after=await facts._cursor_after(turn), limit=limit)
     return page.facts[::-1]
-
-
-def of_user(said: Sequence[Fact]) -> list[Fact]:
-    """Return the user's turns among some messages."""
-    return [one for one in said if one.source == USER_TURN]
 
 
 def _learned_together(turn: Fact, following: Sequence[Fact], ids: Sequence[str]) -> list[Fact]:

@@ -14,10 +14,10 @@ from typing import Final
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.cuts import Cut
 from crdtmem.api.facts.fact import began_us
-from crdtmem.api.facts.linked import cited_ids, learned_ids
+from crdtmem.api.facts.linked import cited_ids, learned_ids, of_user
 from crdtmem.api.facts.nearest import BY_LIKENESS, question_for
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
-from crdtmem.crdt.facts.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN
+from crdtmem.crdt.facts.turns import ASSISTANT_TURN, SPEAKERS
 from crdtmem.learning.echoes import repeating
 from crdtmem.learning.matters import words_of
 from crdtmem.learning.repetition import Statement, stems_of
@@ -32,7 +32,7 @@ async def aftermath(
 ) -> tuple[list[Fact], list[Cut]]:
     """Return the memories that will still mention the facts ``told``, and the cuts of answers."""
     going = [*linked, *named]
-    turns = [one for one in going if one.source == USER_TURN]
+    turns = of_user(going)
     stated = [one for one in going if one.source not in SPEAKERS]
     # A turn stands for the matter only if no fact was learned from it.
     matter = stated or [one for one in turns if not learned_ids(one)]

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from crdtmem.api.facts import Facts
-from crdtmem.api.facts.messages import USER, Message
+from crdtmem.api.facts.messages import Message, questions_in
 from crdtmem.api.facts.notes import Notes
 from crdtmem.crdt.facts.turns import REQUESTS, UNANSWERED, text_digest
 
@@ -51,7 +51,7 @@ def unanswered_of(facts: Facts) -> Notes[Unanswered]:
 
 async def repeats_request(facts: Facts, said: Sequence[Message]) -> bool:
     """Return whether any of some messages is a conversation's earlier request to forget."""
-    asked = [one for one in said if one.role == USER and one.text.strip()]
+    asked = [one for one in questions_in(said) if one.text.strip()]
     known = {one.digest for one in await requests_of(facts).read()} if asked else ()
     return bool(known) and any(
         request_digest(one.text, mark) in known

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.briefing import BriefingRequest, Known, Review, ReviewRequest
+from crdtmem.api.facts.linked import of_user
 from crdtmem.api.facts.model_calls import CallBudget
 from crdtmem.api.facts.prompts.dialogue import as_question
 from crdtmem.api.session import Session
@@ -30,7 +31,7 @@ from crdtmem.errors import (
     UnknownName,
 )
 from crdtmem.learning.authors import PreferredAuthor
-from crdtmem.learning.briefings import briefing_of, of_user, review_of
+from crdtmem.learning.briefings import briefing_of, review_of
 from crdtmem.learning.counts import Learned
 from crdtmem.learning.extractor import (
     Answers,

@@ -11,14 +11,14 @@ from __future__ import annotations
 from functools import partial
 
 from crdtmem.api.facts.fact import Fact
-from crdtmem.api.facts.linked import cited_ids, held
+from crdtmem.api.facts.linked import cited_ids, held, of_user
 from crdtmem.api.facts.origins import naming
 from crdtmem.api.facts.outdated_turns import BY_EVIDENCE, is_outdated_by
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.facts.replies import replies_to
 from crdtmem.api.facts.verdicts import ending, withdrawal
 from crdtmem.crdt.datatypes.fact import claim_digest
-from crdtmem.crdt.facts.turns import SPEAKERS, USER_TURN
+from crdtmem.crdt.facts.turns import SPEAKERS
 from crdtmem.crdt.facts.verdicts import JUDGED, NO_CLAIM, Rulings
 from crdtmem.replica.transaction import Operation
 
@@ -37,7 +37,7 @@ async def due_endings(facts: FactsRead, fact_id: str) -> list[tuple[Fact, Operat
 async def _telling(facts: FactsRead, fact: Fact) -> list[Fact]:
     """Return the turns that a fact cites, their replies, and the answers that repeat any."""
     found = await held(facts, cited_ids(fact))
-    asked = [one for one in found if one.source == USER_TURN]
+    asked = of_user(found)
     found += await replies_to(facts, asked)
     for origin in (fact, *asked):
         found += await naming(facts, origin.scopes, origin.id)

@@ -15,7 +15,7 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from crdtmem.api.facts.fact import Fact
-from crdtmem.api.facts.messages import ASSISTANT, USER, Message
+from crdtmem.api.facts.messages import ASSISTANT, USER, Message, questions_in
 from crdtmem.api.facts.prompts.phrases import has_cue, has_cues, topic_words
 from crdtmem.crdt.facts.fact_ids import CITATION_PREFIX
 from crdtmem.crdt.facts.turns import SPEAKERS, USER_TURN
@@ -78,7 +78,7 @@ class Dialogue:
         """The ids of the turns that were stored since the last message, and of that message."""
         self.present = self.newest | self._matched(turns[end:], said)
         """The ids of the stored turns that are among the messages."""
-        if not any(one.role == USER for one in said):
+        if not questions_in(said):
             said = [Message(SPEAKERS[one.source], one.text) for one in turns[end:]][::-1] + said
         self.questions = _questions(as_question(self.last), said) if self.last else []
         """The texts to search for, the weightiest first."""
@@ -159,7 +159,7 @@ def _questions(last: str, before: Sequence[Message]) -> list[Question]:
     answers = is_asked and not last.endswith(_QUESTION_MARKS)
     if words > _OWN_TOPIC_WORDS and not answers:
         return [Question(last, 1.0)]
-    request = _request([one.text for one in before if one.role == USER and one.text != last])
+    request = _request([one.text for one in questions_in(before) if one.text != last])
     resumes, continues = has_cues(last, "resumes", "continues")
     if resumes:
         own, earlier = 1.0, MINOR
