@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 from crdtmem.agent.memories import Memories
 from crdtmem.api.facts import Assembled, Fact, Facts
+from crdtmem.api.facts.fact import distinct
 from crdtmem.api.facts.orphans import versions_of
 
 _MOST_FOUND: Final = 200
@@ -43,7 +44,7 @@ class ModelCalls:
         """Return the memories that the model has had; by default with the latest prompt."""
         prompt = prompt or self.prompt
         shown = (*prompt.facts, *prompt.quoted) if prompt else ()
-        return [*{one.id: one for one in (*self._found, *shown)}.values()]
+        return distinct((*self._found, *shown))
 
     def memories_of(self, agent: str) -> Memories | None:
         """Return the memories of an agent's latest call."""

@@ -15,6 +15,7 @@ from typing import Final
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.briefing import Briefing, BriefingRequest, Known, Review, ReviewRequest
+from crdtmem.api.facts.fact import distinct
 from crdtmem.api.facts.holds import about_to_go
 from crdtmem.api.facts.linked import existing, of_user
 from crdtmem.api.facts.long_messages import first_part_of
@@ -69,7 +70,7 @@ async def read_briefing(session: Session, space: SpaceName, wanted: BriefingRequ
     if len(said) > 1 and not known.is_complete:
         more = await search.nearest(" ".join(map(str, of_user(said[1:])))[:_SEARCHED_CHARACTERS])
         both = filter(None, chain(*zip_longest(known.facts, more)))
-        known = known._replace(facts=[*{fact.id: fact for fact in both}.values()])
+        known = known._replace(facts=distinct(both))
     return Briefing(erasures, *await without_holds(facts, said, before, known))
 
 
@@ -90,18 +91,17 @@ async def without_holds(
 async def read_review(session: Session, space: SpaceName, wanted: ReviewRequest) -> Review:
     """Return the facts that are close to some new ones, and some turns and facts as they are."""
     facts = session.space(space).facts.of(**wanted.owner)
-    search, close = FactSearch(facts, wanted.user, wanted.at_least), dict[str, Fact]()
+    search, near = FactSearch(facts, wanted.user, wanted.at_least), list[Fact]()
     for texts in sliced(wanted.texts, SEARCHED_FACTS):
-        close |= {one.id: one for one in chain(*await _each(facts, search.close, texts))}
+        near += chain(*await _each(facts, search.close, texts))
     present = dict(zip(wanted.ids, await as_they_are(facts, wanted.ids), strict=True))
     shown, lacks_shown = {*wanted.shown}, False
     if going := await about_to_go(facts):
-        close = {one.id: one for one in going.left_of([*close.values()])}
         answers = [one for one in present.values() if one and one.source == ASSISTANT_TURN]
         present |= {one.id: going.as_left(one) for one in answers}
         lacks_shown = any(name in going for name in shown)
     lacks_shown = lacks_shown or await existing(facts, shown) != shown
-    return Review(await erasures_in(facts), [*close.values()], present, lacks_shown)
+    return Review(await erasures_in(facts), going.left_of(distinct(near)), present, lacks_shown)
 
 
 async def as_they_are(facts: Facts, ids: Sequence[str]) -> list[Fact | None]:

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.briefing import Known
-from crdtmem.api.facts.fact import began_us, has_ended
+from crdtmem.api.facts.fact import began_us, distinct, has_ended
 from crdtmem.api.facts.kinds import of_kind
 from crdtmem.api.facts.nearest import BY_LIKENESS
 from crdtmem.api.facts.prompts.candidates import Nearest
@@ -53,7 +53,7 @@ class FactSearch(NamedTuple):
             ordered = *nearest, *standing
         judged = [fact for fact in found.facts if fact.verdicts]
         ended = [fact for fact in judged if any(one.gone for one in fact.verdicts)]
-        return Known([*{fact.id: fact for fact in ordered}.values()], is_complete, ended)
+        return Known(distinct(ordered), is_complete, ended)
 
     async def nearest(self, text: str) -> list[Fact]:
         """Return as many of the facts that are nearest to a text as ``known`` does."""
@@ -76,7 +76,7 @@ class FactSearch(NamedTuple):
                 return own, found
         # Replaced facts fill the hits, and recall follows only 64 steps to their successor.
         newest = await self.facts.get_all(where={**NO_TURNS, "user": self.user}, limit=wanted)
-        return [*{one.id: one for one in (*own, *newest) if not one.replaced_by}.values()], found
+        return distinct(one for one in (*own, *newest) if not one.replaced_by), found
 
     async def _search(self, text: str, count: int, wanted: int) -> Nearest:
         facts = self.facts

@@ -126,7 +126,7 @@ async def keep_one_answer(facts: Facts, turn: Fact) -> None:
             continue
         doubled = [
             claim.order[1]
-            for claim in fact.claims or (fact,)
+            for claim in fact._all_claims
             if claim.trust <= facts._trust
             and not best.lists(fact_id, claim)
             and any(mark.lists(fact_id, claim) for mark in others)

@@ -13,7 +13,7 @@ from typing import Final
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.cuts import Cut
-from crdtmem.api.facts.fact import began_us
+from crdtmem.api.facts.fact import began_us, distinct
 from crdtmem.api.facts.linked import cited_ids, learned_ids, of_user
 from crdtmem.api.facts.nearest import BY_LIKENESS, question_for
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
@@ -37,11 +37,11 @@ async def aftermath(
     # A turn stands for the matter only if no fact was learned from it.
     matter = stated or [one for one in turns if not learned_ids(one)]
     wanted = [_words_of_matter(one, turns) for one in told or matter]
-    near: dict[str, Fact] = {}
+    near: list[Fact] = []
     for fact in {str(one): one for one in (*told, *matter)}.values():
-        near |= {one.id: one for one in await _search(facts, fact, _words_of_matter(fact, turns))}
+        near += await _search(facts, fact, _words_of_matter(fact, turns))
     ids = {one.id for one in going}
-    others = [one for one in near.values() if one.id not in ids]
+    others = [one for one in distinct(near) if one.id not in ids]
     staying = [one for one in others if one.source not in SPEAKERS]
     found = [
         Cut(answer, sentences)
@@ -50,7 +50,7 @@ async def aftermath(
         and (sentences := repeating(str(answer), matter, staying))
     ]
     cuts = await facts._deleter().cuts_for(named, linked, found)
-    left = {one.id: one for one in others} | {one.answer.id: one.applied() for one in cuts}
+    left = distinct([*others, *map(Cut.applied, cuts)])
     values = [Statement.of(str(one), one.user or "").values for one in told or matter]
 
     def mentions(memory: Fact) -> bool:
@@ -61,7 +61,7 @@ async def aftermath(
             own and own <= stems for own in values
         )
 
-    return [*filter(mentions, left.values())], cuts
+    return [*filter(mentions, left)], cuts
 
 
 def _words_of_matter(fact: Fact, turns: Sequence[Fact]) -> set[str]:

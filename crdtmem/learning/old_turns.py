@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.briefing import Known, Review
-from crdtmem.api.facts.fact import began_us
+from crdtmem.api.facts.fact import began_us, distinct
 from crdtmem.api.facts.nearest import BY_LIKENESS
 from crdtmem.api.facts.orphans import versions_of
 from crdtmem.crdt.datatypes.fact import CLAIM
@@ -60,7 +60,7 @@ class OldTurnFacts(TurnFacts):
         shown = *known.facts[:NEAREST_FIRST], *ended[:_NEAR_FACTS], *known.facts[NEAREST_FIRST:]
         if self._lacks_calls():
             raise ShareUsedUp
-        known = known._replace(facts=[*{one.id: one for one in shown}.values()])
+        known = known._replace(facts=distinct(shown))
         return await super()._extract(facts, said, before, known)
 
     async def _store(

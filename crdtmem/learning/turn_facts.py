@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.briefing import BriefingRequest, Known, Review, ReviewRequest
+from crdtmem.api.facts.fact import distinct
 from crdtmem.api.facts.linked import of_user
 from crdtmem.api.facts.model_calls import CallBudget
 from crdtmem.api.facts.prompts.dialogue import as_question
@@ -139,7 +140,7 @@ class TurnFacts:
         await self._fence.check(review)
         if not all(review.present[one.id] for one in said) or self._budget.wait_s():
             return Extracted(answers, shown, review)
-        wider = [*{fact.id: fact for fact in (*review.close, *shown)}.values()]
+        wider = distinct((*review.close, *shown))
         try:
             again = await self._ask(said, before, wider)
         except InvalidValue as error:

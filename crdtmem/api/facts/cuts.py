@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from crdtmem.api.facts.fact import Fact
+from crdtmem.api.facts.fact import Fact, distinct
 from crdtmem.api.facts.origins import naming
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.crdt.batch import SpaceName
@@ -86,8 +86,8 @@ def cut_of(answer: Fact, forgotten: Collection[str]) -> Cut | None:
 async def cuts_for(facts: FactsRead, forgotten: Iterable[Fact]) -> list[Cut]:
     """Return the cuts in all answers that name some memories as repeated."""
     scopes = {one.id: one.scopes for one in forgotten}
-    answers = {one.id: one for name in scopes for one in await naming(facts, scopes[name], name)}
-    return [cut for one in answers.values() if (cut := cut_of(one, scopes))]
+    answers = [one for name in scopes for one in await naming(facts, scopes[name], name)]
+    return [cut for one in distinct(answers) if (cut := cut_of(one, scopes))]
 
 
 def merged_cut(answer: Fact) -> Cut | None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import MISSING, dataclass, field, fields, is_dataclass, replace
 from functools import cache, partial
 from typing import Any, Final, Self
@@ -309,8 +309,7 @@ class Fact(Claim):
         """
         if not (rivals := self.rivals):
             return self
-        own = self.claims or (Claim.of(self.as_value()),)
-        claims = {claim.dot: claim for claim in (*own, *rivals.values())}
+        claims = {claim.dot: claim for claim in (*claims_of(self), *rivals.values())}
         return replace(self, contested=True, claims=tuple(claims.values()))
 
     @property
@@ -352,3 +351,13 @@ class Fact(Claim):
         for claim in whole.claims if whole.contested else ():
             if claim.dot != self.dot:
                 yield {**claim._row(), "state": "other claim"}
+
+
+def distinct(facts: Iterable[Fact]) -> list[Fact]:
+    """Return one fact for each id: the last that was given, in the place of the first."""
+    return [*{fact.id: fact for fact in facts}.values()]
+
+
+def claims_of(fact: Fact) -> tuple[Claim, ...]:
+    """Return all claims of a fact, each a plain ``Claim``."""
+    return fact.claims or (Claim.of(fact.as_value()),)

@@ -12,7 +12,7 @@ from typing import Any, Protocol
 from crdtmem.api.backend import InternalBackend
 from crdtmem.api.facts.claim_input import Said
 from crdtmem.api.facts.conflicts import Disagreements
-from crdtmem.api.facts.fact import Claim, Fact
+from crdtmem.api.facts.fact import Claim, Fact, claims_of
 from crdtmem.api.jobs.job import Job
 from crdtmem.api.jobs.problems import Item
 from crdtmem.api.settling import (
@@ -98,7 +98,7 @@ class FactSettler(Settler[str, Fact]):
     async def _has_remote_side(self, places: list[str]) -> bool:
         for place in places:
             if (fact := await self._facts.get(place)) and (fact.contested or fact.heads_conflict):
-                claims = *_claims_of(fact), *fact.rivals.values()
+                claims = *claims_of(fact), *fact.rivals.values()
                 if any(claim.region != self._backend.region for claim in claims):
                     return True
         return False
@@ -151,20 +151,20 @@ class FactSettler(Settler[str, Fact]):
 
     async def _sides_at(self, place: str, moment: Context) -> list[EntryView]:
         fact = await self._facts.get(place, as_of=moment)
-        return [] if fact is None else await self._sides(place, _claims_of(fact), moment)
+        return [] if fact is None else await self._sides(place, claims_of(fact), moment)
 
     async def _read(self, place: str) -> Contest[Fact] | None:
         fact = await self._facts.get(place)
         if fact is None or not (fact.contested or fact.heads_conflict):
             return None
-        sides = await self._sides(place, _claims_of(fact))
+        sides = await self._sides(place, claims_of(fact))
         # Concurrent settlements within the fact go first, so that the rule gets only one of them.
         kept = without_repeated(sides)
         is_one_place = not fact.rivals or (len(kept) == 1 and bool(self._removable(sides, kept)))
         rivals = {} if is_one_place else fact.rivals
         for rival_id, claim in rivals.items():
             sides += await self._sides(rival_id, [claim])
-        if len(sides) < len(_claims_of(fact)) + len(rivals):
+        if len(sides) < len(claims_of(fact)) + len(rivals):
             return None
         trusts = [side.trust for side in sides]
         trusts += [verdict.trust for verdict in fact.verdicts if verdict.fact_id in rivals]
@@ -223,10 +223,6 @@ class FactSettler(Settler[str, Fact]):
         if dots := self._removable(contest.sides, kept):
             removal = self._facts._operation(contest.conflict.id, "delete", options=Options(dots))
             await self._facts._apply(removal)
-
-
-def _claims_of(fact: Fact) -> tuple[Claim, ...]:
-    return fact.claims or (Claim.of(fact.as_value()),)
 
 
 def _content(side: EntryView) -> bytes:

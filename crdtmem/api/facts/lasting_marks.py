@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from crdtmem.api.facts.fact import Fact
+from crdtmem.api.facts.fact import Fact, distinct
 from crdtmem.api.facts.linked import cited_ids, held, of_user
 from crdtmem.api.facts.origins import naming
 from crdtmem.api.facts.outdated_turns import BY_EVIDENCE, is_outdated_by
@@ -41,7 +41,7 @@ async def _telling(facts: FactsRead, fact: Fact) -> list[Fact]:
     found += await replies_to(facts, asked)
     for origin in (fact, *asked):
         found += await naming(facts, origin.scopes, origin.id)
-    return [*{one.id: one for one in found if one.source in SPEAKERS}.values()]
+    return distinct(one for one in found if one.source in SPEAKERS)
 
 
 def _mending(facts: FactsRead, turn: Fact, fact_id: str, rulings: Rulings) -> Operation | None:

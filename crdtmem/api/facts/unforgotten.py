@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from crdtmem.api.facts.fact import Claim, Fact, Verdict
+from crdtmem.api.facts.fact import Claim, Fact, Verdict, claims_of
 from crdtmem.api.facts.hits import Recalled, Recollection
 from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.facts.search_query import HITS_AT_MOST
@@ -135,7 +135,7 @@ class UnforgottenPast:
 
     async def shown(self, past: Fact) -> Fact | None:
         """Return a fact of the past as a model may read it, or ``None`` if it is forgotten."""
-        stated = past.claims or (Claim.of(past.as_value()),)
+        stated = claims_of(past)
         claims = [kept for one in stated if (kept := await self._claim(past.id, one))]
         if not claims:
             return None
@@ -166,7 +166,7 @@ class UnforgottenPast:
     async def _claim(self, fact_id: str, claim: Claim) -> Claim | None:
         """Return a past claim as it may be shown; an assistant's turn gets its latest text."""
         present = await self._now(fact_id)
-        if str(claim) in map(str, _claims_of(present)):
+        if str(claim) in map(str, _present_claims(present)):
             return claim
         life = await self._life(fact_id)
         if life.was_deleted and str(claim) not in life.texts:
@@ -205,7 +205,7 @@ class UnforgottenPast:
         corrections = {(one.order, one.region) for one in records}
         for version in own:
             life.follow(version, is_correction=(version.order, version.region) in corrections)
-        live, now_us = _claims_of(present), self._facts._backend.now_us()
+        live, now_us = _present_claims(present), self._facts._backend.now_us()
         unexplained = life.stated(now_us) - {*map(str, live)}
         if has_gaps and unexplained:
             life.texts, life.was_deleted = {*map(str, live)}, True
@@ -223,8 +223,8 @@ class UnforgottenPast:
                 return versions, bool(page.missing)
 
 
-def _claims_of(fact: Fact | None) -> Sequence[Claim]:
-    return () if fact is None else fact.claims or (fact,)
+def _present_claims(fact: Fact | None) -> Sequence[Claim]:
+    return () if fact is None else fact._all_claims
 
 
 def _links_in(version: Version) -> list[str]:
