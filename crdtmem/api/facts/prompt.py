@@ -304,7 +304,7 @@ class Holders:
     def _successor(self, fact: Fact) -> Fact | None:
         if not fact.verdicts or len(str(fact)) > _ONE_STATEMENT_LETTERS:
             return None
-        same = [self._find(one.fact_id) for one in fact.verdicts if one.relation == SAME]
+        same = map(self._find, fact._related(SAME))
         equals = [one for one in same if one is not None and one.trust >= fact.trust]
         excluded = {fact.id, *changes_of(fact)}
         for each in (fact, *sorted(equals, key=lambda one: -one.trust)):
@@ -437,7 +437,7 @@ class _Draft:
 
     def _said_equals(self, fact: Fact) -> list[str]:
         """Return the facts in the text that are the same as a fact, and of at least its trust."""
-        if equals := [one.fact_id for one in fact.verdicts if one.relation == SAME]:
+        if equals := [*fact._related(SAME)]:
             equals += [one for one in self._said if self._groups.get(one) == self._groups[fact.id]]
         return [one for one in equals if self._said.get(one, fact.trust - 1) >= fact.trust]
 

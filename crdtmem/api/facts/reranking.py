@@ -192,7 +192,7 @@ def _links(found: Recalled) -> list[set[int]]:
     for at, hit in enumerate(hits):
         links[at] |= {places[name] for name in _opponents(hit.fact, facts) if name in places}
         links[at] |= {one for one, trust in trusted if one < at and trust > hit.fact.trust}
-        replaced = [one.fact_id for one in hit.fact.verdicts if one.relation == REPLACES]
+        replaced = hit.fact._related(REPLACES)
         for earlier in [places[name] for name in (*replaced, hit.instead_of) if name in places]:
             links[earlier].add(at)
             # The search has put the replaced fact first, so the question asks for the past.
@@ -203,7 +203,7 @@ def _links(found: Recalled) -> list[set[int]]:
 
 def _opponents(fact: Fact, facts: Mapping[str, Fact]) -> list[str]:
     """Return the ids of a fact's rivals, and of those that replace it or an equal one."""
-    same = [one.fact_id for one in fact.verdicts if one.relation == SAME]
+    same = fact._related(SAME)
     equals = [facts[name] for name in same if name in facts and facts[name].trust >= fact.trust]
     return [*fact.rivals, *[name for each in (fact, *equals) for name in each.replaced_by]]
 

@@ -16,6 +16,7 @@ from typing import Any, Final
 from crdtmem.api.facts.fact import Fact, began_us
 from crdtmem.api.facts.hits import Recalled, Recollection
 from crdtmem.api.facts.kinds import of_kind, stored_kind
+from crdtmem.api.facts.linked import learned_ids
 from crdtmem.api.facts.long_messages import with_beginnings
 from crdtmem.api.facts.outdated_turns import changes_of
 from crdtmem.api.facts.prompts.candidates import (
@@ -58,7 +59,7 @@ from crdtmem.api.facts.reader import FactsRead
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.turn_step import PromptRequest
 from crdtmem.crdt.datatypes.fact import ALWAYS, WISH
-from crdtmem.crdt.facts.turns import LEARNED, NO_TURNS, SPEAKERS, TURNS, USER_TURN, listed_in
+from crdtmem.crdt.facts.turns import NO_TURNS, SPEAKERS, TURNS, USER_TURN
 from crdtmem.crdt.version_vector import Context
 from crdtmem.replica.facts.index import FOUND_AT_MOST
 
@@ -214,7 +215,7 @@ class CandidateRequests:
 
 
 def _is_statement(turn: Fact) -> bool:
-    return turn.source == USER_TURN and not listed_in(turn.metadata.get(LEARNED), "facts")
+    return turn.source == USER_TURN and not learned_ids(turn)
 
 
 def _scored_hit(hit: Recollection, aim: Aim) -> ScoredHit:

@@ -22,6 +22,7 @@ from crdtmem.api.facts.fact import Fact, began_us, has_ended, one_line
 from crdtmem.api.facts.hits import Recalled
 from crdtmem.api.facts.kinds import stored_kind
 from crdtmem.api.facts.lines import BRIEF, FULL
+from crdtmem.api.facts.linked import learned_ids
 from crdtmem.api.facts.outdated_turns import changes_of
 from crdtmem.api.facts.prompt import (
     BUDGET,
@@ -51,7 +52,7 @@ from crdtmem.api.facts.sections import (
 from crdtmem.api.facts.shared_fact import once_per_fact, own_copy
 from crdtmem.api.facts.tokens import about_tokens, quarters_in, tokens_of
 from crdtmem.crdt.datatypes.fact import ALWAYS
-from crdtmem.crdt.facts.turns import ASSISTANT_TURN, LEARNED, SPEAKERS, USER_TURN, listed_in
+from crdtmem.crdt.facts.turns import ASSISTANT_TURN, LEARNED, SPEAKERS, USER_TURN
 from crdtmem.crdt.facts.verdicts import SAME
 
 _OF_PREVIOUS: Final = 2 / 3
@@ -78,7 +79,7 @@ def _fit_into_half(facts: Iterable[Fact], budget_tokens: int) -> bool:
     """Return whether the lines of the facts that hold, equal ones once, take half of a budget."""
     holding, seen = dict[Hashable, Fact](), set[str]()
     for fact in facts:
-        if not fact.replaced_by and seen.isdisjoint(_equals(fact)):
+        if not fact.replaced_by and seen.isdisjoint(fact._related(SAME)):
             holding[_wording(fact), fact.trust] = fact
         seen.add(fact.id)
     if exceed_half([one_line(str(one)) for one in holding.values()], budget_tokens):
@@ -215,10 +216,6 @@ def _in_order_of_recap(conversation: Sequence[Fact]) -> list[str]:
     return [*filter(None, chain(*zip_longest(facts, turns))), *replies[1:]]
 
 
-def _equals(fact: Fact) -> list[str]:
-    return [one.fact_id for one in fact.verdicts if one.relation == SAME]
-
-
 @once_per_fact
 def _wording(fact: Fact) -> Hashable:
     """Return a key that copies share. A replaced or disputed fact says more than its text."""
@@ -268,7 +265,7 @@ class _Selection:
         """Return the ids that ``same`` connects with a fact by way of candidates."""
         linked, reached = {fact.id: fact}, [fact]
         for one in reached:
-            new = self.read([name for name in _equals(one) if name not in linked])
+            new = self.read([name for name in one._related(SAME) if name not in linked])
             linked |= {other.id: other for other in new}
             reached += new
         groups = same_groups(reached)
@@ -352,10 +349,8 @@ class _Selection:
 
     def _is_told_by_facts(self, turn: Fact) -> bool:
         """Return whether all facts of a turn have lines, and the turn is no longer than they."""
-        if turn.source != USER_TURN or turn.verdicts:
-            return False
-        learned = listed_in(turn.metadata.get(LEARNED), "facts")
-        if not (learned and all(map(self._said.__contains__, learned))):
+        learned = learned_ids(turn)
+        if turn.verdicts or not (learned and all(map(self._said.__contains__, learned))):
             return False
         return len(str(turn)) <= sum([len(str(self._said[one])) for one in learned])
 
@@ -388,7 +383,7 @@ class _Selection:
         """Return a longer fact that is the same: "has type 1 diabetes" for "has diabetes"."""
         if not self.holds(fact):
             return None
-        equals = [one for one in self.read(_equals(fact)) if one.trust >= fact.trust]
+        equals = [one for one in self.read(fact._related(SAME)) if one.trust >= fact.trust]
         longer = [one for one in equals if len(str(one)) > len(str(fact)) and self.holds(one)]
         usable = [one for one in longer if one.kind == fact.kind and not self._needless(one)]
         return max(usable, key=lambda one: len(str(one)), default=None)
@@ -418,7 +413,7 @@ class _Selection:
             return LeftOut(fact.id, str(fact), REPEATED, copy.id)
         if not fact.verdicts:
             return None
-        if equals := _equals(fact):
+        if equals := [*fact._related(SAME)]:
             equals += self._equal_to(fact)
         for name in equals:
             if name in self._said and self._said[name].trust >= fact.trust:
