@@ -19,12 +19,12 @@ from crdtmem.api.facts.fact import distinct
 from crdtmem.api.facts.holds import about_to_go
 from crdtmem.api.facts.linked import existing, of_user
 from crdtmem.api.facts.long_messages import first_part_of
+from crdtmem.api.facts.replies import turns_in
 from crdtmem.api.session import Session
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.api.tasks.tasks import Tasks
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.datatypes.fact import SCOPES
-from crdtmem.crdt.facts.turns import ASSISTANT_TURN, LEARNED, LEARNING, SPEAKERS, USER_TURN
+from crdtmem.crdt.facts.turns import ASSISTANT_TURN, LEARNED, LEARNING, USER_TURN
 from crdtmem.crdt.slices import sliced
 from crdtmem.learning.backlog import claimed_tasks, user_of, user_of_owner
 from crdtmem.learning.extractor import LATER_CHARACTERS, TURNS_BEFORE
@@ -142,10 +142,7 @@ async def _around(
 
 async def turns_before(facts: Facts, turn: Fact, limit: int = TURNS_BEFORE) -> list[Fact]:
     """Return the turns that precede a turn in its conversation, the oldest first."""
-    # An agent's scope also has the turns of all its users.
-    absent = {name: None for name in SCOPES if name not in turn.scopes}
-    where = {"source": {"in": [*SPEAKERS]}, **absent}
-    facts = facts.of(**turn.scopes)
+    facts, where = facts.of(**turn.scopes), turns_in(turn.scopes)
     page = await facts.get_all(where=where, after=await facts._cursor_after(turn), limit=limit)
     return page.facts[::-1]
 
