@@ -260,10 +260,8 @@ async def _note_stored(
     held = [one for one, is_found in zip(said, found, strict=True) if is_found]
 
     async def note(writer: Session) -> None:
-        transaction = writer.options.transaction()
-        for step in _notes(speaker, writer).adding([_Imported(" ".join(map(_digest, held)))]):
-            transaction.add(step)
-        await writer.commit(transaction)
+        imported = _Imported(" ".join(map(_digest, held)))
+        await writer._commit_steps(_notes(speaker, writer).adding([imported]))
 
     if held:
         await unless_erased(session, held[-1].at_us, partial(speaker.author.write, call=note))

@@ -14,6 +14,7 @@ from difflib import SequenceMatcher
 from typing import Final
 
 from crdtmem.api.facts import Fact, Facts
+from crdtmem.api.facts.linked import held
 from crdtmem.api.facts.nearest import BY_LIKENESS, are_of_one_replica
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.common.callbacks import await_callback
@@ -131,8 +132,8 @@ class TurnComparer(TurnFacts):
 
     async def _unjudged(self, lesson: Lesson, fact_ids: Sequence[str]) -> list[Fact]:
         """Return the nearest of some facts that hold, and lack a verdict with a lesson's fact."""
-        judged = await asyncio.gather(*[self._all.get(fact.id) for fact in lesson.facts])
-        turn, own = lesson.source, [fact for fact in judged if fact and not fact.replaced_by]
+        judged = await held(self._all, [fact.id for fact in lesson.facts])
+        turn, own = lesson.source, [fact for fact in judged if not fact.replaced_by]
         if not own:
             return []
         facts, nearest = self._facts(self._session, self.owner(turn)), []
@@ -148,9 +149,8 @@ class TurnComparer(TurnFacts):
         chosen = [*dict.fromkeys([*nearest, *reversed(fact_ids)])][:_SHOWN_FACTS]
         return [
             other
-            for other in await asyncio.gather(*map(facts.get, chosen))
-            if other is not None
-            and other.user == turn.user
+            for other in await held(facts, chosen)
+            if other.user == turn.user
             and not other.replaced_by
             and not {fact.id for fact in own} <= {one.fact_id for one in other.verdicts}
         ]
