@@ -18,7 +18,7 @@ from crdtmem.agent.memory_tools import ToolSpec
 from crdtmem.agent.message_content import as_list
 from crdtmem.agent.message_lists import TURN_GOES_ON, said_in, unanswered, without_blocked
 from crdtmem.agent.message_store import MessageStore
-from crdtmem.agent.open_turns import OpenTurn, is_in_tool, turn_of_running_tool
+from crdtmem.agent.open_turns import OpenTurn, is_in_tool
 from crdtmem.agent.participant import AgentParts, Participant
 from crdtmem.agent.thinking import thinking_in_turn
 from crdtmem.agent.turn import Turn
@@ -62,7 +62,7 @@ class Conversation:
 
     def __init__(self, memory: HasParts, scopes: dict[str, str], author: str = "") -> None:
         self._speaker = Participant(memory.parts, scopes, author)
-        self._turns = memory.parts.turns
+        self._turns = self._speaker.turns
         self._identity = object()
         self._begun: OpenTurn | None = None
 
@@ -96,8 +96,8 @@ class Conversation:
         course.rewound = as_list(replaces)
         turn = Turn(self._speaker, course)
         # A message that is sent again is judged again. One that only stays in the history is not.
-        asked, scopes = unanswered(course.said), self._speaker.scopes
-        earlier = [one for one in asked[:-1] if not self._turns.is_rejected(scopes, one)]
+        asked = unanswered(course.said)
+        earlier = [one for one in asked[:-1] if not self._turns.is_rejected(one)]
         turn.pending = [*earlier, *asked[-1:]]
         if asked:
             course.writes.state = "tentative"  # Also without a user, for the team's tools.
@@ -108,7 +108,7 @@ class Conversation:
     ) -> Course:
         given = as_list(messages)
         said = [*said_in(given), *ending]
-        opened = self._turns.continued(self._speaker.scopes, said, self._own_turn())
+        opened = self._turns.continued(said, self._own_turn())
         course = Course(said, opened, is_users, calls=self._turns.calls_of(opened))
         course.thinking, course.may_be_retry = thinking_in_turn(given), self._may_be_retry(said)
         return course
@@ -118,7 +118,7 @@ class Conversation:
         asked = [one.text for one in questions_in(said)]
         if not asked or not self._speaker.conversation or asked[-2:-1] == asked[-1:]:
             return False
-        last = self._turns.latest(self._speaker.scopes)
+        last = self._turns.latest()
         return not (last and last.is_begun_by(asked[-1]) and self._turns.is_answered(last.number))
 
     def _own_turn(self) -> OpenTurn | None:
@@ -126,7 +126,7 @@ class Conversation:
 
         Threads and tasks that share this object each get the turn of their own ``before``.
         """
-        if (running := turn_of_running_tool(self._turns, self._speaker.scopes)) is not None:
+        if (running := self._turns.of_running_tool()) is not None:
             return running
         identity, begun = _last_begun.get()
         begun = begun if identity is self._identity else self._begun
@@ -134,7 +134,7 @@ class Conversation:
 
     def _open_turn(self) -> OpenTurn | None:
         """Return the turn of a call that names none: our own, or the conversation's latest."""
-        return self._own_turn() or self._turns.latest(self._speaker.scopes)
+        return self._own_turn() or self._turns.latest()
 
     def _current(self) -> Turn:
         return Turn(self._speaker, Course([], self._open_turn()))

@@ -20,8 +20,8 @@ async def follow_later_turn(
     speaker: Participant, session: Session, turn: OpenTurn | None, said: Sequence[Message]
 ) -> bool:
     """Return whether some answers are not those of a ``turn`` that has forgotten something."""
-    turns, number = speaker.parts.turns, turn.number if turn else -1
-    forgetting = turns.forgetting(speaker.scopes, number)
+    turns, number = speaker.turns, turn.number if turn else -1
+    forgetting = turns.forgetting(number)
     if not (said and forgetting.at_us) or questions_in(said):
         return False
     if session._backend.now_us() - forgetting.at_us > UNANSWERED_US:

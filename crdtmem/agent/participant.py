@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from crdtmem.agent.background_work import BackgroundWork
 from crdtmem.agent.layout import KnownLayout, Look
 from crdtmem.agent.link import MemoryLink
-from crdtmem.agent.open_turns import OpenTurn, OpenTurns, earliest
+from crdtmem.agent.open_turns import ConversationTurns, OpenTurn, OpenTurns, earliest
 from crdtmem.agent.options import AgentOptions
 from crdtmem.agent.team_state import TeamState
 from crdtmem.api.facts import Facts
@@ -62,6 +62,7 @@ class Participant:
         author = author if parts.options.agent_authors else ""
         self.parts = parts
         self.scopes = scopes
+        self.turns = ConversationTurns(parts.turns, scopes)
         self.user = scopes["user"]
         self.conversation = scopes.get("session", "")
         self.agent = author or parts.options.author
