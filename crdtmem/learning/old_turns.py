@@ -6,7 +6,7 @@ one of those is dropped, because it tells of a matter that is over.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
@@ -65,20 +65,20 @@ class OldTurnFacts(TurnFacts):
 
     async def _store(
         self,
-        owner: Mapping[str, str],
+        facts: Facts,
         turns: Sequence[Fact],
         answers: Answers,
         known: Sequence[Fact],
         _outdated_by_these_reads: Review | None = None,
     ) -> dict[str, list[str]]:
-        facts, current = self._facts(self._session, owner), []
+        current = []
         for turn, found in zip(turns, answers, strict=False):
             kept = [new for new in found if not await self._is_outdated(facts, turn, new, known)]
             # The turn or one of its facts may have been corrected during the call.
             current.append(kept if kept and await self._intact(facts, turn.id) else [])
         if LEARNED in turns[0].metadata and not any(current):
-            return {turns[0].id: await self._finish(facts, turns[0].id, owner)}
-        return await super()._store(owner, turns, current, known)
+            return {turns[0].id: await self._finish(facts, turns[0].id)}
+        return await super()._store(facts, turns, current, known)
 
     async def _intact(self, facts: Facts, turn_id: str) -> tuple[Fact, OwnFacts] | None:
         """Read a turn with its facts, unless it has to be left alone."""
@@ -110,7 +110,7 @@ class FurtherFacts(OldTurnFacts):
     """Asks about a learned turn again, and adds the facts that the earlier answer lacked."""
 
     async def _learn(
-        self, facts: Facts, turn_id: str, owner: Mapping[str, str], _later_ids: Sequence[str], /
+        self, facts: Facts, turn_id: str, _later_ids: Sequence[str], /
     ) -> dict[str, list[str]]:
         """Store the further facts of a turn and their verdicts; return the ids of all its facts."""
         self._fence = ReadFence(facts, await erasures_in(facts))
@@ -121,20 +121,19 @@ class FurtherFacts(OldTurnFacts):
         near = near._replace(facts=[*own.facts, *near.facts])
         shown = await without_holds(facts, [turn], await turns_before(facts, turn), near)
         (found,), known, _ = await self._extract(facts, *shown)
-        await self._end_added(owner, turn, found, known)
+        await self._end_added(facts, turn, found, known)
         further = [new for new in found if _is_further(new, own.facts, known)]
         # A model that finds a doubtful fact in the turn shows that it is not a correction.
         if further and all(any(_restates(new, one) for new in found) for one in own.doubtful):
             with suppress(UnknownName):  # The turn has just been deleted or erased.
-                turn = await self._with_digests(owner, turn, own.facts)
-                return await self._store(owner, [turn], [further], known)
-        return {turn_id: await self._finish(facts, turn_id, owner)}
+                turn = await self._with_digests(facts, turn, own.facts)
+                return await self._store(facts, [turn], [further], known)
+        return {turn_id: await self._finish(facts, turn_id)}
 
     async def _end_added(
-        self, owner: Mapping[str, str], turn: Fact, found: Sequence[NewFact], known: Sequence[Fact]
+        self, facts: Facts, turn: Fact, found: Sequence[NewFact], known: Sequence[Fact]
     ) -> None:
         """Let a turn's facts replace those that were added to earlier turns after them."""
-        facts = self._facts(self._session, owner)
         if not any(new.replaces for new in found) or not (
             now := await self._intact(facts, turn.id)
         ):
@@ -150,22 +149,17 @@ class FurtherFacts(OldTurnFacts):
                 for verdict in verdicts_of(fact.id, new, turn, [*added.values()]):
                     _, relation, name, _ = verdict
                     if relation == REPLACES and not await _is_newer(facts, added[name], turn):
-                        await self._relate(turn, owner, verdict)
+                        await self._relate(facts, turn, verdict)
 
-    async def _with_digests(
-        self, owner: Mapping[str, str], turn: Fact, own: Sequence[Fact]
-    ) -> Fact:
+    async def _with_digests(self, facts: Facts, turn: Fact, own: Sequence[Fact]) -> Fact:
         """Complete a turn's mark, so that each further digest stands at the place of its fact."""
-        mark, facts = turn.metadata.get(LEARNED, {}), self._facts(self._session, owner)
+        mark = turn.metadata.get(LEARNED, {})
         if (complete := with_all_digests(mark, own)) == mark:
             return turn
         if (await facts._require(turn.id)).metadata.get(LEARNED) != mark:
             return turn  # ``TurnWrites`` stores nothing for a turn whose mark has changed.
         metadata = {LEARNED: complete}
-        await self._author.write(
-            self._writer(turn),
-            lambda writer: self._facts(writer, owner).update(turn.id, metadata=metadata),
-        )
+        await self._change(facts, turn, lambda own: own.update(turn.id, metadata=metadata))
         return replace(turn, metadata=turn.metadata | metadata)
 
 

@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from difflib import SequenceMatcher
+from functools import partial
 from typing import Final
 
 from crdtmem.api.facts import Fact, Facts
@@ -36,10 +37,6 @@ _QUESTION_CHARACTERS: Final = 2_000
 class TurnComparer(TurnFacts):
     """The ``Comparer`` whose sources are the turns of users."""
 
-    @property
-    def _all(self) -> Facts:
-        return self._session.space(self._space).facts
-
     def owner(self, fact: Fact) -> Mapping[str, str]:
         """Return a fact's user, else its agent, else all its scopes."""
         scopes = fact.scopes
@@ -57,9 +54,8 @@ class TurnComparer(TurnFacts):
 
     async def _merged(self, turn: Fact) -> Lesson | None:
         with suppress(UnknownName):  # The turn was deleted meanwhile.
-            await self._author.write(
-                self._writer(turn),
-                lambda writer: keep_one_answer(self._facts(writer, turn.scopes), turn),
+            await self._change(
+                self._all.of(**turn.scopes), turn, partial(keep_one_answer, turn=turn)
             )
         now = await self._all.get(turn.id)
         return None if now is None else await self._lesson(now)
@@ -112,8 +108,8 @@ class TurnComparer(TurnFacts):
             await asyncio.sleep(self._budget.wait_s())
             if (turn := await self._all.get(source_id)) is None:
                 return
-            lesson = await self._lesson(turn)
-            if not (known := await self._unjudged(lesson, fact_ids)):
+            facts, lesson = self._all.of(**self.owner(turn)), await self._lesson(turn)
+            if not (known := await self._unjudged(facts, lesson, fact_ids)):
                 return
             # A filter that refuses an earlier turn also refuses the questions that quote it.
             before = await turns_before(self._all, turn) if attempt % 2 else []
@@ -124,19 +120,19 @@ class TurnComparer(TurnFacts):
         for fact in lesson.facts:
             equal = [one for one in known if normalised(str(fact)) == normalised(str(one))]
             for other in linked_repetitions(equal):
-                await self._relate(turn, self.owner(turn), (fact.id, SAME, other.id, other.dot))
+                await self._relate(facts, turn, (fact.id, SAME, other.id, other.dot))
         # A person may have corrected a fact during the call.
         lesson = await self._lesson(turn)
         for new in found:
-            await self._store_relations(lesson, new, known, is_alone=len(found) == 1)
+            await self._store_relations(facts, lesson, new, known, is_alone=len(found) == 1)
 
-    async def _unjudged(self, lesson: Lesson, fact_ids: Sequence[str]) -> list[Fact]:
+    async def _unjudged(self, facts: Facts, lesson: Lesson, fact_ids: Sequence[str]) -> list[Fact]:
         """Return the nearest of some facts that hold, and lack a verdict with a lesson's fact."""
         judged = await held(self._all, [fact.id for fact in lesson.facts])
         turn, own = lesson.source, [fact for fact in judged if not fact.replaced_by]
         if not own:
             return []
-        facts, nearest = self._facts(self._session, self.owner(turn)), []
+        nearest = []
         if len(fact_ids) > _SHOWN_FACTS:
             hits = await facts.recall(
                 " ".join(map(str, own))[:_QUESTION_CHARACTERS],
@@ -156,7 +152,7 @@ class TurnComparer(TurnFacts):
         ]
 
     async def _store_relations(
-        self, lesson: Lesson, new: NewFact, known: Sequence[Fact], *, is_alone: bool
+        self, facts: Facts, lesson: Lesson, new: NewFact, known: Sequence[Fact], *, is_alone: bool
     ) -> None:
         """Store the relations of an answer's fact on the stored fact that is most like it.
 
@@ -176,7 +172,7 @@ class TurnComparer(TurnFacts):
                 if not (is_sure and earlier and _follows(turn, earlier)):
                     relation = CONFLICTS
             if is_sure or relation == CONFLICTS:
-                await self._relate(turn, self.owner(turn), (fact.id, relation, other_id, dot))
+                await self._relate(facts, turn, (fact.id, relation, other_id, dot))
 
 
 def _has(lesson: Lesson, fact: Fact) -> bool:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from itertools import chain
@@ -86,9 +86,7 @@ class TurnFacts:
         self._extractor = extractor
         self._budget = budget
         self._author = author
-
-    def _facts(self, session: Session, scopes: Mapping[str, str]) -> Facts:
-        return session.space(self._space).facts.of(**scopes)
+        self._all = session.space(space).facts
 
     async def learn(
         self, turn_id: str, owner: Mapping[str, str], later_ids: Sequence[str] = (), /
@@ -97,31 +95,33 @@ class TurnFacts:
 
         The first few of the conversation's next turns, ``later_ids``, may be learned with it.
         """
-        facts = self._facts(self._session, owner)
+        facts = self._all.of(**owner)
         while True:
             with suppress(RemovedSinceRead):
-                return await self._learn(facts, turn_id, owner, later_ids)
+                return await self._learn(facts, turn_id, later_ids)
 
     async def _learn(
-        self, facts: Facts, turn_id: str, owner: Mapping[str, str], later_ids: Sequence[str], /
+        self, facts: Facts, turn_id: str, later_ids: Sequence[str], /
     ) -> dict[str, list[str]]:
         await asyncio.sleep(self._budget.wait_s())
         slot = self.slot
-        wanted = BriefingRequest(owner, turn_id, later_ids, slot.unchecked_claim if slot else "")
+        wanted = BriefingRequest(
+            facts.scopes, turn_id, later_ids, slot.unchecked_claim if slot else ""
+        )
         briefing = await briefing_of(self._session, self._space, wanted)
         erasures, said, before, known, is_alone = briefing
         if slot is not None:
             slot.check_queue(is_alone=is_alone)
         if not said:
-            return {turn_id: await self._finish(facts, turn_id, owner)}
+            return {turn_id: await self._finish(facts, turn_id)}
         if slot is not None:
             slot.check_clock(said[0].recorded_at_us)
         # Other workers of this process may have used the budget meanwhile.
         if self._budget.wait_s():
-            return await self._learn(facts, turn_id, owner, later_ids)
+            return await self._learn(facts, turn_id, later_ids)
         self._fence = ReadFence(facts, erasures)
         answers, shown, review = await self._extract(facts, said, before, known)
-        return await self._store(owner, of_user(said), answers, [*known.ended, *shown], review)
+        return await self._store(facts, of_user(said), answers, [*known.ended, *shown], review)
 
     async def _extract(
         self, facts: Facts, said: Sequence[Fact], before: Sequence[Fact], known: Known
@@ -133,7 +133,7 @@ class TurnFacts:
         """
         answers, shown = await self._ask(said, before, known.facts), known.facts
         texts = [] if known.is_complete else _unrelated(answers)
-        review = await self._review(facts.scopes, said, answers, [*known.ended, *shown], texts)
+        review = await self._review(facts, said, answers, [*known.ended, *shown], texts)
         if not {fact.id for fact in review.close} - {fact.id for fact in shown}:
             return Extracted(answers, shown, review)
         # A memory that was removed during the first call must not reach the model again.
@@ -148,12 +148,12 @@ class TurnFacts:
         else:
             if all(len(new) >= len(old) for new, old in zip(again, answers, strict=False)):
                 answers, shown = again, wider
-        review = await self._review(facts.scopes, said, answers, [*known.ended, *shown])
+        review = await self._review(facts, said, answers, [*known.ended, *shown])
         return Extracted(answers, shown, review)
 
     async def _review(
         self,
-        owner: Mapping[str, str],
+        facts: Facts,
         said: Sequence[Fact],
         answers: Answers,
         known: Sequence[Fact],
@@ -161,7 +161,9 @@ class TurnFacts:
     ) -> Review:
         """Read again all that the writes of some answers depend on, and search for some texts."""
         ids = {one.id for one in said} | ids_concerned(of_user(said), answers, known)
-        wanted = ReviewRequest(owner, said[0].user, texts, sorted(ids), at_least=said[0].context)
+        wanted = ReviewRequest(
+            facts.scopes, said[0].user, texts, sorted(ids), at_least=said[0].context
+        )
         return await self._fenced_review(wanted, answers)
 
     async def _fenced_review(self, wanted: ReviewRequest, answers: Answers) -> Review:
@@ -194,9 +196,20 @@ class TurnFacts:
         writer = self._session.session(trust=trust, about=turn.about)
         return writer if turn.context is None else writer.made_from(turn.context)
 
+    def _as_written_by(self, writer: Session, facts: Facts) -> Facts:
+        return writer.space(self._space).facts.of(**facts.scopes)
+
+    async def _change(
+        self, facts: Facts, turn: Fact, change: Callable[[Facts], Awaitable[object]]
+    ) -> None:
+        """Call a function that changes some facts, with the trust and the persons of a turn."""
+        await self._author.write(
+            self._writer(turn), lambda writer: change(self._as_written_by(writer, facts))
+        )
+
     async def _store(
         self,
-        owner: Mapping[str, str],
+        facts: Facts,
         turns: Sequence[Fact],
         answers: Answers,
         known: Sequence[Fact],
@@ -206,14 +219,18 @@ class TurnFacts:
 
         A ``review`` must be the latest read, since the commit relies on its digest of erasures.
         """
-        review = review or await self._review(owner, turns, answers, known)
-        writer, facts = self._writer(turns[0]), self._facts(self._session, owner)
+        review = review or await self._review(facts, turns, answers, known)
+        writer = self._writer(turns[0])
         while True:
-            writes = TurnWrites(self._facts(writer, owner), self._extractor, known, review.present)
+            writes = TurnWrites(
+                self._as_written_by(writer, facts), self._extractor, known, review.present
+            )
             writes.plan(turns, answers)
             if not writes.unreviewed:
                 break
-            wanted = ReviewRequest(owner, turns[0].user, (), [*review.present, *writes.unreviewed])
+            wanted = ReviewRequest(
+                facts.scopes, turns[0].user, (), [*review.present, *writes.unreviewed]
+            )
             review = await self._fenced_review(wanted, answers)
         await self._fence.check(review)
         unfinished = [turns[0].id]
@@ -228,8 +245,8 @@ class TurnFacts:
                     return writes.ids
                 unfinished = [*writes.ids]
         if len(writes.ids) > len(unfinished):
-            return await self._store(owner, turns[:1], answers, known)
-        return {name: await self._finish(facts, name, owner) for name in unfinished}
+            return await self._store(facts, turns[:1], answers, known)
+        return {name: await self._finish(facts, name) for name in unfinished}
 
     async def _commit(self, turn: Fact, writes: TurnWrites, writer: Session) -> bool:
         """Commit facts and marks; return whether their verdicts are part of that commit."""
@@ -256,31 +273,30 @@ class TurnFacts:
             self.slot.is_learned = True
         return True
 
-    async def _finish(self, facts: Facts, turn_id: str, owner: Mapping[str, str]) -> list[str]:
+    async def _finish(self, facts: Facts, turn_id: str) -> list[str]:
         """Store the verdicts that a turn's mark lists."""
         turn = await facts.get(turn_id)
         if turn is None:
             return []
         mark = turn.metadata.get(MARK, {})
         for verdict in mark.get("verdicts", ()):
-            await self._relate(turn, owner, verdict)
+            await self._relate(facts, turn, verdict)
         return list(mark.get("facts", ()))
 
-    async def _relate(self, turn: Fact, owner: Mapping[str, str], verdict: ListedVerdict) -> None:
+    async def _relate(self, facts: Facts, turn: Fact, verdict: ListedVerdict) -> None:
         """Store a verdict, unless the pair has one, or the known fact has changed since."""
         fact_id, relation, other_id, dot = verdict
-        facts, by = self._facts(self._session, owner), self._extractor
+        by = self._extractor
         fact, other = await facts.get(fact_id), await facts.get(other_id)
         if not (fact and other) or dot not in (other.dot, text_digest(str(other))):
             return
         if await facts.verdict(fact_id, other_id):
             return
         try:
-            await self._author.write(
-                self._writer(turn),
-                lambda writer: self._facts(writer, owner).relate(
-                    fact, relation, other, judge=by.name, version=by.version
-                ),
+            await self._change(
+                facts,
+                turn,
+                lambda own: own.relate(fact, relation, other, judge=by.name, version=by.version),
             )
         except (ConditionFailed, UnknownName, LimitExceeded) as error:
             _log.warning("a verdict is not stored, so both facts hold: %s", error)
