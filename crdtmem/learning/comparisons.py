@@ -1,4 +1,4 @@
-"""Compares concurrent lessons (``concurrent_facts``) by durable tasks, with any kind of source.
+"""Compares concurrent lessons (``concurrent_facts``) by durable tasks.
 
 The key and the home of a task follow from its facts, so all learners that find a comparison add one
 task. A comparison that fails waits in the queue, and holds up no other. A worker runs only while
@@ -11,9 +11,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import Final, Protocol
+from typing import Final
 
 from crdtmem.api.facts import Fact
 from crdtmem.api.jobs.job import Job, running
@@ -26,10 +26,11 @@ from crdtmem.crdt.facts.turns import text_digest
 from crdtmem.crdt.own_records import COMPARING
 from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.errors import CrdtmemError, Unreachable
-from crdtmem.learning.concurrent_facts import ConcurrentFacts, FollowingFinders, Lesson, Lessons
+from crdtmem.learning.concurrent_facts import ConcurrentFacts, FollowingFinders
 from crdtmem.learning.feed_lease import Following, Progress
 from crdtmem.learning.jobs import job_of
 from crdtmem.learning.own_writes import OwnWrites
+from crdtmem.learning.turn_comparer import Lesson, TurnComparer
 
 _log = logging.getLogger("crdtmem.learning")
 
@@ -43,21 +44,9 @@ _BUSY_CHECK_S, _IDLE_CHECK_S = 5.0, 60.0
 """How often the queue is counted, which also finds a task that an operator has retried."""
 
 
-class Comparer(Lessons, Protocol):
-    """Asks a model how the facts of concurrent lessons relate."""
-
-    def questions(
-        self, lesson: Lesson, others: Sequence[Lesson]
-    ) -> Iterable[tuple[Lesson, Sequence[Fact]]]:
-        """Return the lessons to ask about, each with the facts to show."""
-
-    async def compare(self, source_id: str, fact_ids: Sequence[str], attempt: int) -> None:
-        """Store the missing verdicts between a source's facts and others; attempts count from 1."""
-
-
 @asynccontextmanager
 async def comparing(
-    session: Session, comparers: Mapping[SpaceName, Comparer], own: OwnWrites
+    session: Session, comparers: Mapping[SpaceName, TurnComparer], own: OwnWrites
 ) -> AsyncIterator[Following]:
     """Work on the comparisons of some spaces in the background, until the block ends.
 
@@ -93,7 +82,7 @@ class _Queue:
         job: Job,
         session: Session,
         space: SpaceName,
-        comparer: Comparer,
+        comparer: TurnComparer,
         slots: asyncio.Semaphore,
     ) -> None:
         self._job = job

@@ -11,11 +11,10 @@ merged, since neither covers the pairs across them; each alone is a valid place 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
-from typing import Final, Protocol
+from typing import Final
 
 from cachetools import FIFOCache
 
@@ -37,6 +36,7 @@ from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import InvalidToken
 from crdtmem.learning.own_writes import OwnLesson, OwnWrites
+from crdtmem.learning.turn_comparer import Lesson, TurnComparer
 from crdtmem.replica.changes import Change, Lagging
 
 _READS_PER_SAVE: Final = 200
@@ -48,37 +48,6 @@ _MOST_RELATED: Final = 100
 
 _DELETED_KEPT: Final = 5_000
 """The most deleted facts of a space whose verdicts are remembered."""
-
-
-@dataclass(frozen=True, slots=True)
-class Lesson:
-    """The facts that were learned from one source, and still have their learned text."""
-
-    source: Fact
-    facts: Sequence[Fact]
-    read: Context | None
-    """The writes that the model could be shown; ``None`` if that is no longer known."""
-    related: Sequence[tuple[str, str]] = ()
-    """The ids of a new and of a known fact, for each pair that the model has related."""
-    call: str = ""
-    """A name for the lessons of one call and commit, which the model has seen together."""
-
-    def has_seen(self, fact: Fact) -> bool:
-        """Return whether a fact is known to have been there when this lesson was learned."""
-        return self.read is not None and any(map(self.read.vector.covers, fact.observed.dots))
-
-
-class Lessons(Protocol):
-    """Tells where the facts of a space were learned, and which of them belong together."""
-
-    def owner(self, fact: Fact) -> Mapping[str, str]:
-        """Return the scopes within which a fact is compared; none for the whole space."""
-
-    async def lesson_of(self, fact: Fact) -> Lesson | None:
-        """Return the lesson of a fact's source, or ``None`` if the fact was not learned.
-
-        The given fact and those of the lesson may lack their verdicts.
-        """
 
 
 Report = Callable[[Lesson, Sequence[Lesson], str], Awaitable[None]]
@@ -95,7 +64,7 @@ class ConcurrentFacts:
         self,
         session: Session,
         space: SpaceName,
-        lessons: Lessons,
+        lessons: TurnComparer,
         report: Report,
         job: Job,
         own: OwnWrites | None = None,

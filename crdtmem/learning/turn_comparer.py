@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from difflib import SequenceMatcher
 from functools import partial
 from typing import Final
@@ -22,9 +23,9 @@ from crdtmem.common.callbacks import await_callback
 from crdtmem.crdt.facts.fact_ids import cited_facts, normalised
 from crdtmem.crdt.facts.turns import USER_TURN, text_digest
 from crdtmem.crdt.facts.verdicts import CONFLICTS, REPLACES, SAME
+from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import HistoryGap, NotCovered, UnknownName
 from crdtmem.learning.briefings import turns_before
-from crdtmem.learning.concurrent_facts import Lesson
 from crdtmem.learning.extractor import NewFact
 from crdtmem.learning.marks import Mark, keep_one_answer
 from crdtmem.learning.turn_facts import MARK, TurnFacts
@@ -34,8 +35,26 @@ _SHOWN_FACTS: Final = 60
 _QUESTION_CHARACTERS: Final = 2_000
 
 
+@dataclass(frozen=True, slots=True)
+class Lesson:
+    """The facts that were learned from one source, and still have their learned text."""
+
+    source: Fact
+    facts: Sequence[Fact]
+    read: Context | None
+    """The writes that the model could be shown; ``None`` if that is no longer known."""
+    related: Sequence[tuple[str, str]] = ()
+    """The ids of a new and of a known fact, for each pair that the model has related."""
+    call: str = ""
+    """A name for the lessons of one call and commit, which the model has seen together."""
+
+    def has_seen(self, fact: Fact) -> bool:
+        """Return whether a fact is known to have been there when this lesson was learned."""
+        return self.read is not None and any(map(self.read.vector.covers, fact.observed.dots))
+
+
 class TurnComparer(TurnFacts):
-    """The ``Comparer`` whose sources are the turns of users."""
+    """Tells from which turns facts were learned, and asks a model how concurrent ones relate."""
 
     def owner(self, fact: Fact) -> Mapping[str, str]:
         """Return a fact's user, else its agent, else all its scopes."""
@@ -43,7 +62,10 @@ class TurnComparer(TurnFacts):
         return next(({name: scopes[name]} for name in ("user", "agent") if name in scopes), scopes)
 
     async def lesson_of(self, fact: Fact) -> Lesson | None:
-        """Return the lesson of a fact's turn. If that was learned twice, keep one answer first."""
+        """Return the lesson of a fact's turn. If that was learned twice, keep one answer first.
+
+        The given fact and those of the lesson may lack their verdicts.
+        """
         turn = await self._turn_of(fact)
         lesson = None if turn is None else await self._lesson(turn, fact)
         if lesson is None:
@@ -102,7 +124,10 @@ class TurnComparer(TurnFacts):
         yield lesson, shown
 
     async def compare(self, source_id: str, fact_ids: Sequence[str], attempt: int) -> None:
-        """Store the missing verdicts between a turn's facts and others, by one call at most."""
+        """Store the missing verdicts between a turn's facts and others, by one call at most.
+
+        Attempts count from 1.
+        """
         while True:
             # All is read after the wait, so that no deleted or erased text reaches the model.
             await asyncio.sleep(self._budget.wait_s())
