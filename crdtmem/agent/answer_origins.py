@@ -21,7 +21,7 @@ _MOST_HEARD: Final = 16
 async def turns_of(speaker: Participant, session: Session, said: Sequence[Message]) -> list[Fact]:
     """Return the last turns that the user's messages with ids have, stored or not."""
     asked = [one for one in questions_in(said) if one.id][-_MOST_HEARD:]
-    parts = [part for one in await speaker.as_stored(asked) for part in parts_of(one, 0)]
+    parts = [part for one in await speaker.as_stored(asked) for part in parts_of(one)]
     return turns_of_parts(speaker, session, parts[-_MOST_HEARD:])
 
 

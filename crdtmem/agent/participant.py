@@ -6,7 +6,6 @@ filter drops is still searched for, and only if that sends it to no service.
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from typing import Final, NamedTuple
@@ -48,11 +47,6 @@ class AgentParts(NamedTuple):
     team: TeamState | None
     work: BackgroundWork
     layout: KnownLayout
-
-    @property
-    def tasks(self) -> deque[tuple[SpaceName, str]]:
-        """Gets the learning task of each stored turn, for ``wait_for_learning``."""
-        return self.work.tasks
 
 
 class Participant:

@@ -59,17 +59,14 @@ def _without_thinking(message: Any) -> Any:
         # An item of OpenAI's format, into which its Agents SDK also converts Claude's thinking.
         model = str(part_field(message, "provider_data", "model")).lower()
         return None if "claude" in model or "anthropic" in model else message
-    changes: dict[str, Any] = _unbound_lists(message, _LISTS) | _unbound_content(message)
+    changes: dict[str, Any] = _unbound_lists(message, _LISTS)
+    changes |= _unbound_lists({"content": content_of(message)}, ["content"])
     if (extras := part_field(message, _EXTRAS)) and (lists := _unbound_lists(extras, _LISTS)):
         changes[_EXTRAS] = {**extras, **lists}
     if not changes:
         return message
     copy = with_fields(message, changes)
     return copy if content_of(copy) or part_field(copy, "tool_calls") else None
-
-
-def _unbound_content(message: Any) -> dict[str, list[Any]]:
-    return _unbound_lists({"content": content_of(message)}, ["content"])
 
 
 def _unbound_lists(holder: Any, names: Iterable[str]) -> dict[str, list[Any]]:

@@ -28,7 +28,7 @@ async def deleted_among(facts: Facts, said: Sequence[Message]) -> set[int]:
     for at, message in enumerate(said if holes else ()):
         if is_users := message.role == USER:
             mark, is_gone = message.id and text_digest(message.id), False
-        for key, first in [*parts_of(message, 0)][:1] if message.id else ():
+        for key, first in [*parts_of(message)][:1] if message.id else ():
             is_deleted = any(
                 (one.mark, one.is_users, one.length) == (mark, is_users, len(first.text))
                 and (message.at_us or 0) <= one.at_us + _CLOCKS_APART_US

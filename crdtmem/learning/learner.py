@@ -256,9 +256,12 @@ class Learner:
         attempt = _Attempt(self._extractor, note_call, is_last=trial.is_last)
         reader = self._reader(space, task, attempt)
         reader.slot, reader.own_writes = slot, self.own_writes
+        self._attempts[attempt] = lane_of(task)
         try:
-            with self._under_way(attempt, lane_of(task)):
+            try:
                 facts = await reader.learn(turn.id, turn.owner, [*later])
+            finally:
+                del self._attempts[attempt]
         except ShareUsedUp, ClocksDiffer, NotAlone:
             if was_tried:
                 self._trials[task.id] = trial
@@ -284,14 +287,6 @@ class Learner:
             self._width = min(MOST_TURNS, 2 * (self._width if has_all else len(facts)))
         self._report("")
         return {later.get(name, task.id): {"facts": ids} for name, ids in facts.items()}
-
-    @contextmanager
-    def _under_way(self, attempt: _Attempt, lane: Lane) -> Iterator[None]:
-        self._attempts[attempt] = lane
-        try:
-            yield
-        finally:
-            del self._attempts[attempt]
 
     def _reader(self, space: SpaceName, task: Task, attempt: _Attempt) -> TurnFacts:
         turn = QueuedTurn.of(task.value)

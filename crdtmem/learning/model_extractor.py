@@ -277,7 +277,7 @@ class ModelExtractor:
         for message in map(message_of, messages):
             at_us = now_us() if message.at_us is None else message.at_us
             today, began = day_of(at_us, message.offset_minutes * 60_000_000), ""
-            for _, part in parts_of(message, 0) if message.role in (USER, ASSISTANT) else ():
+            for _, part in parts_of(message) if message.role in (USER, ASSISTANT) else ():
                 if part.role == USER:
                     new = await self._ask(_Said(part.text, today, began), before, ())
                     found += [one.text for one in new]

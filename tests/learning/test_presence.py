@@ -56,7 +56,7 @@ def test_learner_that_starts_later_gets_the_turns_of_a_running_agent(regions):
         assert not await memory.space(*SPACE, "learning").tasks.list()
         async with learning(memory):
             await agent.of("alice").abefore("Oslo")
-            assert len(agent.parts.tasks) == 1
+            assert len(agent.parts.work.tasks) == 1
             assert await agent.await_learning()
         assert await learned(memory.space(*SPACE).facts) == ["Learned: Oslo", "Learned: Rome"]
 
@@ -69,7 +69,7 @@ def test_learner_follows_a_space_that_is_spread_after_its_start(regions):
         async with learning(memory := regions["eu"]):
             agent = AgentMemory(memory, spread=True)
             await agent.of("alice").abefore("Rome")
-            assert len(agent.parts.tasks) == 1
+            assert len(agent.parts.work.tasks) == 1
             assert await agent.await_learning()
         assert await learned(memory.space(*SPACE).spread_facts) == ["Learned: Rome"]
 

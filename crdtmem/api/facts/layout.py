@@ -103,9 +103,9 @@ def common_place(
     return group_of(space, user) if is_all_spread else None
 
 
-async def place_of_user(facts: Facts, user: str | None, *, spread: bool = False) -> SpaceName:
+async def place_of_user(facts: Facts, user: str | None) -> SpaceName:
     """Return the space for a user's new facts: see ``places_of_user``."""
-    return (await places_of_user(facts, user, spread=spread))[0]
+    return (await places_of_user(facts, user))[0]
 
 
 async def places_of_user(

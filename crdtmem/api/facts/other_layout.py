@@ -22,13 +22,11 @@ _LOOK_S: Final = 0.5
 _log = logging.getLogger("crdtmem.facts")
 
 
-async def note_on_other_layout(
-    facts: FactsRead, option: str, wait_s: float = _LOOK_S
-) -> str | None:
+async def note_on_other_layout(facts: FactsRead, option: str) -> str:
     """Return a note if the other layout has facts of the scope, and an empty text if it has none.
 
-    ``option`` is the interface's spelling of ``spread``. ``None`` means that the other layout could
-    not be read within ``wait_s``, or half a second at most.
+    ``option`` is the interface's spelling of ``spread``. The text is also empty if the other layout
+    cannot be read within half a second.
     """
     space, user = facts._space, facts.scopes.get("user")
     if user is None:
@@ -37,11 +35,11 @@ async def note_on_other_layout(
     other = space[:-1] if is_spread else group_of(space, user)
     there = FactsRead(facts._backend, other, facts.instructions, facts.scopes)
     try:
-        async with asyncio.timeout(min(wait_s, _LOOK_S)):
+        async with asyncio.timeout(_LOOK_S):
             found = await there.get_all(limit=1)
     except (CrdtmemError, TimeoutError) as error:
         _log.debug("%s was not checked for a user's facts: %r", space_text(other), error)
-        return None
+        return ""
     if not found.facts:
         return ""
     return (

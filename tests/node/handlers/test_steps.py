@@ -176,7 +176,7 @@ def test_turn_is_stored_once_after_a_failover(tmp_path, name):
                 assert (await calling).prompt is not None
                 assert await texts_at(second) == ["Hello", QUESTION["content"]]
                 tasks = await client.space(*SPACE, "learning").tasks.counts()
-                assert tasks.waiting == len(memory.parts.tasks) == 2
+                assert tasks.waiting == len(memory.parts.work.tasks) == 2
 
     run(scenario())
 
