@@ -26,6 +26,7 @@ from crdtmem.crdt.datatypes.fact import ALWAYS, WISH
 from crdtmem.crdt.facts.turns import SPEAKERS, offset_us_in
 from crdtmem.errors import InvalidValue
 from crdtmem.learning.extractor import LATER_CHARACTERS, NEAREST_FIRST, TURNS_BEFORE, NewFact
+from crdtmem.learning.schemas import object_of
 from crdtmem.learning.turns import parts_of
 from crdtmem.models.chat_model import ChatModel, Complete, FunctionModel, quoted
 
@@ -146,11 +147,6 @@ def _list_of(item: dict[str, Any]) -> dict[str, Any]:
     return {"type": "array", "items": item}
 
 
-def _object_of(fields: dict[str, Any]) -> dict[str, Any]:
-    shape = {"properties": fields, "required": [*fields], "additionalProperties": False}
-    return {"type": "object", **shape}
-
-
 class ModelExtractor:
     """The model ``model`` at ``url``, the address below which ``/chat/completions`` lies.
 
@@ -203,11 +199,11 @@ class ModelExtractor:
             plain_question=_question(_HELLO, (), ()),
         )
         self._complete: _Complete = chat(
-            schema=_object_of({"facts": _list_of(_object_of(_FIELDS))}), tokens=_ANSWER_TOKENS
+            schema=object_of({"facts": _list_of(object_of(_FIELDS))}), tokens=_ANSWER_TOKENS
         )
-        facts = _list_of(_object_of({"number": {"type": "integer"}, **_FIELDS}))
+        facts = _list_of(object_of({"number": {"type": "integer"}, **_FIELDS}))
         self._complete_many: _Complete = chat(
-            schema=_object_of({"facts": facts, "later": _list_of(facts)}), tokens=2 * _ANSWER_TOKENS
+            schema=object_of({"facts": facts, "later": _list_of(facts)}), tokens=2 * _ANSWER_TOKENS
         )
 
     @classmethod

@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import Final
 
 from crdtmem.errors import InvalidValue
+from crdtmem.learning.schemas import object_of
 from crdtmem.models.chat_model import ChatModel, quoted
 
 _RELATIONS: Final = ("same", "replaces", "conflicts", "compatible")
@@ -35,12 +36,7 @@ Examples:
 {"relation": "same"}
 
 Answer with such a JSON object and nothing else."""
-_SCHEMA: Final = {
-    "type": "object",
-    "properties": {"relation": {"type": "string", "enum": _RELATIONS}},
-    "required": ["relation"],
-    "additionalProperties": False,
-}
+_SCHEMA: Final = object_of({"relation": {"type": "string", "enum": _RELATIONS}})
 _TEXT_CHARACTERS: Final = 1_000
 _ANSWER_TOKENS: Final = 32
 
