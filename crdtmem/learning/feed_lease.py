@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from typing import Any, Final, Protocol
@@ -26,12 +26,13 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.facts.turns import FEED_LEASE, LEARNING, text_digest
 from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import Closed, CrdtmemError, HistoryGap, InvalidToken, NotCovered
-from crdtmem.learning.jobs import job_of
+from crdtmem.errors import HistoryGap, InvalidToken, NotCovered
+from crdtmem.learning.jobs import job_of, tolerating
 from crdtmem.replica.changes import Lagging
 
 _log = logging.getLogger("crdtmem.learning")
 
+_WITHOUT: Final = "a learner follows the changes without a lease"
 _ASK_MS: Final = 60_000
 _ANSWER_PAUSES: Final = 5
 """A holder has so many of the lease's pauses for its answer: ten seconds."""
@@ -73,25 +74,17 @@ class FeedLease(Lease):
     async def run(self, follower: Following) -> None:
         """Run a follower whenever this learner holds the lease, until the call is cancelled."""
         try:
-            is_held = await self._tolerating(self._take)
+            is_held = await tolerating(_WITHOUT, self._take)
             while True:
                 async with follower() as started:
-                    while not (is_held and await self._tolerating(partial(self._hold, started))):
+                    while not (
+                        is_held and await tolerating(_WITHOUT, partial(self._hold, started))
+                    ):
                         await asyncio.sleep(self._takeover_s)
-                        is_held = is_held or await self._tolerating(self._take)
-                is_held = await self._tolerating(self._wait_for_turn)
+                        is_held = is_held or await tolerating(_WITHOUT, self._take)
+                is_held = await tolerating(_WITHOUT, self._wait_for_turn)
         finally:
             await self.release_in_time()
-
-    async def _tolerating(self, call: Callable[[], Awaitable[bool]]) -> bool:
-        """Return the result of a call about the lease, or ``False`` if it fails."""
-        try:
-            return await call()
-        except Closed:
-            raise
-        except CrdtmemError as error:
-            _log.info("a learner follows the changes without a lease: %s", error)
-            return False
 
     async def _take(self) -> bool:
         await self._set(self._name, None)

@@ -21,7 +21,7 @@ from crdtmem.api.working import StopFlag
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.facts.turns import LEARNER_SIGN, LEARNING
 from crdtmem.crdt.facts.user_groups import groups_of
-from crdtmem.errors import Closed, CrdtmemError
+from crdtmem.learning.jobs import tolerating
 
 if TYPE_CHECKING:
     from crdtmem.learning.learner import Learner
@@ -33,6 +33,7 @@ _RENEW_S: Final = 86_400.0
 _LOOK_S: Final = 1.0
 _ANNOUNCE_S: Final = 10.0
 _MOST_LABELS: Final = 8
+_AGAIN: Final = "a learner looks after its space again in a second"
 
 _log = logging.getLogger("crdtmem.learning")
 
@@ -62,7 +63,7 @@ async def announce(session: Session, find_spaces: FindSpaces) -> None:
         await _Signs(session, await find_spaces()).renew()
 
     try:
-        await asyncio.wait_for(_tolerating(write), _ANNOUNCE_S)
+        await asyncio.wait_for(tolerating(_AGAIN, write), _ANNOUNCE_S)
     except TimeoutError:
         _log.warning("the store has not committed the sign of a learner yet")
 
@@ -91,7 +92,7 @@ async def serve(
         try:
             while not (await asyncio.wait([running], timeout=_LOOK_S))[0]:
                 await signs.renew()
-                if len(spaces) == 1 and await _tolerating(find_spaces) not in (None, spaces):
+                if len(spaces) == 1 and await tolerating(_AGAIN, find_spaces) not in (None, spaces):
                     break
             else:
                 return running.result()
@@ -112,16 +113,6 @@ class _Signs:
         now_s = asyncio.get_running_loop().time()
         for space in [one for one, due_s in self._due_s.items() if due_s <= now_s]:
             put = partial(self._session.space(*space, LEARNING).put, ttl_ms=_KEPT_MS)
-            if await _tolerating(partial(put, LEARNER_SIGN, True)) is None:
+            if await tolerating(_AGAIN, partial(put, LEARNER_SIGN, True)) is None:
                 return
             self._due_s[space] = now_s + _RENEW_S
-
-
-async def _tolerating(call: Callable[[], Awaitable[object]]) -> object:
-    try:
-        return await call()
-    except Closed:
-        raise
-    except CrdtmemError as error:
-        _log.info("a learner looks after its space again in a second: %s", error)
-        return None
