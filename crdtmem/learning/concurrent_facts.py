@@ -20,6 +20,7 @@ from cachetools import FIFOCache
 
 from crdtmem.api.backend import ChangeFeed
 from crdtmem.api.facts import Fact
+from crdtmem.api.facts.conflicts import fact_changes
 from crdtmem.api.facts.orphans import versions_of
 from crdtmem.api.jobs.following import Follower
 from crdtmem.api.jobs.job import Job
@@ -37,7 +38,7 @@ from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import InvalidToken
 from crdtmem.learning.own_writes import OwnLesson, OwnWrites
 from crdtmem.learning.turn_comparer import Lesson, TurnComparer
-from crdtmem.replica.changes import Change, Lagging
+from crdtmem.replica.changes import Change
 
 _READS_PER_SAVE: Final = 200
 """A finder that starts again reads about so many facts a second time."""
@@ -95,7 +96,8 @@ class ConcurrentFacts:
                 checked, done = VersionVector(), set[str]()
                 for fact in reversed(await self._of_same_owner(newest)):
                     if fact.id not in done:
-                        await self._attempt(fact.id, partial(self._check, fact, checked), done)
+                        check = partial(self._check, fact, checked, done)
+                        await self._job.attempt(Item(self.space, fact.id), check)
 
     async def start_at(self, cursor: Context) -> None:
         """Take the facts within a cursor as checked. The cursor may cover other shards too."""
@@ -114,31 +116,25 @@ class ConcurrentFacts:
         for key, dots in written.items():
             self.unsaved_reads += 1
             if key not in done and (key in removed or key not in self._own.turns):
-                await self._attempt(key, partial(self._check_change, key, dots, cursor), done)
+                check = partial(self._check_change, key, dots, cursor, done)
+                await self._job.attempt(Item(self.space, key), check)
         if len(self._checked) > _OWNERS_KEPT:
             await self.start_at(cursor)
 
-    async def _attempt(
-        self, fact_id: str, check: Callable[[], Awaitable[set[str]]], done: set[str]
+    async def _check_change(
+        self, key: str, dots: set[int | None], cursor: Context, done: set[str]
     ) -> None:
-        async def work() -> None:
-            done.update(await check())
-
-        await self._job.attempt(Item(self.space, fact_id), work)
-
-    async def _check_change(self, key: str, dots: set[int | None], cursor: Context) -> set[str]:
         if (own := self._own.lessons.pop(key, None)) is not None and await own.has_written(dots):
             # A known fact has only got a verdict.
             if key not in own.fact_ids or own.is_checked or self._pass_own(own):
-                return set()
+                return
         if (fact := await self._facts._without_verdicts(key, cursor)) is None:
             await self._check_former_relatives(key)
         elif fact.source in SPEAKERS and not fact.evidence:
             self._own.note_turn(key)
         # Verdicts and labels write no claim, so a comparison causes no further one.
         elif fact.evidence and not dots.isdisjoint(fact.observed.dots):
-            return await self._check(fact, self._checked_for(fact))
-        return set()
+            await self._check(fact, self._checked_for(fact), done)
 
     def _checked_for(self, fact: Fact) -> VersionVector:
         return self._checked.setdefault(repr(self._lessons.owner(fact)), self._start.copy())
@@ -158,7 +154,8 @@ class ConcurrentFacts:
             await self._check_former_relatives(fact_id)
         elif fact.evidence:
             self._call = None
-            await self._check(fact, (await joined_at(self._backend, self.space)).vector.copy())
+            joined = await joined_at(self._backend, self.space)
+            await self._check(fact, joined.vector.copy(), set())
 
     async def _check_former_relatives(self, deleted_id: str, *further_ids: str) -> None:
         """Report the lessons that only a deleted fact has related to each other.
@@ -192,13 +189,13 @@ class ConcurrentFacts:
                 self._related_to_deleted[deleted_id] = related
         return related
 
-    async def _check(self, fact: Fact, checked: VersionVector) -> set[str]:
+    async def _check(self, fact: Fact, checked: VersionVector, done: set[str]) -> None:
         """Check a fact's lesson against the owner's facts in ``checked``, and add it to them.
 
-        Returns the ids of the lesson's facts, which need no check of their own.
+        ``done`` gets the ids of the lesson's facts, which need no check of their own.
         """
         if (lesson := await self._lessons.lesson_of(fact)) is None:
-            return set()
+            return
         for own_id, known_id in lesson.related:
             # A fact that was deleted during the model's call has got no verdict.
             if await self._facts._without_verdicts(known_id) is None:
@@ -212,7 +209,7 @@ class ConcurrentFacts:
             await self._report(lesson, others, "")
             self.unsaved_reads += _READS_PER_SAVE
         _add_dots(checked, [dot for one in lesson.facts for dot in one.observed.dots])
-        return {one.id for one in lesson.facts}
+        done.update([one.id for one in lesson.facts])
 
     async def _concurrent(self, lesson: Lesson, checked: VersionVector) -> list[Lesson]:
         """Return the lessons within ``checked`` that are concurrent with one."""
@@ -294,11 +291,9 @@ class FollowingFinders(Follower[ChangeFeed]):
                 for finder in finders.values():
                     finder.unsaved_reads = 0
             self.done = feed.cursor
-            part = await feed.next()
             changed: dict[SpaceName, list[Change]] = {}
-            for change in () if isinstance(part, Lagging) else part.changes:
-                if change.datatype == "fact":
-                    changed.setdefault(tuple(map(composed, change.space)), []).append(change)
+            for change in fact_changes(await feed.next()):
+                changed.setdefault(tuple(map(composed, change.space)), []).append(change)
             for space, changes in changed.items():
                 if space in finders:
                     await finders[space].check_changes(changes, feed.cursor)

@@ -18,6 +18,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from typing import Any, Final, Protocol
 
+from crdtmem.api.facts.conflicts import fact_changes
 from crdtmem.api.jobs.job import running
 from crdtmem.api.jobs.lease import Lease, cursor_of
 from crdtmem.api.session import Session
@@ -28,7 +29,6 @@ from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import HistoryGap, InvalidToken, NotCovered
 from crdtmem.learning.jobs import job_of, tolerating
-from crdtmem.replica.changes import Lagging
 
 _log = logging.getLogger("crdtmem.learning")
 
@@ -133,9 +133,8 @@ class FeedLease(Lease):
                 changes = backend.changes(followed, after=self._quiet, redacted=True, groups=False)
                 async with await changes as feed:
                     while not feed.cursor.vector.dominates(present):
-                        part = await feed.next()
-                        for one in () if isinstance(part, Lagging) else part.changes:
-                            if one.datatype == "fact" and tuple(map(composed, one.space)) in names:
+                        for one in fact_changes(await feed.next()):
+                            if tuple(map(composed, one.space)) in names:
                                 return True
                     self._quiet = feed.cursor
         except (HistoryGap, InvalidToken, NotCovered, TimeoutError) as error:

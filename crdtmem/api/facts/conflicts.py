@@ -18,7 +18,7 @@ from typing import Any, Literal, Protocol, Self
 from crdtmem.api.backend import ChangeFeed
 from crdtmem.api.facts.fact import Fact
 from crdtmem.crdt.version_vector import AnyContext, Context
-from crdtmem.replica.changes import Lagging
+from crdtmem.replica.changes import Change, Lagging, Part
 
 
 class ReadsFacts(Protocol):
@@ -111,7 +111,7 @@ class Disagreements:
         self._replaced_by_several = []
         if isinstance(part, Lagging):
             return
-        changed = list(dict.fromkeys(c.key for c in part.changes if c.datatype == "fact"))
+        changed = list(dict.fromkeys(change.key for change in fact_changes(part)))
         listed = set(changed)
         for identity in changed:
             linked = [one for one in await self._compare(identity) if one not in listed]
@@ -152,6 +152,12 @@ class Disagreements:
     async def close(self) -> None:
         """Close the feed. Closing it again does nothing."""
         await self._feed.close()
+
+
+def fact_changes(part: Part | Lagging) -> list[Change]:
+    """Return the changes of facts in a part of a feed."""
+    changes = () if isinstance(part, Lagging) else part.changes
+    return [change for change in changes if change.datatype == "fact"]
 
 
 def _contested(fact: Fact | None) -> frozenset[int]:

@@ -17,6 +17,7 @@ from functools import partial
 from typing import Final
 
 from crdtmem.api.backend import ChangeFeed
+from crdtmem.api.facts.conflicts import fact_changes
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.judging import Judged, Judging
 from crdtmem.api.facts.model_calls import CallBudget
@@ -30,7 +31,6 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, Overloaded
-from crdtmem.replica.changes import Lagging
 
 JUDGE_LOG: Final = logging.getLogger("crdtmem.judge")
 
@@ -105,17 +105,13 @@ class FollowingJudge(Follower[ChangeFeed]):
     async def _visit_state(self, feed: ChangeFeed) -> None:
         # Another process has visited all facts once the cursor has moved.
         before = self._cursor
-        await self._work(self._present, feed.cursor, lambda now: now != before)
+        await self._work(self._judging.present_facts, feed.cursor, lambda now: now != before)
         self._is_overtaken = await self._lease.cursor() != feed.cursor
 
     async def _open(self, after: Context | None) -> ChangeFeed:
         judging = self._judging
         space = None if judging.below else judging.space
         return await judging.backend.changes(space, after=after, redacted=True, groups=False)
-
-    async def _present(self) -> AsyncIterator[tuple[SpaceName, str]]:
-        async for space, fact in self._judging.present_facts():
-            yield space, fact.id
 
     async def _read_changes(self, feed: ChangeFeed) -> None:
         is_overtaken, self._is_overtaken = self._is_overtaken, False
@@ -142,29 +138,29 @@ class FollowingJudge(Follower[ChangeFeed]):
         return changes
 
     async def _read_part(self, feed: ChangeFeed, changes: _Changes) -> None:
-        part, top = await feed.next(), self._judging.space
-        for change in () if isinstance(part, Lagging) else part.changes:
-            is_ours = change.datatype == "fact" and change.space[: len(top)] == top
+        top = self._judging.space
+        for change in fact_changes(await feed.next()):
+            is_ours = change.space[: len(top)] == top
             if is_ours and not change.removed and (dot := parse_dot(change.dot)) is not None:
                 changes.setdefault((change.space, change.key), set()).add(dot)
 
-    async def _claimed(self, changes: _Changes) -> AsyncIterator[tuple[SpaceName, str]]:
+    async def _claimed(self, changes: _Changes) -> AsyncIterator[tuple[SpaceName, Fact]]:
         """Yield the facts that got a claim by some changes, and not only labels or verdicts."""
         for (space, key), dots in changes.items():
             fact = await self._judging.facts_in(space).get(key)
             if fact is not None and not dots.isdisjoint(fact.observed.dots):
-                yield space, key
+                yield space, fact
 
     async def _work(
         self,
-        facts: Callable[[], AsyncIterator[tuple[SpaceName, str]]],
+        facts: Callable[[], AsyncIterator[tuple[SpaceName, Fact]]],
         cursor: Context,
         is_done: Callable[[Context], bool],
     ) -> None:
         """Return once this process or another has judged some facts; ``cursor`` covers them."""
         while await self._lease.acquire(is_done):
-            async for space, key in facts():
-                if not await self._judge(space, key):
+            async for space, fact in facts():
+                if not await self._judge(space, fact.id):
                     break
             else:
                 if await self._lease.renew(cursor):

@@ -79,7 +79,7 @@ JOBS = {
         Judging, "judge_fact", lambda _, name, __: name, contest, SCOUTS,
     ),
     "learner": Kind(LEARNS, TurnFacts, "learn", lambda name, *_: name, tell),
-    "finder": Kind(LEARNS, ConcurrentFacts, "_check", lambda fact, _: fact.id, learn),
+    "finder": Kind(LEARNS, ConcurrentFacts, "_check", lambda fact, *_: fact.id, learn),
     "comparer": Kind(LEARNS, TurnComparer, "compare", lambda name, *_: name, compare),
 }  # fmt: skip
 
