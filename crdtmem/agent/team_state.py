@@ -15,8 +15,10 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from crdtmem.api.facts import Assembled, Fact
+from crdtmem.api.facts.checks import check_count
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.jobs.job import start_task
+from crdtmem.crdt.codec import plain
 from crdtmem.crdt.facts.turns import text_digest
 from crdtmem.errors import InvalidValue
 from crdtmem.recall.shared_cache import SharedCache
@@ -45,11 +47,7 @@ class TeamState:
     def __init__(
         self, team: Team, budget_tokens: int, timeout_ms: int, rerank: Reranker | None
     ) -> None:
-        if not isinstance(budget_tokens, int) or budget_tokens < 1:
-            raise InvalidValue(
-                f"budget_tokens must be a whole number above 0, not {budget_tokens!r:.20}",
-                hint="pass a number such as 1000",
-            )
+        check_count("budget_tokens", plain(budget_tokens), "pass a number such as 1000")
         self.team = team
         self.rerank = rerank
         self.budget_tokens = budget_tokens

@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from dataclasses import dataclass, field, fields
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from crdtmem.api.facts.checks import check_count
 from crdtmem.api.facts.fact import Claim, Fact, Verdict, began_us
 from crdtmem.api.facts.model_calls import waiting_out_rate_limits
 from crdtmem.api.facts.nearest import are_of_one_replica
@@ -168,11 +169,8 @@ class Judging:
         self, max_calls: int | None, progress: Callable[[Judged], object] | None
     ) -> Judged:
         """Judge all present facts: see ``Facts.judge``."""
-        if max_calls is not None and (type(max_calls) is not int or max_calls < 1):
-            raise InvalidValue(
-                f"max_calls must be a whole number above 0, not {max_calls!r:.20}",
-                hint="pass a number above 0",
-            )
+        if max_calls is not None:
+            check_count("max_calls", max_calls)
 
         async def ask(earlier: Fact, later: Fact) -> object:
             if self.counts.calls == max_calls:

@@ -8,7 +8,8 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from crdtmem.errors import InvalidValue, Unreachable
+from crdtmem.api.facts.checks import check_count
+from crdtmem.errors import Unreachable
 
 _log = logging.getLogger("crdtmem.models")
 
@@ -23,11 +24,7 @@ class CallBudget:
     """Allows a number of calls within any hour."""
 
     def __init__(self, calls_per_hour: int) -> None:
-        if type(calls_per_hour) is not int or calls_per_hour < 1:
-            raise InvalidValue(
-                f"calls_per_hour must be a whole number above 0, not {calls_per_hour!r:.20}",
-                hint="pass a number such as 1000",
-            )
+        check_count("calls_per_hour", calls_per_hour, "pass a number such as 1000")
         self.calls_per_hour = calls_per_hour
         self._calls_s: deque[float] = deque(maxlen=calls_per_hour)
 

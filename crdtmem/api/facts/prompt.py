@@ -30,6 +30,7 @@ from itertools import starmap
 from numbers import Real
 from typing import Any, Final, cast
 
+from crdtmem.api.facts.checks import check_count
 from crdtmem.api.facts.fact import Fact, one_line
 from crdtmem.api.facts.folding import turn_groups
 from crdtmem.api.facts.hits import Recalled
@@ -183,11 +184,7 @@ def assembled(
     Raises ``InvalidValue`` for a budget below 1, and if ``count`` returns no number.
     """
     budget_tokens = plain(budget_tokens)
-    if type(budget_tokens) is not int or budget_tokens <= 0:
-        raise InvalidValue(
-            f"budget_tokens must be a whole number above 0, not {budget_tokens!r:.20}",
-            hint="pass a number",
-        )
+    check_count("budget_tokens", budget_tokens, "pass a number")
     count = count if count is about_tokens else _checked(count)
     facts = [fact for hit in recalled.hits for fact in (hit.fact, *hit.turns)]
     return assembled_from(facts, recalled, budget_tokens, count, without_undone(events))
