@@ -90,7 +90,7 @@ async def _passing_replacements_on(facts: Facts, fact: Fact, doubled: list[int])
         return []
     own, steps = claim_digest(staying.as_value()), []
     equal = {claim_digest(one.as_value()) for one in fact.claims if one.text == staying.text}
-    for stored in ((await facts._read(fact.id, None)).value or {}).get(JUDGED, ()):
+    for stored in ((await facts._read(fact.id)).value or {}).get(JUDGED, ()):
         if stored["relation"] == REPLACED_BY and stored["own"] in equal - {own}:
             newer_id, other = stored["fact_id"], stored["other"]
             newer = await facts._without_verdicts(newer_id)

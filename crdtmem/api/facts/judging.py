@@ -12,7 +12,7 @@ import asyncio
 import logging
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
-from dataclasses import dataclass, field, fields
+from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from crdtmem.api.facts.checks import check_count
@@ -122,11 +122,7 @@ class Judged:
 
     def as_value(self) -> dict[str, Any]:
         """Return the counts as a plain dict."""
-        counts = {name: self.verdicts[name] for name in RELATIONS}
-        return {
-            **{item.name: getattr(self, item.name) for item in fields(self)},
-            "verdicts": counts,
-        }
+        return asdict(self) | {"verdicts": {name: self.verdicts[name] for name in RELATIONS}}
 
 
 class _NoCallsLeft(Exception):
