@@ -43,7 +43,7 @@ class ModelCalls:
     def basis(self, prompt: Assembled | None = None) -> list[Fact]:
         """Return the memories that the model has had; by default with the latest prompt."""
         prompt = prompt or self.prompt
-        shown = (*prompt.facts, *prompt.quoted) if prompt else ()
+        shown = prompt._shown if prompt else []
         return distinct((*self._found, *shown))
 
     def memories_of(self, agent: str) -> Memories | None:
@@ -71,7 +71,7 @@ class ModelCalls:
 
     async def has_erased_fact(self, places: Sequence[Facts]) -> bool:
         """Return whether a fact of the user's prompt has gone together with its history."""
-        shown = [*self.prompt.facts, *self.prompt.quoted] if self.prompt else []
+        shown = self.prompt._shown if self.prompt else []
         for facts in places:
             stored = await asyncio.gather(*[facts.get(one.id) for one in shown])
             shown = [

@@ -87,7 +87,7 @@ class TeamState:
 
     def note_search(self, key: _Key, found: TeamPrompt) -> None:
         """Keep the findings that an agent has searched for, until its next answer."""
-        facts = [*found.facts, *found.quoted, *self._searched.get(key, ())]
+        facts = [*found._shown, *self._searched.get(key, ())]
         self._searched[key] = facts[:_MOST_SEARCHED]
         shown = dict.fromkeys([*found.shown, *self._searched_sides.get(key, ())])
         self._searched_sides[key] = tuple(shown)[:_MOST_SHOWN]
@@ -97,7 +97,7 @@ class TeamState:
     def seen_by(self, key: _Key) -> list[Fact]:
         """Return the findings of an agent's searches and of its latest prompt."""
         prompt = self._prompts.get(key)
-        return [*self._searched.get(key, ()), *([*prompt.facts, *prompt.quoted] if prompt else ())]
+        return [*self._searched.get(key, ()), *(prompt._shown if prompt else ())]
 
     def take_basis(self, key: _Key, given: Assembled | None) -> Assembled | None:
         """Return the given or latest prompt, with the searches since the agent's last answer."""

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from crdtmem.api.facts import Fact, Facts
-from crdtmem.api.facts.fact import began_us
+from crdtmem.api.facts.fact import by_beginning
 from crdtmem.api.session import Session
 from crdtmem.api.tasks.tasks import Task
 from crdtmem.crdt.batch import SpaceName
@@ -59,7 +59,7 @@ async def relearn(
         else:
             turns = [failed.turn async for failed in failed_in(session, space)]
         # An import writes turns in the order of their ids, so the time of writing comes second.
-        for turn in sorted(turns, key=lambda turn: (began_us(turn), turn.order)):
+        for turn in sorted(turns, key=by_beginning):
             is_wanted = turn.id not in queued and user in (None, turn.user)
             if is_wanted and (added := await _queue(session, space, turn, asked)):
                 note_task((space, added.id))

@@ -36,6 +36,11 @@ def began_us(claim: Claim) -> int:
     return claim.valid_at_us or claim.created_at_us or claim.recorded_at_us
 
 
+def by_beginning(claim: Claim) -> tuple[int, tuple[int, int]]:
+    """Return a key that sorts claims by ``began_us``, and then by their time of writing."""
+    return began_us(claim), claim.order
+
+
 def has_ended(claim: Claim, now_us: int) -> bool:
     """Return whether the validity of a claim has ended before a time."""
     return claim.invalid_at_us is not None and claim.invalid_at_us < now_us

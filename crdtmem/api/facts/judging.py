@@ -16,7 +16,7 @@ from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from crdtmem.api.facts.checks import check_count
-from crdtmem.api.facts.fact import Claim, Fact, Verdict, began_us
+from crdtmem.api.facts.fact import Claim, Fact, Verdict, by_beginning
 from crdtmem.api.facts.model_calls import waiting_out_rate_limits
 from crdtmem.api.facts.nearest import are_of_one_replica
 from crdtmem.api.shards.tenants import backend_of
@@ -317,5 +317,5 @@ def _age(fact: Claim) -> tuple[int, tuple[int, int]]:
     """Return a key that sorts facts by the time since which their present claims hold."""
     if isinstance(fact, Fact) and fact.replaced_by:
         # Its correction is no news that could replace a later fact.
-        return began_us(fact), fact.order
+        return by_beginning(fact)
     return fact.valid_at_us or fact.recorded_at_us, fact.order

@@ -155,6 +155,11 @@ class Assembled:
     def __str__(self) -> str:
         return self.text
 
+    @property
+    def _shown(self) -> list[Fact]:
+        """The facts that the text has, in a line or quoted."""
+        return self.facts + self.quoted
+
     def as_value(self) -> dict[str, Any]:
         """Return the text, its facts, events if there are any, and its context as a plain dict."""
         events = {"events": [event.as_value() for event in self.events]} if self.events else {}
@@ -214,10 +219,7 @@ def assembled_from(
     judged = [fact for fact in hits.values() if fact.verdicts]
     draft = _Draft(order, recent, budget_tokens, count, same_groups(judged), form, now_us)
     for name in _in_order_of_offers(order, holders, [*hits.values()], recalled.trusted):
-        if holders[name] == name:
-            draft.offer(hits[name])
-        else:
-            draft.offer_as_former(hits[name], holders[name])
+        draft.offer(hits[name], holders[name])
     text = draft.text(lines := draft.lines())
     quoted = [hits[name] for name in order if name in draft.quoted]
     left_out = [
@@ -245,10 +247,7 @@ def reworded(
     recent = _recent_event_lines(events, 0, lambda _: 0)
     draft = _Draft([*hits], recent, 0, lambda _: 0, same_groups(facts), form, now_us)
     for name, holder in holders_among(hits).items():
-        if holder == name:
-            draft.offer(hits[name])
-        else:
-            draft.offer_as_former(hits[name], holder)
+        draft.offer(hits[name], holder)
     return draft.text(draft.lines())
 
 
@@ -423,11 +422,19 @@ class _Draft:
         """Return whether a fact has a line, or is quoted whole."""
         return name in self._lines or name in self.quoted
 
-    def offer(self, fact: Fact) -> None:
-        """Add a fact that holds, or note why it is left out."""
+    def offer(self, fact: Fact, holder: str) -> None:
+        """Add a fact, or note why it is left out. ``holder`` is the fact that holds in its place."""
+        if holder != fact.id:
+            self._quote_as_former(fact, holder)
+            return
         if fact.verdicts and (said := self._said_equals(fact)):
             self.left_out[fact.id] = LeftOut(fact.id, str(fact), SAME, said[0])
-        elif not (self._quote(fact) or self._take_line(fact) or self._take_cut(fact)):
+        elif not (
+            self._quote_as_turn(fact)
+            or self._quote_as_rival(fact)
+            or self._take_line(fact)
+            or self._take_cut(fact)
+        ):
             self.left_out[fact.id] = LeftOut(fact.id, str(fact), BUDGET)
             return
         self._said[fact.id] = fact.trust
@@ -438,7 +445,7 @@ class _Draft:
             equals += [one for one in self._said if self._groups.get(one) == self._groups[fact.id]]
         return [one for one in equals if self._said.get(one, fact.trust - 1) >= fact.trust]
 
-    def offer_as_former(self, fact: Fact, holder: str) -> None:
+    def _quote_as_former(self, fact: Fact, holder: str) -> None:
         """Quote a replaced fact in the line of the fact that holds, if there is room."""
         line = self._lines.get(holder)
         if line is not None and len(line.before) < MOST_QUOTED and not self.is_cut:
@@ -447,13 +454,11 @@ class _Draft:
             ):
                 self.quoted.add(fact.id)
 
-    def _quote(self, fact: Fact) -> bool:
-        is_plain = not self._form.has_sections
-        return (is_plain and self._quote_as_turn(fact)) or self._quote_as_rival(fact)
-
     def _quote_as_turn(self, turn: Fact) -> bool:
         """Quote a turn in the line of a fact that was learned from it; return whether it fits."""
-        if turn.source not in SPEAKERS or self.is_cut or turn.contested or turn.verdicts:
+        if self._form.has_sections or self.is_cut:
+            return False
+        if turn.source not in SPEAKERS or turn.contested or turn.verdicts:
             return False
         cited = citation(turn.id)
         for line in self._lines.values():

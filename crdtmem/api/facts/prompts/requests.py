@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Mapping, Sequence
 from functools import reduce
 from typing import Any, Final
 
-from crdtmem.api.facts.fact import Fact, began_us
+from crdtmem.api.facts.fact import Fact, by_beginning
 from crdtmem.api.facts.hits import Recalled, Recollection
 from crdtmem.api.facts.kinds import of_kind, stored_kind
 from crdtmem.api.facts.linked import learned_ids
@@ -205,7 +205,7 @@ class CandidateRequests:
         for others in ({"session": {"ne": session}}, {}) if session else ({},):
             where = {"source": USER_TURN, **others, **_without(self._dialogue)}
             turns = turns or (await self._facts.get_all(where=where, limit=RECENT_TURNS)).facts
-        turns.sort(key=lambda one: (began_us(one), one.order), reverse=True)
+        turns.sort(key=by_beginning, reverse=True)
         if (latest := next((one for one in turns if has_topic(str(one))), None)) is not None:
             since_us = min([one.recorded_at_us for one in turns if one.session == latest.session])
             recent = {"session": latest.session, "recorded_at_us": {"gte": since_us}}

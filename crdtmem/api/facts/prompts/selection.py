@@ -18,7 +18,7 @@ from functools import partial
 from itertools import chain, zip_longest
 from typing import Final
 
-from crdtmem.api.facts.fact import Fact, began_us, has_ended, one_line
+from crdtmem.api.facts.fact import Fact, by_beginning, has_ended, one_line
 from crdtmem.api.facts.hits import Recalled
 from crdtmem.api.facts.kinds import stored_kind
 from crdtmem.api.facts.lines import BRIEF, FULL
@@ -182,7 +182,7 @@ def _by_urgency(facts: Iterable[Fact]) -> list[Fact]:
     The first statements of a user are a profile, and the latest are the present state, such as a
     new medicine. The ailments of past years lie between.
     """
-    by_age = sorted(facts, key=lambda one: (began_us(one), one.order))
+    by_age = sorted(facts, key=by_beginning)
 
     def urgency(place: int) -> tuple[int, bool, int, int]:
         fact, newer = by_age[place], len(by_age) - 1 - place
@@ -208,7 +208,7 @@ def standing_cues(found: Candidates) -> int:
 
 def _in_order_of_recap(conversation: Sequence[Fact]) -> list[str]:
     """Return facts and the user's turns alternately, from the end; the opening turn comes early."""
-    newest = sorted(conversation, key=lambda one: (began_us(one), one.order), reverse=True)
+    newest = sorted(conversation, key=by_beginning, reverse=True)
     facts = [one.id for one in newest if one.source not in SPEAKERS]
     turns = [one.id for one in newest if one.source == USER_TURN]
     replies = [one.id for one in newest if one.source == ASSISTANT_TURN]
@@ -338,14 +338,10 @@ class _Selection:
 
     def note_lacking(self, ids: Sequence[str]) -> None:
         """Let the text say so if some facts did not fit."""
-        lacking = (name for name in ids if name not in self._said)
+        lacking = filter(None, (self._fact(name) for name in ids if name not in self._said))
         has_room = self.has_sections and self.has_room_for_note
-        if has_room and any(map(self._lacks_only_room, lacking)):
+        if has_room and any(self._left_out(fact).reason == BUDGET for fact in lacking):
             self._form = Form.INCOMPLETE
-
-    def _lacks_only_room(self, name: str) -> bool:
-        fact = self._fact(name)
-        return fact is not None and self._left_out(fact).reason == BUDGET
 
     def _is_told_by_facts(self, turn: Fact) -> bool:
         """Return whether all facts of a turn have lines, and the turn is no longer than they."""
