@@ -1,9 +1,10 @@
-"""Writes with an author of our choice, unless the API key has one of its own."""
+"""Chooses the session of a write: its author, and the persons of the turn that it comes from."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
+from crdtmem.api.facts.fact import Fact
 from crdtmem.api.session import Session
 from crdtmem.errors import Forbidden
 
@@ -24,3 +25,9 @@ class PreferredAuthor:
             result = await call(session)
         self._name = ""
         return result
+
+
+def derived_from(session: Session, turn: Fact) -> Session:
+    """Return a session for data that comes from a turn, so that the turn's erasure covers it."""
+    writer = session.session(about=turn.about)
+    return writer if turn.context is None else writer.made_from(turn.context)

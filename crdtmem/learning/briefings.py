@@ -28,7 +28,7 @@ from crdtmem.crdt.facts.turns import ASSISTANT_TURN, LEARNED, LEARNING, USER_TUR
 from crdtmem.crdt.slices import sliced
 from crdtmem.learning.backlog import claimed_tasks, user_of, user_of_owner
 from crdtmem.learning.extractor import LATER_CHARACTERS, TURNS_BEFORE
-from crdtmem.learning.known_facts import SEARCHED_FACTS, FactSearch
+from crdtmem.learning.known_facts import CLOSE_FACTS, SEARCHED_FACTS, FactSearch
 
 _SEARCHED_CHARACTERS: Final = 4_000
 _MESSAGES_PER_TURN: Final = 3
@@ -93,7 +93,7 @@ async def read_review(session: Session, space: SpaceName, wanted: ReviewRequest)
     facts = session.space(space).facts.of(**wanted.owner)
     search, near = FactSearch(facts, wanted.user, wanted.at_least), list[Fact]()
     for texts in sliced(wanted.texts, SEARCHED_FACTS):
-        near += chain(*await _each(facts, search.close, texts))
+        near += chain(*await _each(facts, partial(search.nearest, count=CLOSE_FACTS), texts))
     present = dict(zip(wanted.ids, await as_they_are(facts, wanted.ids), strict=True))
     shown, lacks_shown = {*wanted.shown}, False
     if going := await about_to_go(facts):

@@ -26,6 +26,7 @@ from crdtmem.crdt.facts.turns import text_digest
 from crdtmem.crdt.own_records import COMPARING
 from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.errors import CrdtmemError, Unreachable
+from crdtmem.learning.authors import derived_from
 from crdtmem.learning.concurrent_facts import ConcurrentFacts, FollowingFinders
 from crdtmem.learning.feed_lease import Following, Progress
 from crdtmem.learning.jobs import job_of
@@ -102,17 +103,18 @@ class _Queue:
 
     async def _add_task(self, lesson: Lesson, facts: Sequence[Fact], deleted_id: str) -> None:
         source, compared = lesson.source, (*lesson.facts, *facts)
-        writer = self._session.session(about=source.about)
-        if source.context is not None:
-            writer = writer.made_from(source.context)
-        await writer.space(*self._space, COMPARING).tasks.add(
-            {"source": source.id, "facts": [fact.id for fact in facts]},
-            key=text_digest(" ".join([fact.dot for fact in compared]) + deleted_id),
-            # These facts were here first, so their replica is usually the nearest.
-            home=facts[-1].order[1] >> SEQUENCE_BITS,
-            max_claims=_MOST_CLAIMS,
-            retry_ms=_RETRY_MS,
-            longest_retry_ms=_LONGEST_RETRY_MS,
+        await (
+            derived_from(self._session, source)
+            .space(*self._space, COMPARING)
+            .tasks.add(
+                {"source": source.id, "facts": [fact.id for fact in facts]},
+                key=text_digest(" ".join([fact.dot for fact in compared]) + deleted_id),
+                # These facts were here first, so their replica is usually the nearest.
+                home=facts[-1].order[1] >> SEQUENCE_BITS,
+                max_claims=_MOST_CLAIMS,
+                retry_ms=_RETRY_MS,
+                longest_retry_ms=_LONGEST_RETRY_MS,
+            )
         )
         self._added.set()
 

@@ -19,6 +19,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.facts.turns import LEARNED, LEARNING
 from crdtmem.crdt.own_records import FAILED_TURN
 from crdtmem.crdt.text.counted import counted
+from crdtmem.learning.authors import derived_from
 from crdtmem.learning.backlog import QueuedTurn, tasks_in
 
 _PAGE: Final = 100
@@ -44,8 +45,7 @@ async def _unlearned(session: Session, space: SpaceName, value: Any) -> Fact | N
 async def set_aside(session: Session, space: SpaceName, task: Task) -> None:
     """Record that the turn of a task could not be learned."""
     if (turn := await _unlearned(session, space, task.value)) is not None:
-        writer = session if turn.context is None else session.made_from(turn.context)
-        queue = writer.session(about=turn.about).space(*space, LEARNING)
+        queue = derived_from(session, turn).space(*space, LEARNING)
         await queue.put(FAILED_TURN + turn.id, {**task.value, "task": task.id})
 
 

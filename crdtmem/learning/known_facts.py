@@ -19,7 +19,7 @@ from crdtmem.replica.facts.index import FOUND_AT_MOST
 _KNOWN_FACTS: Final = 60
 """A change in other words is far from the fact that it ends, so ten facts would often lack that."""
 
-_CLOSE_FACTS: Final = 3
+CLOSE_FACTS: Final = 3
 """The number of a new fact's nearest facts that the extractor has to have seen."""
 
 SEARCHED_FACTS: Final = 8
@@ -55,13 +55,9 @@ class FactSearch(NamedTuple):
         ended = [fact for fact in judged if any(one.gone for one in fact.verdicts)]
         return Known(distinct(ordered), is_complete, ended)
 
-    async def nearest(self, text: str) -> list[Fact]:
-        """Return as many of the facts that are nearest to a text as ``known`` does."""
-        return (await self._holding(text, _KNOWN_FACTS))[0][:_KNOWN_FACTS]
-
-    async def close(self, text: str) -> list[Fact]:
-        """Return the few facts that are nearest to a new fact."""
-        return (await self._holding(text, _CLOSE_FACTS))[0][:_CLOSE_FACTS]
+    async def nearest(self, text: str, count: int = _KNOWN_FACTS) -> list[Fact]:
+        """Return the facts that are nearest to a text; by default as many as ``known`` does."""
+        return (await self._holding(text, count))[0][:count]
 
     async def _marked(self) -> list[Fact]:
         where = {**NO_TURNS, **of_kind(ALWAYS), "user": self.user}

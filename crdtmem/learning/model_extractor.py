@@ -259,9 +259,7 @@ class ModelExtractor:
         first = _question(new, _messages(before), known, _room_before(new.text))
         question = f'{first[:-1]}, "later": [{", ".join(later)}]}}'
         answer = await self._complete_many(_LATER_INSTRUCTIONS, question)
-        if (items := _items(answer)) is None:
-            raise self._unreadable()
-        lists = [items, *_later_items(answer, len(later))]
+        lists = [self._items_in(answer), *_later_items(answer, len(later))]
         if not (answers := _answers(asked, lists, _numbered(known))):
             raise self._unreadable()
         return answers
@@ -281,10 +279,10 @@ class ModelExtractor:
                 before = [*before, part][-TURNS_BEFORE:]
         return found
 
-    async def _answer(
+    async def _ask(
         self, new: _Said, before: Sequence[Message], known: Sequence[Fact]
-    ) -> tuple[str, Sequence[Fact]]:
-        """Return the model's answer, and the known facts that it saw.
+    ) -> list[NewFact]:
+        """Return the facts that the model finds in a turn.
 
         A refused or cut question is asked again with less around the turn: the model's context may
         be too small, or a filter may object to an earlier message or a known fact.
@@ -297,23 +295,21 @@ class ModelExtractor:
                 continue
             asked.add(question)
             try:
-                # Frameworks return an empty text for an answer that was blocked.
-                if answer := await self._complete(_INSTRUCTIONS, question):
-                    return answer, shown
+                answer = await self._complete(_INSTRUCTIONS, question)
             except InvalidValue as error:
                 refusal = error
+                continue
+            if answer:  # Frameworks return an empty text for an answer that was blocked.
+                return _facts_in(new.text, self._items_in(answer), _numbered(shown))
         # Without known facts a correction replaces nothing, so only a filter justifies that.
         if known and refusal.details.get("filtered"):
-            return await self._answer(new, (), ())
+            return await self._ask(new, (), ())
         raise refusal
 
-    async def _ask(
-        self, new: _Said, before: Sequence[Message], known: Sequence[Fact]
-    ) -> list[NewFact]:
-        answer, known = await self._answer(new, before, known)
+    def _items_in(self, answer: str) -> list[dict[str, Any]]:
         if (items := _items(answer)) is None:
             raise self._unreadable()
-        return _facts_in(new.text, items, _numbered(known))
+        return items
 
     def _unreadable(self) -> InvalidValue:
         return InvalidValue(

@@ -31,7 +31,7 @@ from crdtmem.errors import (
     LimitExceeded,
     UnknownName,
 )
-from crdtmem.learning.authors import PreferredAuthor
+from crdtmem.learning.authors import PreferredAuthor, derived_from
 from crdtmem.learning.briefings import briefing_of, review_of
 from crdtmem.learning.counts import Learned
 from crdtmem.learning.extractor import (
@@ -193,8 +193,7 @@ class TurnFacts:
 
     def _writer(self, turn: Fact) -> Session:
         trust = min(turn.trust, self._session.options.trust)
-        writer = self._session.session(trust=trust, about=turn.about)
-        return writer if turn.context is None else writer.made_from(turn.context)
+        return derived_from(self._session.session(trust=trust), turn)
 
     def _as_written_by(self, writer: Session, facts: Facts) -> Facts:
         return writer.space(self._space).facts.of(**facts.scopes)
