@@ -12,7 +12,7 @@ from crdtmem.agent.open_turns import OpenTurn
 from crdtmem.agent.participant import Participant
 from crdtmem.api.facts.messages import Message, questions_in
 from crdtmem.api.session import Session
-from crdtmem.learning.forget_requests import UNANSWERED_US, ForgetRequests
+from crdtmem.learning.forget_requests import UNANSWERED_US
 from crdtmem.learning.matters import is_about
 
 
@@ -26,7 +26,7 @@ async def follow_later_turn(
         return False
     if session._backend.now_us() - forgetting.at_us > UNANSWERED_US:
         return True
-    requests = ForgetRequests(session, speaker.space, speaker.scopes)
+    requests = speaker.requests(session)
     if not await requests.has_later_question(turn and turn.began):
         return False
     if turn and turns.is_answered(number):

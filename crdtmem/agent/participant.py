@@ -24,6 +24,7 @@ from crdtmem.common.callbacks import call_off_memory_loop
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.version_vector import Context
 from crdtmem.learning.authors import PreferredAuthor
+from crdtmem.learning.forget_requests import ForgetRequests
 from crdtmem.learning.message_steps import OutdatedLayout
 from crdtmem.learning.turns import check_length
 from crdtmem.recall.embedders.choice import REMOTE
@@ -119,6 +120,10 @@ class Participant:
     def own_facts(self, session: Session, place: SpaceName | None = None) -> Facts:
         """Return the turns and facts of this conversation."""
         return session.space(place or self.space).facts.of(**self.scopes)
+
+    def requests(self, session: Session) -> ForgetRequests:
+        """Return this conversation's requests to forget."""
+        return ForgetRequests(session, self.space, self.scopes)
 
     async def change_facts[T](
         self,

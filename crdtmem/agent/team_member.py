@@ -26,6 +26,7 @@ from crdtmem.api.facts import Assembled
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
 from crdtmem.api.facts.prompts.dialogue import MAJOR, Dialogue
 from crdtmem.api.session import Session
+from crdtmem.crdt.facts.turns import text_digest
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, UnknownName
 from crdtmem.learning.dated_writes import unless_erased
@@ -122,11 +123,13 @@ class TeamMember:
         asked_at = max([at for at, one in enumerate(said) if one.role == USER], default=0)
         answered_at = max([at for at in range(asked_at) if said[at].role == ASSISTANT], default=0)
         open_ = [one.text for at, one in enumerate(said) if one.role != USER or at >= answered_at]
-        due = {one for one in tokens_in(open_) if not self._state.has_awaited(self._key, one)}
+        awaited = self._state.awaited
+        due = {one for one in tokens_in(open_) if (self._key, text_digest(one)) not in awaited}
         due |= tokens_in(one.text for one in unanswered(said))
         spaces = self._speaker.spaces
         has_due = await await_handovers(session, spaces, due, self._state.handover_ms)
-        self._state.note_awaited(self._key, due)
+        for token in due:
+            awaited[self._key, text_digest(token)] = True
         return has_due and await await_handovers(session, spaces, tokens - due, 0)
 
     async def _write[T](self, call: Callable[[Session], Awaitable[T]]) -> T | None:

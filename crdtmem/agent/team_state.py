@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
@@ -19,7 +19,6 @@ from crdtmem.api.facts.checks import check_count
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.jobs.job import start_task
 from crdtmem.crdt.codec import plain
-from crdtmem.crdt.facts.turns import text_digest
 from crdtmem.errors import InvalidValue
 from crdtmem.recall.shared_cache import SharedCache
 from crdtmem.teams.prompts import Shown, TeamPrompt
@@ -57,7 +56,8 @@ class TeamState:
         self._prompts = SharedCache[_Key, Assembled](_MOST_CONVERSATIONS)
         self._searched = SharedCache[_Key, list[Fact]](_MOST_CONVERSATIONS)
         self._searched_sides = SharedCache[_Key, tuple[Shown, ...]](_MOST_CONVERSATIONS)
-        self._awaited = SharedCache[tuple[_Key, str], bool](_MOST_HANDOVERS)
+        self.awaited = SharedCache[tuple[_Key, str], bool](_MOST_HANDOVERS)
+        """The digests of the hand-overs that each agent has waited for, the last 10,000 of all."""
         self._own = SharedCache[_Key, tuple[bytes, ...]](_MOST_CONVERSATIONS)
         self._own_of_unnamed = WeakKeyDictionary[object, tuple[bytes, ...]]()
         self.topics = TopicCache(_MOST_TOPICS)
@@ -109,15 +109,6 @@ class TeamState:
             return None
         facts = {(fact.id, fact.observed): fact for fact in (*prompt.facts, *searched)}
         return replace(prompt, facts=[*facts.values()])
-
-    def note_awaited(self, key: _Key, tokens: Iterable[str]) -> None:
-        """Note that an agent has waited for some hand-overs."""
-        for token in tokens:
-            self._awaited[key, text_digest(token)] = True
-
-    def has_awaited(self, key: _Key, token: str) -> bool:
-        """Return whether an agent has waited for a hand-over, among the last 10,000 of all."""
-        return (key, text_digest(token)) in self._awaited
 
     def warn_of_private_result(self, tool: str) -> None:
         """Log the first result that ``learn_from`` asks for and that a user's privacy keeps out."""
