@@ -27,10 +27,10 @@ class Line(NamedTuple):
     """The line of a fact, with the facts that it quotes."""
 
     fact: Fact
-    rivals: tuple[Claim, ...]
-    before: tuple[Fact, ...]
-    turns: tuple[Fact, ...]
-    text: str
+    rivals: tuple[Claim, ...] = ()
+    before: tuple[Fact, ...] = ()
+    turns: tuple[Fact, ...] = ()
+    text: str = ""
 
 
 class Wording:
@@ -42,23 +42,14 @@ class Wording:
         """Returns the text of a fact's line, with the other claims of a contested fact."""
 
     def _whole(self, fact: Fact) -> str:
-        return self._text(fact, other_claims(fact), (), ())
+        return self.worded(Line(fact, other_claims(fact))).text
 
-    def line(
-        self,
-        fact: Fact,
-        rivals: tuple[Claim, ...] = (),
-        before: tuple[Fact, ...] = (),
-        turns: tuple[Fact, ...] = (),
-    ) -> Line:
-        """Return the line of a fact that quotes some rivals, replaced facts and turns."""
-        return Line(fact, rivals, before, turns, self._text(fact, rivals, before, turns))
-
-    def _text(
-        self, fact: Fact, rivals: Sequence[Claim], before: Sequence[Fact], turns: Sequence[Fact]
-    ) -> str:
+    def worded(self, line: Line) -> Line:
+        """Return a line with the text for its fact, rivals, replaced facts and turns."""
+        fact, rivals, before, turns, _ = line
         said = [f"; {SPEAKERS[one.source]} said: {_said(one)}{_part_note(one)}" for one in turns]
-        return f"- {_said(fact)} ({self.notes(fact, rivals, before)}{''.join(said)})"
+        notes = self.notes(fact, rivals, before) + "".join(said)
+        return line._replace(text=f"- {_said(fact)} ({notes})")
 
     def notes(self, fact: Fact, rivals: Sequence[Claim] = (), before: Sequence[Fact] = ()) -> str:
         """Return the brackets behind a fact: its origin and state, rivals, and what it replaced."""

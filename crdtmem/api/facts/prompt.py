@@ -423,7 +423,7 @@ class _Draft:
         return name in self._lines or name in self.quoted
 
     def offer(self, fact: Fact, holder: str) -> None:
-        """Add a fact, or note why it is left out. ``holder`` is the fact that holds in its place."""
+        """Add a fact, or note why it is left out. The fact ``holder`` holds in its place."""
         if holder != fact.id:
             self._quote_as_former(fact, holder)
             return
@@ -449,9 +449,7 @@ class _Draft:
         """Quote a replaced fact in the line of the fact that holds, if there is room."""
         line = self._lines.get(holder)
         if line is not None and len(line.before) < MOST_QUOTED and not self.is_cut:
-            if self._take(
-                self._wording.line(line.fact, line.rivals, (*line.before, fact), line.turns)
-            ):
+            if self._reword(line._replace(before=(*line.before, fact))):
                 self.quoted.add(fact.id)
 
     def _quote_as_turn(self, turn: Fact) -> bool:
@@ -463,9 +461,7 @@ class _Draft:
         cited = citation(turn.id)
         for line in self._lines.values():
             if cited in line.fact.evidence:
-                if self._take(
-                    self._wording.line(line.fact, line.rivals, line.before, (*line.turns, turn))
-                ):
+                if self._reword(line._replace(turns=(*line.turns, turn))):
                     self.quoted.add(turn.id)
                 break
         return turn.id in self.quoted
@@ -477,9 +473,7 @@ class _Draft:
         for name in [name for name in fact.rivals if name in self._lines]:
             line = self._lines[name]
             if len(line.rivals) < MOST_QUOTED and line.fact.trust >= fact.trust:
-                is_quoted = self._take(
-                    self._wording.line(line.fact, (*line.rivals, fact), line.before, line.turns)
-                )
+                is_quoted = self._reword(line._replace(rivals=(*line.rivals, fact)))
                 if is_quoted and len(str(fact)) <= QUOTED_LETTERS:
                     self.quoted.add(fact.id)
                 break
@@ -492,8 +486,8 @@ class _Draft:
             if tokens_of(self._quarters + len(one_line(str(fact)))) > self._budget:
                 return False
         claims = other_claims(fact)
-        whole = Line(fact, claims, (), (), self._wording.whole(fact))
-        return self._take(whole) or bool(claims and self._take(self._wording.line(fact)))
+        whole = Line(fact, claims, text=self._wording.whole(fact))
+        return self._take(whole) or bool(claims and self._reword(Line(fact)))
 
     def _take_cut(self, fact: Fact) -> bool:
         """Add the beginning of a fact, if it is the first that is offered."""
@@ -501,8 +495,11 @@ class _Draft:
             return False
         origin = f" ({self._wording.notes(fact)})"
         text = _cut(one_line(str(fact)), origin, self._budget, self._size_with)
-        self.is_cut = bool(text) and self._take(Line(fact, (), (), (), text))
+        self.is_cut = bool(text) and self._take(Line(fact, text=text))
         return self.is_cut
+
+    def _reword(self, line: Line) -> bool:
+        return self._take(self._wording.worded(line))
 
     def _take(self, line: Line) -> bool:
         """Add or replace a line, if the text then fits."""
