@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from typing import Any, Final
 from weakref import finalize
 
@@ -85,26 +86,18 @@ class MemoryLink:
         """Whether the caller can wait for the memory without stopping the memory's own loop."""
         return can_block() or (self._memory.has_own_thread and not is_own_loop(running_loop()))
 
-    def unless_read_only(self) -> _UnlessReadOnly:
-        """Return a block that ends at its first write if the API key may only read."""
-        return _UnlessReadOnly(self)
+    @contextmanager
+    def unless_read_only(self) -> Iterator[None]:
+        """Let a block end at its first write if the API key may only read."""
+        try:
+            yield
+        except Forbidden as error:
+            if not error.message.startswith(_READ_ONLY):
+                raise
+            self.warn_once("the agent's API key may only read, so its turns are not stored")
 
     def warn_once(self, template: str, *values: object, about: str = "") -> None:
         """Log a warning the first time for a template and a user, and later with ``INFO``."""
         key = hash((template, about))  # No user's name stays here after an erasure.
         _log.log(logging.INFO if key in self._warnings else logging.WARNING, template, *values)
         self._warnings[key] = None
-
-
-class _UnlessReadOnly:
-    def __init__(self, link: MemoryLink) -> None:
-        self._link = link
-
-    def __enter__(self) -> None:
-        return None
-
-    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> bool:
-        is_refused = isinstance(error, Forbidden) and error.message.startswith(_READ_ONLY)
-        if is_refused:
-            self._link.warn_once("the agent's API key may only read, so its turns are not stored")
-        return is_refused

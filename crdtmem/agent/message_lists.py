@@ -9,7 +9,7 @@ from typing import Any, Final
 from crdtmem.agent.blocked_answers import was_blocked
 from crdtmem.agent.memories import SYSTEM_ROLES, without_memories
 from crdtmem.agent.message_content import as_list, last_question
-from crdtmem.api.facts.messages import USER, Message, message_of
+from crdtmem.api.facts.messages import USER, Message, message_of, questions_in
 
 TURN_GOES_ON: Final = Message("tool", "")
 """Ends messages that repeat the user's question for a later call of the model."""
@@ -50,8 +50,7 @@ def ending_with(messages: Iterable[Any], questions: Sequence[Message]) -> list[M
 
 def user_texts(messages: Iterable[Any]) -> list[str]:
     """Return the texts that have the user's role in a request, without memories."""
-    texts = [without_memories(one.text) for one in map(message_of, messages) if one.role == USER]
-    return [*filter(None, texts)]
+    return [one.text for one in questions_in(said_in(messages)) if one.text]
 
 
 def as_sent(

@@ -16,6 +16,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Final
 
 from crdtmem.api.facts import Fact
+from crdtmem.api.facts.reader import place_of
 from crdtmem.api.jobs.job import Job, running
 from crdtmem.api.jobs.problems import Item
 from crdtmem.api.session import Session
@@ -24,6 +25,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import SEQUENCE_BITS
 from crdtmem.crdt.facts.turns import text_digest
 from crdtmem.crdt.own_records import COMPARING
+from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.subjects import is_refused_as_erased
 from crdtmem.errors import CrdtmemError, Unreachable
 from crdtmem.learning.authors import derived_from
@@ -97,9 +99,8 @@ class _Queue:
     async def add(self, lesson: Lesson, others: Sequence[Lesson], deleted_id: str) -> None:
         """Add the tasks that compare a lesson with some concurrent ones."""
         for asked, shown in self._comparer.questions(lesson, others):
-            facts = sorted(shown, key=lambda fact: fact.order)
-            for start in range(0, len(facts), _FACTS_PER_TASK):
-                await self._add_task(asked, facts[start : start + _FACTS_PER_TASK], deleted_id)
+            for facts in sliced(sorted(shown, key=place_of), _FACTS_PER_TASK):
+                await self._add_task(asked, facts, deleted_id)
 
     async def _add_task(self, lesson: Lesson, facts: Sequence[Fact], deleted_id: str) -> None:
         source, compared = lesson.source, (*lesson.facts, *facts)
