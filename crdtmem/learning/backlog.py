@@ -119,7 +119,9 @@ class Backlog:
     async def refresh(self) -> list[Task]:
         """Add the new tasks, and return the claimed tasks."""
         # At a busy node each round trip waits behind the users' prompts, so the lists share one.
-        _, claimed = await asyncio.gather(self._add_waiting(), self._add_claimed())
+        _, claimed = await asyncio.gather(self._add_waiting(), claimed_tasks(self._tasks))
+        for task in claimed:
+            self.add(task)
         return claimed
 
     async def _add_waiting(self) -> None:
@@ -133,12 +135,6 @@ class Backlog:
             elif not is_old:
                 break
             self._last = task.id
-
-    async def _add_claimed(self) -> list[Task]:
-        claimed = await claimed_tasks(self._tasks)
-        for task in claimed:
-            self.add(task)
-        return claimed
 
     async def oldest(self, lane: Lane, avoided: Container[str]) -> Task | None:
         """Return a lane's oldest open task at any home that is not ``avoided``."""
