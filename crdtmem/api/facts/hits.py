@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import reduce
 from itertools import chain, repeat
 from typing import TYPE_CHECKING, Any, Final, cast, overload
 
@@ -184,6 +185,12 @@ def recalled_from(page: RecallPage, turns: Iterable[tuple[Fact, ...]] = ()) -> R
     trusted = tuple([hit.id for hit in page.hits if hit.is_trusted_answer])
     degraded = page.degraded or note_on_backlog(page.behind)
     return Recalled(hits, page.context, page.behind, page.model, degraded, page.filtered, trusted)
+
+
+def merged_context(answers: Sequence[Recalled]) -> Context | None:
+    """Return the context that some searches cover together; ``None`` if an index was behind."""
+    contexts = [one.context for one in answers if one.context is not None]
+    return reduce(Context.merge, contexts) if len(contexts) == len(answers) > 0 else None
 
 
 def _unread(hit: RecallHit, context: Context | None, turns: tuple[Fact, ...]) -> Recollection:

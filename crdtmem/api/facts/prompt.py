@@ -113,6 +113,16 @@ def left_out_of(rows: Iterable[Sequence[str]]) -> list[LeftOut]:
     return made
 
 
+def leaving_out(fact: Fact, reason: str, other_id: str = "") -> LeftOut:
+    """Return the entry for a fact that a prompt lacks."""
+    return LeftOut(fact.id, str(fact), reason, other_id)
+
+
+def trusted_equals(fact: Fact, find: Callable[[str], Fact | None]) -> list[Fact]:
+    """Return the facts that are the same as a fact by a verdict, and have at least its trust."""
+    return [one for one in map(find, fact._related(SAME)) if one and one.trust >= fact.trust]
+
+
 @dataclass(frozen=True, slots=True)
 class Assembled:
     """The result of ``Facts.assemble``: a text for a prompt. ``str()`` of it is that text.
@@ -223,7 +233,7 @@ def assembled_from(
     text = draft.text(lines := draft.lines())
     quoted = [hits[name] for name in order if name in draft.quoted]
     left_out = [
-        draft.left_out.get(name) or LeftOut(name, str(fact), REPLACED, holders[name])
+        draft.left_out.get(name) or leaving_out(fact, REPLACED, holders[name])
         for name, fact in hits.items()
         if not draft.has(name)
     ]
@@ -300,8 +310,7 @@ class Holders:
     def _successor(self, fact: Fact) -> Fact | None:
         if not fact.verdicts or len(str(fact)) > _ONE_STATEMENT_LETTERS:
             return None
-        same = map(self._find, fact._related(SAME))
-        equals = [one for one in same if one is not None and one.trust >= fact.trust]
+        equals = trusted_equals(fact, self._find)
         excluded = {fact.id, *changes_of(fact)}
         for each in (fact, *sorted(equals, key=lambda one: -one.trust)):
             for one in each.verdicts:
@@ -428,14 +437,14 @@ class _Draft:
             self._quote_as_former(fact, holder)
             return
         if fact.verdicts and (said := self._said_equals(fact)):
-            self.left_out[fact.id] = LeftOut(fact.id, str(fact), SAME, said[0])
+            self.left_out[fact.id] = leaving_out(fact, SAME, said[0])
         elif not (
             self._quote_as_turn(fact)
             or self._quote_as_rival(fact)
             or self._take_line(fact)
             or self._take_cut(fact)
         ):
-            self.left_out[fact.id] = LeftOut(fact.id, str(fact), BUDGET)
+            self.left_out[fact.id] = leaving_out(fact, BUDGET)
             return
         self._said[fact.id] = fact.trust
 

@@ -32,10 +32,11 @@ from typing import Any, Final
 from crdtmem.api.facts.cross_encoder import EXAMPLE, cross_encoder_logits
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.hits import Recalled, Recollection, unfolded
+from crdtmem.api.facts.prompt import trusted_equals
 from crdtmem.api.facts.search_query import WEAK
 from crdtmem.api.facts.trusted_answers import kept_hits
 from crdtmem.common.callbacks import run_callback
-from crdtmem.crdt.facts.verdicts import REPLACES, SAME
+from crdtmem.crdt.facts.verdicts import REPLACES
 from crdtmem.crdt.slices import sliced
 from crdtmem.errors import InvalidValue
 
@@ -203,8 +204,7 @@ def _links(found: Recalled) -> list[set[int]]:
 
 def _opponents(fact: Fact, facts: Mapping[str, Fact]) -> list[str]:
     """Return the ids of a fact's rivals, and of those that replace it or an equal one."""
-    same = fact._related(SAME)
-    equals = [facts[name] for name in same if name in facts and facts[name].trust >= fact.trust]
+    equals = trusted_equals(fact, facts.get)
     return [*fact.rivals, *[name for each in (fact, *equals) for name in each.replaced_by]]
 
 

@@ -10,19 +10,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import replace
-from functools import reduce
 from itertools import accumulate
 from typing import Any, Final
 
 from crdtmem.api.facts.deletion import DeletedFacts, total_of
 from crdtmem.api.facts.facts import Facts
-from crdtmem.api.facts.hits import Recalled, Recollection
+from crdtmem.api.facts.hits import Recalled, Recollection, merged_context
 from crdtmem.api.facts.reader import Found, place_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import plain, plain_recursively
 from crdtmem.crdt.facts.user_groups import group_of, groups_of
 from crdtmem.crdt.slices import sliced
-from crdtmem.crdt.version_vector import AnyContext, Context
+from crdtmem.crdt.version_vector import AnyContext
 from crdtmem.replica.facts.index import check_scopes
 from crdtmem.replica.facts.views import Position
 from crdtmem.replica.filters import named_users
@@ -194,12 +193,12 @@ def best_hits(answers: list[Recalled], count: int) -> Recalled:
         ranks = [*accumulate([hit.score for hit in reversed(answer.hits)], max)]
         ranked += zip(reversed(ranks), answer.hits, strict=True)
     hits = [hit for _, hit in sorted(ranked, key=lambda one: -one[0])[:count]]
-    contexts = [one.context for one in answers if one.context is not None]
+
     shown = {hit.fact.id for hit in hits}
     return replace(
         answers[0],
         hits=hits,
-        context=reduce(Context.merge, contexts) if len(contexts) == len(answers) else None,
+        context=merged_context(answers),
         behind=sum(one.behind for one in answers),
         degraded=next((one.degraded for one in answers if one.degraded), ""),
         filtered=tuple([name for one in answers for name in one.filtered]),

@@ -10,11 +10,10 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Mapping, Sequence
-from functools import reduce
 from typing import Any, Final
 
 from crdtmem.api.facts.fact import Fact, by_beginning
-from crdtmem.api.facts.hits import Recalled, Recollection
+from crdtmem.api.facts.hits import Recalled, Recollection, merged_context
 from crdtmem.api.facts.kinds import of_kind, stored_kind
 from crdtmem.api.facts.linked import learned_ids
 from crdtmem.api.facts.long_messages import with_beginnings
@@ -60,7 +59,6 @@ from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.facts.turn_step import PromptRequest
 from crdtmem.crdt.datatypes.fact import ALWAYS, WISH
 from crdtmem.crdt.facts.turns import NO_TURNS, SPEAKERS, TURNS, USER_TURN
-from crdtmem.crdt.version_vector import Context
 from crdtmem.replica.facts.index import FOUND_AT_MOST
 
 _MARKED_PAGES: Final = 8
@@ -113,12 +111,11 @@ class CandidateRequests:
         reranked = [name for name in self._wanted.reranked if name in self._read]
         found.searched, found.now_us = searched(results, reranked), self._facts._backend.now_us()
         read = await with_beginnings([*self._read.values()], self._facts.get)
-        searches, contexts = self._searches, [one.context for one in self._searches]
+        searches = self._searches
         found.trusted = [name for one in searches for name in one.trusted]
         found.find = {one.id: one for one in read}.get
         found.degraded = next((one.degraded for one in searches if one.degraded), "")
-        known = [one for one in contexts if one is not None]
-        found.context = reduce(Context.merge, known) if len(known) == len(contexts) > 0 else None
+        found.context = merged_context(searches)
         return found
 
     def _ids(self, facts: Sequence[Fact]) -> list[str]:

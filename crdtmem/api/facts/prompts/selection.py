@@ -34,8 +34,10 @@ from crdtmem.api.facts.prompt import (
     LeftOut,
     assembled_from,
     hiding_ending,
+    leaving_out,
     left_out_of,
     shortened,
+    trusted_equals,
 )
 from crdtmem.api.facts.prompts.candidates import PROFILE, VITAL, Candidates, cues_in
 from crdtmem.api.facts.prompts.dialogue import is_learned_from
@@ -379,7 +381,7 @@ class _Selection:
         """Return a longer fact that is the same: "has type 1 diabetes" for "has diabetes"."""
         if not self.holds(fact):
             return None
-        equals = [one for one in self.read(fact._related(SAME)) if one.trust >= fact.trust]
+        equals = trusted_equals(fact, self._fact)
         longer = [one for one in equals if len(str(one)) > len(str(fact)) and self.holds(one)]
         usable = [one for one in longer if one.kind == fact.kind and not self._needless(one)]
         return max(usable, key=lambda one: len(str(one)), default=None)
@@ -403,30 +405,30 @@ class _Selection:
     def _needless(self, fact: Fact) -> LeftOut | None:
         """Return the reason for which a fact needs no room, if there is one."""
         if self._is_present(fact):
-            return LeftOut(fact.id, str(fact), PRESENT)
+            return leaving_out(fact, PRESENT)
         copy = self._texts.get(_wording(fact))
         if copy is not None and copy.trust >= fact.trust:
-            return LeftOut(fact.id, str(fact), REPEATED, copy.id)
+            return leaving_out(fact, REPEATED, copy.id)
         if not fact.verdicts:
             return None
         if equals := [*fact._related(SAME)]:
             equals += self._equal_to(fact)
         for name in equals:
             if name in self._said and self._said[name].trust >= fact.trust:
-                return LeftOut(fact.id, str(fact), SAME, name)
+                return leaving_out(fact, SAME, name)
         holder = self._holders.of(fact)
         if name := hiding_ending(holder):
-            return LeftOut(fact.id, str(fact), REPLACED, name)
+            return leaving_out(fact, REPLACED, name)
         changes, gone = changes_of(holder), {one.fact_id for one in holder.verdicts if one.gone}
         for name in [name for name in holder.replaced_by if name not in gone]:
             if not (str(changes[name]) if name in changes else self._fact(name)):
-                return LeftOut(fact.id, str(fact), REPLACED, name)
+                return leaving_out(fact, REPLACED, name)
         return None
 
     def _left_out(self, fact: Fact) -> LeftOut:
         if fact.verdicts and (holder := self._holders.of(fact).id) != fact.id:
-            return LeftOut(fact.id, str(fact), REPLACED, holder)
-        return self._needless(fact) or LeftOut(fact.id, str(fact), BUDGET)
+            return leaving_out(fact, REPLACED, holder)
+        return self._needless(fact) or leaving_out(fact, BUDGET)
 
     def _others(self, offered: set[str]) -> list[LeftOut]:
         """Account for the candidates that were not offered; most of them have not been read."""
