@@ -58,7 +58,7 @@ class TeamMember:
         self._began = began
         self._turns = turns
         self._claims = TentativeClaims() if turns else None
-        self._agent = speaker.agent
+
         self._key = speaker.user, speaker.conversation, speaker.agent
         self._name = "" if speaker.agent == UNNAMED else speaker.agent
 
@@ -80,7 +80,7 @@ class TeamMember:
     @property
     def tool_specs(self) -> dict[str, ToolSpec]:
         """The team's tools that this agent may call here."""
-        settles = self._may_write and self._agent in self._team.settlers
+        settles = self._may_write and self._speaker.agent in self._team.settlers
         allowed = {SHARE: self._may_write, SEARCH: True, SETTLE: settles}
         return {name: spec for name, spec in TEAM_TOOLS.items() if allowed[name]}
 
@@ -98,7 +98,7 @@ class TeamMember:
         question = " ".join([one.text for one in asked.questions if one.weight >= MAJOR])
         budget = state.shared_tokens if self._speaker.user else state.budget_tokens
         found = await self._findings(session).prompt(question, budget, state.rerank)
-        state.note_prompt(self._key, found)
+        state.prompts[self._key] = found
         self._note_shown(found)
         if found.standing_left_out:
             self._speaker.parts.link.warn_once(
@@ -218,9 +218,9 @@ class TeamMember:
 
     async def settle(self, topic: str, text: str) -> bool | None:
         """Settle a topic as the agent has last seen it; return whether no disagreement is left."""
-        if self._agent not in self._team.settlers:
+        if self._speaker.agent not in self._team.settlers:
             raise InvalidValue(
-                f"the agent {self._agent!r:.60} may not settle findings",
+                f"the agent {self._speaker.agent!r:.60} may not settle findings",
                 hint="name it in Team(name, settlers=[…])",
             )
         kept, seen = await self._kept(text), self._state.seen_by(self._key)

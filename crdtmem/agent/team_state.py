@@ -53,7 +53,8 @@ class TeamState:
         self.shared_tokens = int(budget_tokens * team.share)
         # The prompt has to be built within the call's time-out too.
         self.handover_ms = min(team.handover_ms, timeout_ms // 2)
-        self._prompts = SharedCache[_Key, Assembled](_MOST_CONVERSATIONS)
+        self.prompts = SharedCache[_Key, Assembled](_MOST_CONVERSATIONS)
+        """The findings of each agent's latest prompt."""
         self._searched = SharedCache[_Key, list[Fact]](_MOST_CONVERSATIONS)
         self._searched_sides = SharedCache[_Key, tuple[Shown, ...]](_MOST_CONVERSATIONS)
         self.awaited = SharedCache[tuple[_Key, str], bool](_MOST_HANDOVERS)
@@ -64,10 +65,6 @@ class TeamState:
         self._has_warned = False
         self._arbiter: asyncio.Task[None] | None = None
         self._arbiter_memory: object = None
-
-    def note_prompt(self, key: _Key, found: TeamPrompt) -> None:
-        """Keep the findings of an agent's latest prompt."""
-        self._prompts[key] = found
 
     def note_own_findings(self, key: _Key, run: object, ids: Sequence[bytes]) -> None:
         """Note that a conversation has shared some findings of its agent, or was shown them.
@@ -91,17 +88,17 @@ class TeamState:
         self._searched[key] = facts[:_MOST_SEARCHED]
         shown = dict.fromkeys([*found.shown, *self._searched_sides.get(key, ())])
         self._searched_sides[key] = tuple(shown)[:_MOST_SHOWN]
-        if key not in self._prompts:
-            self._prompts[key] = found
+        if key not in self.prompts:
+            self.prompts[key] = found
 
     def seen_by(self, key: _Key) -> list[Fact]:
         """Return the findings of an agent's searches and of its latest prompt."""
-        prompt = self._prompts.get(key)
+        prompt = self.prompts.get(key)
         return [*self._searched.get(key, ()), *(prompt._shown if prompt else ())]
 
     def take_basis(self, key: _Key, given: Assembled | None) -> Assembled | None:
         """Return the given or latest prompt, with the searches since the agent's last answer."""
-        prompt, searched = given or self._prompts.get(key), self._searched.pop(key, [])
+        prompt, searched = given or self.prompts.get(key), self._searched.pop(key, [])
         shown = self._searched_sides.pop(key, ())
         if isinstance(prompt, TeamPrompt):
             prompt = replace(prompt, shown=prompt.shown + shown)
