@@ -69,7 +69,7 @@ async def relearn(
 
 async def queue_turn(session: Session, space: SpaceName, turn_id: str) -> Task | None:
     """Give a task to a turn that was stored without one, unless it has gone or is learned."""
-    turn = await session.space(space).facts._reaching(everybody=True).get(turn_id)
+    turn = await session.space(space).facts.get(turn_id)
     if turn is None or LEARNED in turn.metadata:
         return None
     return await _queue(session, space, turn, FAILED_TURNS)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import replace
+from functools import partial
 from itertools import accumulate
 from typing import Any, Final
 
@@ -120,8 +121,7 @@ class SpreadFacts:
     ) -> Found:
         """Return a page of the facts of several users, newest first: see ``Facts.get_all``."""
 
-        def page_of(facts: Facts) -> Awaitable[Found]:
-            return facts.get_all(where=where, after=after, limit=limit, everybody=everybody)
+        page_of = partial(Facts.get_all, where=where, after=after, limit=limit, everybody=everybody)
 
         merged = Found([], None)
         async for pages in self._answers(where, page_of):
@@ -149,10 +149,15 @@ class SpreadFacts:
 
         Each group scores its own facts, by how rare a word is there.
         """
-        asked: dict[str, Any] = {"count": count, "at_least": at_least, "min_score": min_score}
-
-        def hits_of(facts: Facts) -> Awaitable[Recalled]:
-            return facts.recall(question, where=where, everybody=everybody, **asked)
+        hits_of = partial(
+            Facts.recall,
+            question=question,
+            count=count,
+            where=where,
+            at_least=at_least,
+            min_score=min_score,
+            everybody=everybody,
+        )
 
         best: list[Recalled] = []
         async for answers in self._answers(where, hits_of):
