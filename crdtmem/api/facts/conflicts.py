@@ -141,12 +141,11 @@ class Disagreements:
         was, now = _contested(before), _contested(fact)
         if fact is not None and now:
             self._known[identity] = fact
-        if now and not was:
-            self._undelivered.append(Disagreement("opened", identity, fact))
-        elif was and not now:
-            self._undelivered.append(Disagreement("settled", identity, fact))
-        elif was != now:
-            self._undelivered.append(Disagreement("changed", identity, fact))
+        if was != now:
+            step = Disagreement(
+                ("changed" if was else "opened") if now else "settled", identity, fact
+            )
+            self._undelivered.append(step)
         return sorted({other for other, *_ in _links(before) ^ _links(fact)})
 
     async def close(self) -> None:
