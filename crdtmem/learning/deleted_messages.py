@@ -14,7 +14,7 @@ from crdtmem.api.facts import Facts
 from crdtmem.api.facts.holes import digests_of, holes_of
 from crdtmem.api.facts.messages import USER, Message
 from crdtmem.crdt.facts.turns import text_digest
-from crdtmem.learning.turns import parts_of
+from crdtmem.learning.turns import mark_of, parts_of
 
 _CLOCKS_APART_US: Final = 600_000_000
 
@@ -27,7 +27,7 @@ async def deleted_among(facts: Facts, said: Sequence[Message]) -> set[int]:
     digests, found, mark, is_gone = await digests_of(facts, holes), set[int](), "", False
     for at, message in enumerate(said if holes else ()):
         if is_users := message.role == USER:
-            mark, is_gone = message.id and text_digest(message.id), False
+            mark, is_gone = mark_of([message]), False
         for key, first in [*parts_of(message)][:1] if message.id else ():
             is_deleted = any(
                 (one.mark, one.is_users, one.length) == (mark, is_users, len(first.text))

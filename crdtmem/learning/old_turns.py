@@ -14,6 +14,7 @@ from typing import Any, Final
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.briefing import Known, Review
 from crdtmem.api.facts.fact import began_us, distinct
+from crdtmem.api.facts.linked import of_user
 from crdtmem.api.facts.nearest import BY_LIKENESS
 from crdtmem.api.facts.orphans import versions_of
 from crdtmem.crdt.datatypes.fact import CLAIM
@@ -54,7 +55,7 @@ class OldTurnFacts(TurnFacts):
         self, facts: Facts, said: Sequence[Fact], before: Sequence[Fact], known: Known
     ) -> Extracted:
         ended: list[Fact] = []
-        for turn in [one for one in said if one.source == said[0].source]:
+        for turn in of_user(said):
             near = await _near(facts, turn, str(turn))
             ended += [one for one in near if _has_ended_since(one, turn)]
         shown = *known.facts[:NEAREST_FIRST], *ended[:_NEAR_FACTS], *known.facts[NEAREST_FIRST:]
