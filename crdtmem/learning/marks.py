@@ -137,7 +137,6 @@ async def keep_one_answer(facts: Facts, turn: Fact) -> None:
             steps[:0] = await _passing_replacements_on(facts, fact, doubled)
             steps.append(facts._operation(fact_id, "delete", options=Options(frozenset(doubled))))
     if Mark.of(turn.metadata.get(LEARNED)) != best:
-        changes = {"metadata": {LEARNED: max(values, key=_rank)}}
-        steps.append(facts._operation(turn.id, "write", changes, options=Options()))
+        steps.append(facts._labelling(turn.id, {LEARNED: max(values, key=_rank)}))
     if steps:
         await facts._apply_all(steps)
