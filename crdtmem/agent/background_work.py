@@ -35,7 +35,7 @@ from crdtmem.errors import (
     Forbidden,
     LocalError,
 )
-from crdtmem.learning.backlog import lane_of, open_tasks
+from crdtmem.learning.backlog import is_open, lane_of, open_tasks
 from crdtmem.learning.counts import Learned
 from crdtmem.learning.extractor import Extractor
 from crdtmem.learning.failed_turns import failed_turns, has_failed
@@ -175,14 +175,17 @@ class BackgroundWork:
         """End after the turns that are being learned; the successor waits for the other turns."""
         if self._retiring is not None:
             self._retiring.cancel()
-        if self._team is not None:
-            self._team.stop_arbiter()
+        self._stop_arbiter()
         # A full queue drops its first tasks, which must not be the successor's own.
         tasks = dict.fromkeys([*self.tasks, *successor.tasks])
         self.tasks.clear()
         successor.tasks.clear()
         successor.tasks.extend(tasks)
         self._stop.set()
+
+    def _stop_arbiter(self) -> None:
+        if self._team is not None:
+            self._team.stop_arbiter()
 
     def _start_learner(self, memory: Any, extractor: Extractor) -> None:
         if self._learning is not None and not self._learning.done():
@@ -219,8 +222,7 @@ class BackgroundWork:
         self._retiring = self._retiring or asyncio.create_task(self._end_after_own_turns())
 
     async def _end_after_own_turns(self) -> None:
-        if self._team is not None:
-            self._team.stop_arbiter()
+        self._stop_arbiter()
         if self._learning is not None and not self._learning.done():
             try:
                 await self.wait(_RETIRING_MS, self._opened)
@@ -253,7 +255,7 @@ class BackgroundWork:
             # A task is missing if its slot or an erasure deleted it, or a week after it was done.
             with suppress(ConditionFailed):
                 task = await tasks.wait(name, timeout_ms=left_ms)
-                if task.state in ("waiting", "claimed"):
+                if is_open(task):
                     return False
                 if await has_failed(memory, space, task):
                     failed.append((space, task))
@@ -339,7 +341,7 @@ class BackgroundWork:
         tasks = memory.space(*space, LEARNING).tasks
         with suppress(ConditionFailed):  # The commit of the facts has deleted the task.
             task = await tasks.get(name)
-            while task is not None and task.state in ("waiting", "claimed") and self._learner:
+            while task is not None and is_open(task) and self._learner:
                 if reason := self._learner.obstacle(space, lane_of(task)):
                     return reason
                 task = await tasks.wait(name, timeout_ms=_LOOK_MS)
@@ -348,8 +350,7 @@ class BackgroundWork:
     def stop(self) -> None:
         """End the learner and the arbiter for good, from any thread."""
         self._is_closed = self._is_stopped = True
-        if self._team is not None:
-            self._team.stop_arbiter()
+        self._stop_arbiter()
         if self._learning is not None and not self._learning.done():
             loop = self._learning.get_loop()
             with suppress(RuntimeError):  # The loop is closed, and the learner has gone with it.

@@ -79,6 +79,11 @@ def lane_of(task: Task) -> Lane:
     return Lane(user_of(task), bool(QueuedTurn.of(task.value).relearn))
 
 
+def is_open(task: Task) -> bool:
+    """Return whether a task has not ended."""
+    return task.state in ("waiting", "claimed")
+
+
 async def tasks_in(tasks: Tasks[Any], *states: str, after: str = "") -> AsyncIterator[Task]:
     """Yield all tasks of some states, page by page."""
     for state in states:
@@ -141,7 +146,7 @@ class Backlog:
         for name, at in sorted(self.by_lane.get(lane, {}).items()):
             if at not in avoided:
                 task = await self._tasks.get(name)
-                if task is not None and task.state in ("waiting", "claimed"):
+                if task is not None and is_open(task):
                     return task
                 self.discard(lane.user, name)
         return None
@@ -176,7 +181,7 @@ class Backlog:
                 zip(unread, await asyncio.gather(*map(self._tasks.get, unread)), strict=True)
             )
             for name in some:
-                if (task := read.get(name, claim)) and task.state in ("waiting", "claimed"):
+                if (task := read.get(name, claim)) and is_open(task):
                     found.append(task)
                 else:
                     self.discard(user, name)
