@@ -29,6 +29,7 @@ from crdtmem.api.session import Session
 from crdtmem.crdt.facts.turns import text_digest
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, UnknownName
+from crdtmem.learning.authors import also_about
 from crdtmem.learning.dated_writes import unless_erased
 from crdtmem.teams.answers import record_answer
 from crdtmem.teams.findings import Findings, call_text, value_text
@@ -137,8 +138,7 @@ class TeamMember:
         speaker, (outer_user, outer_began) = self._speaker, calling_turn()
 
         async def write(session: Session) -> T | None:
-            persons = filter(None, (*session.options.about, speaker.user, outer_user))
-            session = speaker.fenced(session, self._began).session(about=[*dict.fromkeys(persons)])
+            session = also_about(speaker.fenced(session, self._began), speaker.user, outer_user)
             if outer_began is not None and not speaker.user:
                 session = session.made_from(outer_began)
             return await speaker.author.write(session, call)

@@ -1,4 +1,4 @@
-"""Chooses the session of a write: its author, and the persons of the turn that it comes from."""
+"""Chooses the session of a write: its author, and the persons whose data it is."""
 
 from __future__ import annotations
 
@@ -31,3 +31,8 @@ def derived_from(session: Session, turn: Fact) -> Session:
     """Return a session for data that comes from a turn, so that the turn's erasure covers it."""
     writer = session.session(about=turn.about)
     return writer if turn.context is None else writer.made_from(turn.context)
+
+
+def also_about(session: Session, *persons: str) -> Session:
+    """Return a session whose writes are about some further persons."""
+    return session.session(about=[*dict.fromkeys(filter(None, (*session.options.about, *persons)))])
