@@ -7,7 +7,6 @@ call after the turn's own ``forget``. Only the user's erasure overrides that.
 
 from __future__ import annotations
 
-import asyncio
 from collections import deque
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
@@ -16,6 +15,7 @@ from typing import Final, NamedTuple
 from crdtmem.agent.memories import Memories
 from crdtmem.api.facts import Assembled, Fact, Facts
 from crdtmem.api.facts.fact import distinct
+from crdtmem.api.facts.linked import held
 from crdtmem.api.facts.orphans import versions_of
 
 _MOST_FOUND: Final = 200
@@ -71,12 +71,8 @@ class ModelCalls:
 
     async def has_erased_fact(self, places: Sequence[Facts]) -> bool:
         """Return whether a fact of the user's prompt has gone together with its history."""
-        shown = self.prompt._shown if self.prompt else []
+        ids = [one.id for one in self.prompt._shown] if self.prompt else []
         for facts in places:
-            stored = await asyncio.gather(*[facts.get(one.id) for one in shown])
-            shown = [
-                fact
-                for fact, present in zip(shown, stored, strict=True)
-                if present is None and not await versions_of(facts, fact.id)
-            ]
-        return bool(shown)
+            stored = {one.id for one in await held(facts, ids)}
+            ids = [one for one in ids if one not in stored and not await versions_of(facts, one)]
+        return bool(ids)

@@ -18,7 +18,7 @@ from crdtmem.api.facts.verdicts import withdrawals
 from crdtmem.crdt.datatypes.fact import claim_digest
 from crdtmem.crdt.facts.fact_ids import citation
 from crdtmem.crdt.facts.turns import LEARNED, digests_in, text_digest
-from crdtmem.crdt.facts.verdicts import JUDGED, REPLACED_BY, REPLACES, VERDICTS
+from crdtmem.crdt.facts.verdicts import JUDGED, REPLACED_BY, VERDICTS, twin_of
 from crdtmem.crdt.folds import awaited_context
 from crdtmem.crdt.subjects import with_persons
 from crdtmem.crdt.version_vector import Context
@@ -92,16 +92,12 @@ async def _passing_replacements_on(facts: Facts, fact: Fact, doubled: list[int])
     equal = {claim_digest(one.as_value()) for one in fact.claims if one.text == staying.text}
     for stored in ((await facts._read(fact.id)).value or {}).get(JUDGED, ()):
         if stored["relation"] == REPLACED_BY and stored["own"] in equal - {own}:
-            newer_id, other = stored["fact_id"], stored["other"]
-            newer = await facts._without_verdicts(newer_id)
-            by = {"judge": stored["judge"], "version": stored["version"]}
-            twins = {
-                fact.id: {newer_id: {**by, "relation": REPLACED_BY, "own": own, "other": other}}
-            }
+            newer = await facts._without_verdicts(newer_id := stored["fact_id"])
+            by = {name: stored[name] for name in ("judge", "version", "relation")}
+            verdict = {**by, "own": own, "other": stored["other"]}
+            twins: dict[str, Any] = {fact.id: {newer_id: verdict}}
             if newer is not None:
-                twins[newer_id] = {
-                    fact.id: {**by, "relation": REPLACES, "own": other, "other": own}
-                }
+                twins[newer_id] = {fact.id: twin_of(verdict)}
             options = Options(metadata=with_persons({}, {*fact.about, *(newer or fact).about}))
             steps += [
                 facts._operation(key, "write", {VERDICTS: one}, options=options)
