@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from crdtmem.api.facts.prompts.phrases import has_cue, topic_words
+from crdtmem.api.facts.phrases import has_cue, topic_words
 from crdtmem.crdt.text.sentences import sentences_of
 
 _CLAUSE_END: Final = re.compile(

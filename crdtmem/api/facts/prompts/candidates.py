@@ -11,9 +11,9 @@ from typing import Final, NamedTuple, Protocol
 
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.nearest import BY_LIKENESS
+from crdtmem.api.facts.phrases import has_cues
 from crdtmem.api.facts.prompt import Assembled
 from crdtmem.api.facts.prompts.dialogue import Dialogue
-from crdtmem.api.facts.prompts.phrases import has_cues
 from crdtmem.api.facts.prompts.relevance import Searched
 from crdtmem.api.facts.search_query import HITS_AT_MOST
 from crdtmem.api.facts.turn_step import PromptRequest

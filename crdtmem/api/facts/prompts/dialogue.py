@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, questions_in
-from crdtmem.api.facts.prompts.phrases import has_cue, has_cues, topic_words
+from crdtmem.api.facts.phrases import has_cue, has_cues, topic_words
 from crdtmem.crdt.facts.fact_ids import CITATION_PREFIX
 from crdtmem.crdt.facts.turns import SPEAKERS, USER_TURN
 

@@ -24,6 +24,7 @@ from crdtmem.api.facts.kinds import stored_kind
 from crdtmem.api.facts.lines import BRIEF, FULL
 from crdtmem.api.facts.linked import learned_ids
 from crdtmem.api.facts.outdated_turns import changes_of
+from crdtmem.api.facts.phrases import has_cue, topic_words
 from crdtmem.api.facts.prompt import (
     BUDGET,
     PRESENT,
@@ -41,7 +42,6 @@ from crdtmem.api.facts.prompt import (
 )
 from crdtmem.api.facts.prompts.candidates import PROFILE, VITAL, Candidates, cues_in
 from crdtmem.api.facts.prompts.dialogue import is_learned_from
-from crdtmem.api.facts.prompts.phrases import has_cue, topic_words
 from crdtmem.api.facts.prompts.relevance import Searched
 from crdtmem.api.facts.repetitions import same_groups
 from crdtmem.api.facts.sections import (

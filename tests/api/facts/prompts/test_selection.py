@@ -6,9 +6,9 @@ import pytest
 
 from crdtmem import InvalidValue, Memory, SyncMemory
 from crdtmem.api.facts import sections
+from crdtmem.api.facts.phrases import has_cue
 from crdtmem.api.facts.prompt import reworded
 from crdtmem.api.facts.prompts import requests
-from crdtmem.api.facts.prompts.phrases import has_cue
 from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.api.streams.prompts import rebuilt_prompt
 from crdtmem.common.wall_clock import now_us
