@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
 
-from crdtmem.crdt.facts.turns import TURNS
+from crdtmem.crdt.facts.turns import NO_TURNS, TURNS
 from crdtmem.testing import Regions
 from tests.support.talking import Talk, message, talking
 
@@ -97,3 +99,111 @@ def test_search_omits_a_held_memory_until_its_turn_is_rejected():
         assert CAT not in [str(hit.fact) for hit in talk.facts.recall("cat Tom")]
         turn.reject()
         assert CAT in [str(hit.fact) for hit in talk.facts.recall("cat Tom")]
+
+
+REWORDED = {
+    "I have a dog and a peanut allergy.": "The user has a dog.",
+    "I am allergic to peanuts and penicillin.": "The user is allergic to peanuts.",
+    "I just moved to Oslo.": "The user lives in Oslo.",
+    "My wife's name is Maria.": "The user is married to Maria.",
+    "I take 10mg warfarin.": "The user takes 10 mg of warfarin daily.",
+    "I can't eat peanuts, I'm allergic.": "The user has a peanut allergy.",
+}
+
+
+@pytest.mark.parametrize("said", REWORDED)
+def test_message_with_further_words_is_listed_and_stays_but_takes_its_fact(said):
+    with talking() as talk:
+        remembering(talk, said, REWORDED[said])
+        answer = talk.forget(REWORDED[said])
+        assert answer.startswith("Not all of it is gone")
+        assert talk.ids()[said] in answer
+        talk.facts.delete_all()
+        remembering(talk, said, REWORDED[said], chat="june")
+        talk.facts.delete(talk.ids()[said])
+        assert not swept(talk)
+
+
+def test_fact_without_a_word_of_the_message_outlasts_it():
+    with talking() as talk:
+        remembering(talk, "Yes, keep that in mind.", NUTS)
+        talk.facts.delete(talk.ids()["Yes, keep that in mind."])
+        assert swept(talk) == {NUTS}
+
+
+OLD, NEW = "The user takes 50 mg of warfarin.", "The user takes 5 mg of warfarin."
+DAYS = [f"day {number}" for number in range(9)]
+
+
+def copies(talk):
+    for day in DAYS:
+        remembering(talk, "I take 50 mg of warfarin.", OLD, chat=day)
+    return {fact.session or DAYS[-1]: fact.id for fact in talk.facts.every() if str(fact) == OLD}
+
+
+def current(talk):
+    prompt = talk.chat("new").before("How much warfarin do I take?", store=False).prompt
+    return {str(fact) for fact in prompt.facts if not (fact.replaced_by or fact.source)}
+
+
+@pytest.mark.parametrize("day", [DAYS[0], DAYS[4], DAYS[-2]])
+@pytest.mark.parametrize("is_scoped", [False, True])
+def test_correction_of_one_copy_outdates_the_others(day, is_scoped):
+    with talking() as talk:
+        facts = talk.facts.of(session=day) if is_scoped else talk.facts
+        facts.update(copies(talk)[day], text=NEW)
+        assert current(talk) == {NEW}
+
+
+@pytest.mark.parametrize("by_id", [False, True])
+@pytest.mark.parametrize("order", [1, -1])
+def test_copies_stay_outdated_while_their_conversations_are_deleted(by_id, order):
+    with talking() as talk:
+        ids = copies(talk)
+        talk.facts.relate(talk.facts.add(NEW).id, "replaces", ids[DAYS[0]])
+        for day in [*DAYS[1:-2][::order], DAYS[0]][::order]:
+            if by_id:
+                talk.facts.delete(ids[day])
+            else:
+                talk.facts.of(session=day).delete_all()
+            assert current(talk) == {NEW}, day
+
+
+@pytest.mark.parametrize(("chats", "left"), [(1, 0), (20, 1)])
+def test_sentence_that_is_told_often_has_at_most_nine_facts(chats, left):
+    with talking() as talk:
+        for number in range(20):
+            remembering(talk, "I am allergic to peanuts.", NUTS, chat=f"talk {number % chats}")
+        assert talk.facts.count(where=NO_TURNS) == 9
+        for number in range(chats):
+            talk.facts.of(session=f"talk {number}").delete_all()
+        assert talk.facts.count() == left
+
+
+def test_search_lists_each_sentence_once_however_many_conversations_have_it():
+    with talking() as talk:
+        talk.chat().remember(shrimp := "The user is allergic to shrimp.")
+        for number in range(12):
+            for sentence in (NUTS, cats := "The user is allergic to cats."):
+                talk.chat(f"talk {number}").remember(sentence)
+        listed = talk.chat().find("Is the user allergic to peanuts or anything else?")
+        assert sorted(map(str, listed)) == [cats, NUTS, shrimp]
+
+
+def test_guard_that_raises_takes_back_a_remembered_fact_but_no_forgetting():
+    with talking() as talk:
+        talk.chat().remember(CAT)
+        with suppress(PermissionError), talk.chat().turn("My card is 4111111111111111.") as turn:
+            turn.call_tool("forget", talk.ids()[CAT])
+            turn.call_tool("remember", "The user's card is 4111111111111111.")
+            raise PermissionError
+        assert not swept(talk)
+
+
+def test_deleted_conversation_is_cut_from_an_answer_that_arrives_later():
+    with talking() as talk:
+        remembering(talk, "I am allergic to peanuts.", NUTS)
+        memories = talk.chat("june").before("Am I allergic to anything?")
+        talk.facts.of(session="may").delete_all()
+        talk.chat("june").after("You are allergic to peanuts. Take care.", memories)
+        assert swept(talk) == {"Am I allergic to anything?", "Take care."}

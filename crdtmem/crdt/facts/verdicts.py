@@ -341,11 +341,18 @@ class Rulings:
     def _replacing(self, key: str) -> list[Value]:
         return [*self._rulings(key, REPLACED_BY), *self._own_endings(key)]
 
+    def _is_copy(self, key: str, other_key: str) -> bool:
+        """Return whether two facts have the same words, and one of them is of a conversation."""
+        own, other = self.fact(key) or {}, self.fact(other_key) or {}
+        is_told = "session" in own or "session" in other or "evidence" in own
+        return key != other_key and is_told and own.get("text", key) == other.get("text")
+
     def outlasting(self, key: str, trust: int, *, corrects: bool) -> list[Replacement]:
         """Return the replacements that stay if an author of some trust rewords a fact.
 
         Changing 5 mg to 4 mg does not make 10 mg true again. A correction also leaves the fact
-        outdated, and ends ``same``, so that its repetitions need replacements of their own.
+        outdated, and ends ``same``, so that its repetitions need replacements of their own. It
+        replaces the copies of its former words that other messages have told.
         """
         kept = []
         for one in self._rulings(key, REPLACES):
@@ -355,6 +362,8 @@ class Rulings:
             if (own := self._replacing(older)) and older != key:
                 continue
             shared = [one for equal in self.equals(older) for one in self._replacing(equal)]
+            if not (own or shared) and self._is_copy(older, key):
+                kept.append(Replacement(key, older, CORRECTION, "", False, False))
             for one in own or shared:
                 said = one["judge"], one["version"], "gone" in one
                 holds = bool(own) and trust <= one["trust"]

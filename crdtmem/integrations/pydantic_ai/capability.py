@@ -206,12 +206,10 @@ class CrdtMemory(AbstractCapability[Any]):
                 self._guards_error = error
             raise
 
-    async def on_model_request_error(
-        self, ctx: Any, *, request_context: Any, error: Exception
-    ) -> Any:
+    async def on_model_request_error(self, ctx: Any, *, error: Exception, **call: Any) -> Any:
         """Note a failure of the model, and whether a provider's filter has caused it."""
         self._failure, self._is_blocked = error, was_blocked(error)
-        self._unguarded, self._is_down = request_context, is_outage(error)
+        self._unguarded, self._is_down = call["request_context"], is_outage(error)
         raise error
 
     async def on_run_error(self, ctx: Any, *, error: BaseException) -> Any:

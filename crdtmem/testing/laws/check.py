@@ -140,7 +140,10 @@ def _check_model(
     if not isinstance(values, list | None):
         values = sample(_checked_values(values), examples=examples, seed=seed)
     if values == []:
-        raise InvalidValue("values draws nothing", hint="pass some valid values, or leave it out")
+        raise InvalidValue(
+            "the argument values draws nothing",
+            hint="pass some valid values, or leave it out",
+        )
     return ModelCheck(Model(model), values or [], seed).run(examples)
 
 
