@@ -482,8 +482,8 @@ class StatusError(Exception):
 @pytest.mark.parametrize(
     ("error", "kept"),
     [
-        (PermissionError("no card numbers"), [FREE]),
-        (StatusError(400), [FREE]),
+        (PermissionError("no card numbers"), []),
+        (StatusError(400), []),
         (StatusError(400, "response", {"code": "content_filter"}), []),
         (StatusError(401, "response"), [CARD, FREE]),
         (StatusError(503), [CARD, FREE]),

@@ -162,12 +162,14 @@ def test_turns_are_stored_once_and_edited_at_the_previous_node(tmp_path):
         assert "Oslo" not in found.text
 
 
-def test_sentence_is_remembered_once_at_the_previous_node(tmp_path):
+def test_sentence_of_two_conversations_is_shown_once_at_the_previous_node(tmp_path):
     with ReleasedNode(tmp_path) as old, connect_sync(old.url, timeout_ms=60_000) as client:
         with AgentMemory(client, timeout_ms=60_000) as memory:
             memory.of("alice", "may").remember("Alice is vegan.")
             memory.of("alice", "june").remember("alice is vegan")
-        assert client.space("memories").facts.of(user="alice").count() == 1
+            assert memory.of("alice").before("Vegan?", store=False).text.count("is vegan") == 1
+        first, second = client.space("memories").facts.of(user="alice").get_all()
+        assert [(one.relation, one.fact_id) for one in first.verdicts] == [("same", second.id)]
 
 
 OLD, NEW = "My budget is 3,000 euros.", "My budget is now 4,200 euros."

@@ -141,7 +141,7 @@ def _check_model(
         values = sample(_checked_values(values), examples=examples, seed=seed)
     if values == []:
         raise InvalidValue(
-            "the argument values draws nothing",
+            "values is empty, so the check draws nothing",
             hint="pass some valid values, or leave it out",
         )
     return ModelCheck(Model(model), values or [], seed).run(examples)

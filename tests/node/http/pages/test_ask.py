@@ -53,13 +53,13 @@ def test_prompt_of_a_team_equals_the_findings_of_an_agent(tmp_path: Path) -> Non
     run(tmp_path, scene)
 
 
-def test_prompt_omits_a_memory_on_hold_and_the_hit_says_so(tmp_path: Path) -> None:
+def test_prompt_and_hits_omit_a_memory_on_hold(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         facts = served.node.memory.space("memories").facts.of(user="ada")
         fact = await facts.add("I live in Rome.")
         await facts._apply_all(holds_of(facts).adding([Hold(1, NAMED, fact.id)]))
         page = await look(served, "/recall/memories?words=Rome&user=ada")
-        assert re.search(r"gets no memories.*I live in Rome.*left out", page.text)
+        assert re.search(r"gets no memories.*Nothing that is remembered answers that", page.text)
 
     run(tmp_path, scene)
 

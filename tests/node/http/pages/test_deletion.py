@@ -10,6 +10,7 @@ import pytest
 from crdtmem import Policy
 from crdtmem.api.facts import Facts
 from crdtmem.client.client import connect
+from crdtmem.crdt.facts.turns import learned_key
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.errors import HistoryGap
 from crdtmem.node.http.pages.parts import path_to
@@ -165,13 +166,17 @@ def test_deletion_needs_the_role_and_the_trust(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+def _learn(facts: Facts, text: str, turn_id: str) -> Any:
+    return facts.add(text, key=learned_key(turn_id, 0), evidence=[f"fact:{turn_id}"])
+
+
 def test_linked_message_of_higher_trust_stays_as_previewed(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         memory = served.node.memory
         trusted = memory.session(trust=5).space("team").facts.of(user="ada", session="may")
         turn = await trusted.add("I keep a parrot.", source="turn:user")
         facts = memory.space("team").facts.of(user="ada")
-        name = (await facts.add(_PARROT, evidence=[f"fact:{turn.id}"])).id
+        name = (await _learn(facts, _PARROT, turn.id)).id
         path = f"/facts/team/{name}/delete"
         preview = await look(served, path)
         assert "I keep a parrot." in preview.text.split("Kept for their higher trust")[1]
@@ -222,7 +227,7 @@ def test_spread_user_of_another_shard_is_corrected_and_deleted() -> None:
             spread = client.space("app").spread_facts
             facts = spread.of(user="ada")
             turn = await facts.of(session="may").add("I keep a carrot.", source="turn:user")
-            fact = await facts.add("The user keeps a carrot.", evidence=[f"fact:{turn.id}"])
+            fact = await _learn(facts, "The user keeps a carrot.", turn.id)
             shown = path_to("facts", spread.group_of("ada"), fact.id)
             links = (await look(served, shown)).links
             fields = {**(await look(served, links["Correct…"])).fields, "text": _PARROT}
