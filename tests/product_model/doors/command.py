@@ -162,7 +162,7 @@ def _select(door, parts, prefix):
     def shown(page):
         return [{"space": one.space, "key": one.key, **as_json(one.reading)} for one in page]
 
-    return in_json(door.run("select", space_text(prefix))["items"], shown)
+    return in_json(door.run("select", space_text(prefix), "--limit=1000")["items"], shown)
 
 
 @COMMANDS.of("usage")
