@@ -1,4 +1,4 @@
-"""Finds the sentences of an answer that repeat its memories, by the rule of ``statements``."""
+"""Finds the sentences of an answer that repeat its memories, by the rule of ``repetition``."""
 
 from __future__ import annotations
 
@@ -6,7 +6,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from crdtmem.api.facts import Fact
-from crdtmem.api.facts.statements import (
+from crdtmem.crdt.facts.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN, repeated_in, text_digest
+from crdtmem.crdt.text.sentences import sentences_of
+from crdtmem.learning.clauses import clauses_of
+from crdtmem.learning.repetition import (
     Sentence,
     Statement,
     clues_in,
@@ -14,9 +17,6 @@ from crdtmem.api.facts.statements import (
     own_question,
     stems_of,
 )
-from crdtmem.crdt.facts.turns import ASSISTANT_TURN, SPEAKERS, USER_TURN, repeated_in, text_digest
-from crdtmem.crdt.text.sentences import sentences_of
-from crdtmem.learning.clauses import clauses_of
 
 _MOST_ORIGINS: Final = 64
 _MOST_SENTENCES: Final = 32

@@ -17,10 +17,10 @@ from crdtmem.api.facts.fact import began_us, distinct
 from crdtmem.api.facts.linked import cited_ids, learned_ids, of_user
 from crdtmem.api.facts.nearest import BY_LIKENESS, question_for
 from crdtmem.api.facts.search_query import WITHOUT_FLOOR
-from crdtmem.api.facts.statements import Statement, stems_of
 from crdtmem.crdt.facts.turns import ASSISTANT_TURN, SPEAKERS
 from crdtmem.learning.echoes import repeating
 from crdtmem.learning.matters import words_of
+from crdtmem.learning.repetition import Statement, stems_of
 
 _HITS: Final = 40
 _MOST_HITS: Final = 500

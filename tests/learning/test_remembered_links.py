@@ -104,6 +104,7 @@ def test_search_omits_a_held_memory_until_its_turn_is_rejected():
 REWORDED = {
     "I have a dog and a peanut allergy.": "The user has a dog.",
     "I am allergic to peanuts and penicillin.": "The user is allergic to peanuts.",
+    "I have MS and a dog.": "The user has a dog.",
     "I just moved to Oslo.": "The user lives in Oslo.",
     "My wife's name is Maria.": "The user is married to Maria.",
     "I take 10mg warfarin.": "The user takes 10 mg of warfarin daily.",

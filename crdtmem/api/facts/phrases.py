@@ -62,6 +62,14 @@ def topic_words(text: str, *ignored: Purpose) -> int:
     return len({*_WORD.findall(rest)}) + (letters + 1) // _LETTERS_PER_WORD
 
 
+def says_only(message: str, fact: str) -> bool:
+    """Return whether a message names no topic beyond a fact; "I live" becomes "the user lives"."""
+    known = f"{fact} {re.sub(r's\b', '', fact)} remember note"
+    # An abbreviation such as "MS" is too short to count as a topic without a further letter.
+    told, both = [re.sub(r"\b[A-Z]{2}\b", r"\g<0>x", one) for one in (known, f"{known} {message}")]
+    return len(both) <= _READ_LETTERS and topic_words(both) == topic_words(told)
+
+
 def _folded(text: str) -> str:
     if text.isascii():
         return " ".join(text.lower().replace("'", "").replace("-", " ").split())

@@ -56,7 +56,7 @@ PARTS: Final = CORE | {
             "learning/forgetting.py", "learning/forget_requests.py", "learning/matters.py",
             "learning/edits.py", "api/facts/deletion.py", "api/facts/linked.py",
             "api/facts/orphans.py", "api/facts/markers.py", "api/facts/cuts.py",
-            "learning/echoes.py", "api/facts/statements.py",
+            "learning/echoes.py", "learning/repetition.py",
             "memory/sweep.py", "memory/sweeper.py",
         ),
         (
