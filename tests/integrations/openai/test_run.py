@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+from contextlib import closing
 
 import pytest
 from agents import (
@@ -88,8 +89,8 @@ def test_failed_run_stores_its_message_after_an_outage_or_logs_its_loss(error, h
         async def get_response(self, *_, **__):
             raise error
 
-    with Shared("memory:") as shared:
-        given = options(shared) | {"session": SQLiteSession("may") if has_session else None}
+    with Shared("memory:") as shared, closing(SQLiteSession("may")) as session:
+        given = options(shared) | {"session": session if has_session else None}
         with pytest.raises(error):
             asyncio.run(Runner.run(Agent("clerk", model=Down([])), SAID, **given))
         assert stored(shared) == kept
