@@ -181,6 +181,13 @@ def test_sentence_that_is_told_often_has_at_most_nine_facts(chats, left):
         assert talk.facts.count() == left
 
 
+@pytest.mark.parametrize("named", [DAYS[0], DAYS[-1]])
+def test_forget_takes_all_copies_and_the_fact_of_the_ninth_telling(named):
+    with talking() as talk:
+        talk.chat("new").forget(copies(talk)[named])
+        assert OLD not in swept(talk)
+
+
 def test_search_lists_each_sentence_once_however_many_conversations_have_it():
     with talking() as talk:
         talk.chat().remember(shrimp := "The user is allergic to shrimp.")
