@@ -405,12 +405,12 @@ async def _ask_store[T](
 
 def given_key() -> str | None:
     """Return the API key from ``--key-file`` or the environment; ``None`` without one."""
+    from crdtmem.client.address import chosen_key
+
     context = click.get_current_context(silent=True)
     path = None if context is None else context.meta.get(_KEY_FILE)
     if path is None:
-        from crdtmem.client.address import environment_key
-
-        return environment_key()
+        return chosen_key()
     from crdtmem.node.access.tokens import read_key_file
 
     return read_key_file(path)

@@ -480,6 +480,7 @@ class _StartedNode:
 
         ``timeout_ms`` counts from the last moment at which the memory was arriving.
         """
+        from crdtmem.client.address import NO_KEY
         from crdtmem.client.client import connect
         from crdtmem.node.rpc.socket_path import control_path
 
@@ -492,7 +493,9 @@ class _StartedNode:
             # A node that takes in a large memory may answer late; that does not end the wait.
             try:
                 async with AsyncExitStack() as unless_ready:
-                    client = await unless_ready.enter_async_context(await connect(socket_path))
+                    client = await unless_ready.enter_async_context(
+                        connect(socket_path, key=NO_KEY)
+                    )
                     health = await client.call("health", ())
                     if health["ready"]:
                         unless_ready.pop_all()

@@ -127,7 +127,7 @@ def _address(node_url: str | None, config_path: str | None) -> str:
 async def _open(
     url: str,
     key: str | None,
-    tls_files: Mapping[str, str | None],
+    tls_files: Mapping[str, Any],
     timeout_ms: int | None,
     model: ModelChoice | None,
 ) -> MemoryProtocol:
@@ -140,16 +140,9 @@ async def _open(
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     if is_lasting_store(url):
         return await attach(url, timeout_ms=timeout_ms, key=key, model=model and model.name)
-    from crdtmem.client.client import Client
-    from crdtmem.client.tls import client_tls
+    from crdtmem.client.client import connect
 
-    client = Client(url, timeout_ms=timeout_ms, key=key)
-    try:
-        client.nodes.tls = client_tls(client.nodes.addresses, **tls_files)
-        await client.open()
-    except BaseException:
-        await client.close()
-        raise
+    client = await connect(url, timeout_ms=timeout_ms, key=key, **tls_files)
     await require_model(client, model)
     return client
 

@@ -26,7 +26,10 @@ SOCKET_ROUTE: Final = "/v1/socket"
 """Where a node's HTTP port serves the WebSocket."""
 
 KEY_VARIABLE: Final = "CRDTMEM_KEY"
-"""Holds the API key of commands and adapters that are given none."""
+"""Holds the API key of every client that is given none."""
+
+NO_KEY: Final = "(no key)"
+"""Given as ``key`` by a client that is not the program's, such as a node's: see ``chosen_key``."""
 
 _SCHEMES: Final = ("http", "https", "ws", "wss")
 _MOST_ADDRESSES: Final = 64
@@ -132,10 +135,21 @@ def is_key(text: str) -> bool:
     return _KEY.fullmatch(text) is not None
 
 
-def environment_key() -> str | None:
-    """Return the API key in ``CRDTMEM_KEY``; ``None`` without one."""
+def chosen_key(given: str | None = None, simulation: Simulation | None = None) -> str | None:
+    """Return the API key of a client: the given one, or else that in ``CRDTMEM_KEY``.
+
+    With ``None`` the client presents its certificate, or is the owner. The variable confines a
+    program at real nodes, so simulated regions never get its key, and ``NO_KEY`` declines it.
+    """
+    if given is not None or simulation is not None:
+        return None if given == NO_KEY else given
     # A Secret that was made from a key's file ends with its line break.
     return os.environ.get(KEY_VARIABLE, "").rstrip("\r\n") or None
+
+
+def hint_for_key(key: str | None, hint: str) -> str:
+    """Return the hint of an error about an API key, which names the variable that holds the key."""
+    return f"{hint}; the key is that in {KEY_VARIABLE}" if key and key == chosen_key() else hint
 
 
 def check_key(key: str, addresses: Iterable[Address]) -> None:
@@ -145,13 +159,13 @@ def check_key(key: str, addresses: Iterable[Address]) -> None:
     if not isinstance(key, str) or not _KEY.fullmatch(key):
         raise ConfigError(
             "the value does not have the form of an API key",
-            hint="pass it whole, as `crdtmem keys create` showed it",
+            hint=hint_for_key(key, "pass it whole, as `crdtmem keys create` showed it"),
         )
     for address in addresses:
         if address.is_unencrypted:
             raise ConfigError(
                 f"the API key would cross the network unsealed on its way to {address}",
-                hint="write https://",
+                hint=hint_for_key(key, "write https://"),
             )
 
 

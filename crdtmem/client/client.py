@@ -23,7 +23,7 @@ from crdtmem.api.opening import Opening
 from crdtmem.api.places import AnySpace, key_texts, space_name
 from crdtmem.api.shards.one_store import ONLY_SHARD, OTHER_SHARDS
 from crdtmem.api.wire.verbs import MOST_NAMES
-from crdtmem.client.address import check_key, parse_addresses
+from crdtmem.client.address import NO_KEY, check_key, chosen_key, parse_addresses
 from crdtmem.client.cluster_client import ClusterClient, ShardClient
 from crdtmem.client.connection import AnswerParts, NodeConnection
 from crdtmem.client.failover import Nodes
@@ -72,7 +72,8 @@ def connect(
     - ``retry=False`` makes a lost connection raise ``Unreachable`` at once. By default the client
       reconnects and repeats unanswered calls, and a repeated write counts once.
     - ``seen`` is ``client.seen`` of an earlier client. Nodes that lack it are not used.
-    - ``key`` is an API key. It needs ``https://`` unless the node is on this machine.
+    - ``key`` is an API key; the default is ``CRDTMEM_KEY``. It needs ``https://`` unless the node
+      is on this machine.
     - ``certificate`` and ``private_key`` are the PEM files of a client certificate, which stands
       for an API key.
     - ``ca`` is a PEM file with the authorities to trust in place of those of the system. At a
@@ -128,7 +129,7 @@ class Client(ClusterClient):
     ) -> None:
         before = Context() if seen is None else Context.of(seen)
         addresses = parse_addresses(node_urls)
-        if key is not None:
+        if (key := chosen_key(key, addresses[0].simulation)) is not None:
             check_key(key, addresses)
         tls = client_tls(addresses, certificate=certificate, private_key=private_key, ca=ca)
         nodes = Nodes(addresses, timeout_ms=timeout_ms, seen=before, key=key, tls=tls)
@@ -183,7 +184,7 @@ class Client(ClusterClient):
         """Return a client of the same nodes that has seen nothing; its first call connects it."""
         own = self.nodes
         urls = [address.url for address in own.addresses]
-        copy = Client(urls, timeout_ms=own.bound_ms, retry=self.retry, key=own.key)
+        copy = Client(urls, timeout_ms=own.bound_ms, retry=self.retry, key=own.key or NO_KEY)
         copy.options, copy.nodes.tls, copy.nodes.acts_as = self.options, own.tls, own.acts_as
         copy._standbys = self._standbys
         return copy

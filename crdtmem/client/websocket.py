@@ -21,6 +21,7 @@ from urllib.parse import urlsplit
 import aiohttp
 
 from crdtmem.api.wire.framing import ANSWER_BYTES
+from crdtmem.client.address import hint_for_key
 from crdtmem.client.connection import NodeConnection, unreachable
 from crdtmem.client.owner_token import (
     CHALLENGE_HEADER,
@@ -222,7 +223,7 @@ def _unauthenticated(address: Address, key: str | None, tls: ClientTls | None) -
         )
     else:
         words = f"{address} needs an API key"
-    return Unauthenticated(words, hint="make one with `crdtmem keys create`")
+    return Unauthenticated(words, hint=hint_for_key(key, "make one with `crdtmem keys create`"))
 
 
 def _is_plain_text(error: OSError) -> bool:

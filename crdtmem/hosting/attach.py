@@ -14,6 +14,7 @@ from typing import Any
 
 from crdtmem.api.opening import Opening
 from crdtmem.api.shards.one_store import warn_of_other_shards
+from crdtmem.client.address import NO_KEY, chosen_key, hint_for_key
 from crdtmem.client.client import Client, connect
 from crdtmem.client.connection import copy_error
 from crdtmem.client.failover import SILENCE_MS
@@ -59,6 +60,7 @@ def attach(
     change it: if the host or node has another model, ``ConfigError`` is raised.
 
     With the URLs of nodes it is the same as ``connect``, which also explains the other arguments.
+    A store cannot check an API key, so with one, also in ``CRDTMEM_KEY``, it is a ``ConfigError``.
 
     Raises ``StoreLocked`` if a process has the store open that does not share it, other
     ``StoreError``s, and the errors of ``connect``.
@@ -146,10 +148,10 @@ async def _attached(
     stores = [url for url in urls if _names_store(url)]
     if not stores:
         return await connect(*urls, timeout_ms=timeout_ms, retry=retry, seen=seen, key=key)
-    if len(urls) > 1 or key is not None:
+    if (key := chosen_key(key)) is not None or len(urls) > 1:
         raise ConfigError(
             "a store is attached to alone, and without an API key",
-            hint="name one store, or only nodes",
+            hint=hint_for_key(key, "name only nodes, which check keys, or one store and no key"),
         )
     options: dict[str, Any] = {"timeout_ms": timeout_ms, "retry": retry, "seen": seen}
     wait_ms = SILENCE_MS if timeout_ms is None else timeout_ms
@@ -291,7 +293,8 @@ class _Attached(Client):
         retry: bool,
         seen: AnyContext | None,
     ) -> None:
-        super().__init__(candidate.address.url, timeout_ms=timeout_ms, retry=retry, seen=seen)
+        url = candidate.address.url
+        super().__init__(url, timeout_ms=timeout_ms, retry=retry, seen=seen, key=NO_KEY)
         self.nodes.change_addresses((candidate.address,))
         self.nodes.expect_host_takeover()
         self._candidate: Candidate | None = candidate

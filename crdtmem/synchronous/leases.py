@@ -14,20 +14,15 @@ from pathlib import Path
 from typing import Any, Final
 from weakref import WeakSet, WeakValueDictionary
 
-from crdtmem.client.address import KEY_VARIABLE
+from crdtmem.client.address import chosen_key
 from crdtmem.client.client import Client
 from crdtmem.common.ownership import in_children
-from crdtmem.errors import Closed, ConfigError, Forbidden, Unauthenticated
+from crdtmem.errors import Closed
 from crdtmem.hosting.attach import _names_store
 from crdtmem.synchronous.gates import holding
 from crdtmem.synchronous.hosted import HostedCalls
 from crdtmem.synchronous.loops import LoopHandle
 from crdtmem.synchronous.shared import Shared
-
-_WAY_OUT: Final = (
-    f"the adapter took its API key from {KEY_VARIABLE}: "
-    "unset that variable, or pass Shared(url) to connect without a key"
-)
 
 
 class _Leased(Shared):
@@ -55,7 +50,7 @@ class _Pool:
         folder = None
         with suppress(FileNotFoundError):  # Without a working folder, no relative path opens.
             folder = Path.cwd()
-        name = (url, folder, *options.items())
+        name = (url, folder, chosen_key(), *options.items())
         memories = self._memories if lease._simulation is None else lease._simulation.leases
         with self._gate:
             memory: _Leased | None = memories.get(name)
@@ -111,16 +106,3 @@ class Lease(Shared):
         leased, self._leased = self._leased, None
         if leased is not None:
             _POOL.leave(self, leased)
-
-
-class EnvironmentLease(Lease):
-    """A lease with the API key of the environment. Its refusals name the variable."""
-
-    async def _carry_out[T](self, call: Callable[[Client], Awaitable[T]]) -> T:
-        try:
-            return await super()._carry_out(call)
-        except (ConfigError, Forbidden, Unauthenticated) as error:
-            is_about_key = not isinstance(error, ConfigError) or "API key" in error.message
-            if is_about_key and _WAY_OUT not in error.hint:  # Several calls may share one error.
-                error.hint = f"{error.hint}; {_WAY_OUT}".removeprefix("; ")
-            raise

@@ -20,10 +20,9 @@ from typing import Any, Self, cast
 
 from crdtmem.api.lost_writes import goes_on
 from crdtmem.api.session import MemoryBase, MemoryProtocol, Session
-from crdtmem.client.address import environment_key
 from crdtmem.client.client import Client
 from crdtmem.client.connection import copy_error
-from crdtmem.client.simulation import SCHEME, Simulation
+from crdtmem.client.simulation import Simulation
 from crdtmem.common.event_loops import is_own_loop, running_loop
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.subjects import subjects_of
@@ -34,7 +33,7 @@ from crdtmem.synchronous import Shared
 from crdtmem.synchronous.handles import SyncMemoryProtocol, SyncSession
 from crdtmem.synchronous.hosted import HostedCalls
 from crdtmem.synchronous.hosted_client import HostedClient
-from crdtmem.synchronous.leases import EnvironmentLease, Lease
+from crdtmem.synchronous.leases import Lease
 from crdtmem.synchronous.loops import LoopCaller, LoopHandle, carry_out, within
 
 AnyMemory = (
@@ -259,11 +258,7 @@ def _own_memory(memory: object, key: str | None) -> Shared | None:
         )
     if not isinstance(memory, str | PathLike):
         return None
-    if fspath(memory).startswith("memory:"):
-        return Shared(memory)
-    if key is None and not fspath(memory).startswith(f"{SCHEME}:") and (found := environment_key()):
-        return EnvironmentLease(memory, key=found)
-    return Lease(memory) if key is None else Lease(memory, key=key)
+    return Shared(memory) if fspath(memory).startswith("memory:") else Lease(memory, key=key)
 
 
 def _simulation_of(memory: object) -> Simulation | None:

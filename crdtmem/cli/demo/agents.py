@@ -21,6 +21,7 @@ from pycrdt import Doc, Text
 from crdtmem.api.session import OpenTransaction, Session
 from crdtmem.api.transfer.importing.known import Planned
 from crdtmem.cli.demo.ledger import Ledger
+from crdtmem.client.address import NO_KEY
 from crdtmem.client.client import Client, connect
 from crdtmem.crdt.datatypes.yjs_updates import client_id
 from crdtmem.crdt.policy import Policy
@@ -93,7 +94,7 @@ class Agent:
     @classmethod
     async def connect(cls, name: str, region: str, url: str, ledger: Ledger, seed: int) -> Agent:
         """Connect to a region's node. Raises ``Unreachable``."""
-        return cls(name, region, await connect(url), ledger, seed)
+        return cls(name, region, await connect(url, key=NO_KEY), ledger, seed)
 
     async def close(self) -> None:
         """Close the connection."""

@@ -23,6 +23,7 @@ from typing import Any, Final
 
 from crdtmem.cli.demo.link import Link
 from crdtmem.cli.demo.tcp_link import LinkShape
+from crdtmem.client.address import NO_KEY
 from crdtmem.client.client import Client, connect
 from crdtmem.errors import CrdtmemError, NotCovered, Unreachable
 from crdtmem.node.peers.keyring import create_ring
@@ -275,7 +276,7 @@ class Cluster:
         """Start a region's node, then point the simulated links to that region at its port."""
         node = self.nodes[region]
         await node.start((), self.settings(region))
-        node.watcher = await connect(node.url, retry=False)
+        node.watcher = await connect(node.url, retry=False, key=NO_KEY)
         port = parse_address(node.ready["listen"])[1]
         for (_, there), link in self.links.items():
             if there == region:

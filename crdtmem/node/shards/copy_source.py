@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from crdtmem.api.opening import Opening
+from crdtmem.client.address import NO_KEY
 from crdtmem.client.client import Client, connect
 from crdtmem.client.connection import AnswerParts
 from crdtmem.common.wall_clock import elapsed_us
@@ -130,7 +131,7 @@ def connect_as_node(
     tls = settings.client
     files = {"certificate": tls.certificate, "private_key": tls.key, "ca": tls.ca}
     options |= {name: path or None for name, path in files.items()}
-    return connect(addresses, key=key, **options)
+    return connect(addresses, key=key or NO_KEY, **options)
 
 
 async def _fetch(

@@ -28,7 +28,7 @@ from crdtmem.api.wire.queries import encode_mention
 from crdtmem.api.wire.selections import decode_query
 from crdtmem.api.wire.values import decode_write_options, encode_conflict, encode_context
 from crdtmem.api.wire.verbs import VERBS
-from crdtmem.client.address import parse_addresses
+from crdtmem.client.address import NO_KEY, parse_addresses
 from crdtmem.client.client import Client
 from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.routed_calls import RoutedCalls
@@ -78,10 +78,10 @@ class ForwardingClient(Client):
 
     def __init__(self, settings: Settings, url: str, shard: int, caller: Caller) -> None:
         tls, key_file = settings.client, settings.http.admin_key_file
-        own: dict[str, Any] = {"key": caller.secret or None}
+        own: dict[str, Any] = {"key": caller.secret or NO_KEY}
         if caller.is_acted:
             own = {
-                "key": (find_key(key_file) or None) if key_file else None,
+                "key": (key_file and find_key(key_file)) or NO_KEY,
                 "certificate": tls.certificate or None,
                 "private_key": tls.key or None,
             }
