@@ -1,14 +1,16 @@
-"""Makes a whole call count once under an id that its caller chose: an HTTP request or a command.
+"""Makes a whole call count once under an id that its caller chose: a request, a form or a command.
 
 The id is an operation id of the replicas, so every node recognises it. Its digest is a hash of what
-the call asks for, since the steps of a retry may differ from those of the first attempt. A call of
-one commit puts the id on that commit. Any other call asks for the id first, and records it last.
+the call asks for, since the steps of a retry may differ from those of the first attempt. Every door
+runs its calls through ``CallKey.once``. It chooses only the commit that carries the id, if there is
+one, and the answer to a retry.
 
 Invariants: a call that was refused or interrupted leaves its id unused; a record holds no answer.
 """
 
 from __future__ import annotations
 
+import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import replace
 from hashlib import blake2b
@@ -16,10 +18,19 @@ from hashlib import blake2b
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.id_records import IdKeeping
+from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidValue, UnknownName
 from crdtmem.replica.id_digests import digest_of_call, with_content
 from crdtmem.replica.transaction import Committed, Operation, Options, Transaction, WriteOptions
 
 Commit = Callable[[Transaction, WriteOptions], Awaitable[Committed]]
+KeyStep = Callable[[Commit, WriteOptions], Awaitable[Committed | None]]
+"""``CallKey.earlier`` or ``CallKey.record``."""
+
+_log = logging.getLogger("crdtmem")
+
+
+class Overtaken(Exception):
+    """Ends an attempt of a call, since another attempt has completed it."""
 
 
 class CallKey:
@@ -30,7 +41,7 @@ class CallKey:
     and must hold no name that a user chose.
     """
 
-    __slots__ = ("_digest", "_shard_space", "identity", "is_recorded")
+    __slots__ = ("_digest", "_space", "identity", "is_recorded", "is_routed", "recorded")
 
     def __init__(
         self,
@@ -44,10 +55,45 @@ class CallKey:
         self.identity = identity
         self.is_recorded = False
         """Whether a commit of this attempt, or of an earlier one, is known to have the id."""
-        self._shard_space = space if is_routed else None
+        self.recorded: Committed | None = None
+        """The outcome of ``record``, if the id has needed a commit of its own."""
+        self._space, self.is_routed = space, is_routed
         self._digest = b""
         if asked is not None:
             self._digest = digest_of_call(kind, blake2b(asked, key=identity).digest(), space)
+
+    async def once[T](
+        self,
+        run_step: Callable[[KeyStep], Awaitable[Committed | None]],
+        work: Callable[[], Awaitable[T]],
+        repeat: Callable[[], Awaitable[T]] | None,
+        is_success: Callable[[T], bool] = lambda _: True,
+    ) -> T:
+        """Return the result of ``work``, or that of ``repeat`` if another attempt has done it.
+
+        ``run_step`` looks up or records the id at the door's node. Without ``repeat``, the first
+        commit of ``work`` has the id and recognises a retry by itself, which saves the look-up.
+        Raises ``InvalidValue`` with ``first_write`` if another call has used the id.
+        """
+        if repeat is not None and await run_step(self.earlier):
+            return await repeat()
+        try:
+            result = await work()
+        except (Overtaken, ConditionFailed, InvalidValue, UnknownName) as error:
+            # An attempt at another node may have arrived meanwhile, and changed what this names.
+            is_own_commit = self.is_recorded and not isinstance(error, Overtaken)
+            if repeat is None or is_own_commit or not await run_step(self.earlier):
+                raise
+            return await repeat()
+        if not self.is_recorded and is_success(result):
+            try:
+                await run_step(self.record)
+            except CrdtmemError as error:
+                if repeat is None and "first_write" in error.details:
+                    raise
+                # After a refusal, the caller would repeat what is done.
+                _log.warning("the call is done, but a retry would not be recognised: %s", error)
+        return result
 
     async def covering(self, pieces: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
         """Yield the call's content; once it has ended, the digest covers it too."""
@@ -60,7 +106,7 @@ class CallKey:
     def flag(self, name: bytes) -> CallKey:
         """Return a further id, whose record tells a retry one bit of the call's outcome."""
         identity = blake2b(name, key=self.identity, digest_size=16).digest()
-        return CallKey(identity, space=self._shard_space, is_routed=True)
+        return CallKey(identity, space=self._space, is_routed=self.is_routed)
 
     def stamp(self, transaction: Transaction, keeping: IdKeeping = IdKeeping.NAMED) -> None:
         """Give the id to the transaction that carries out the call."""
@@ -83,26 +129,26 @@ class CallKey:
         """
         # Locally first: the time-out of a durability would say that an unknown call was done.
         local = replace(options, durability="local")
-        found = await commit(self._without_change(IdKeeping.IF_CHANGED), local)
-        if not found.repeated:
+        probe = await commit(self._without_change(IdKeeping.IF_CHANGED), local)
+        if not probe.repeated:
             return None
         self.is_recorded = True
         if options.durability == "local":
-            return found
+            return probe
         return await commit(self._without_change(IdKeeping.IF_CHANGED), options)
 
     async def record(self, commit: Commit, options: WriteOptions) -> Committed:
         """Record the id of a call that is done; raises as ``earlier`` does."""
         local = replace(options, durability="local")
-        committed = await commit(self._without_change(IdKeeping.NAMED), local)
+        self.recorded = await commit(self._without_change(IdKeeping.NAMED), local)
         self.is_recorded = True
-        return committed
+        return self.recorded
 
     def _without_change(self, keeping: IdKeeping) -> Transaction:
         """Return a transaction with the id, whose only step, if any, names its shard."""
         transaction = Transaction()
-        if self._shard_space is not None:
+        if self.is_routed and self._space is not None:
             nothing = Options(observed=frozenset())
-            transaction.add(Operation(self._shard_space, REGISTER, "//", "delete", (), nothing))
+            transaction.add(Operation(self._space, REGISTER, "//", "delete", (), nothing))
         self.stamp(transaction, keeping)
         return transaction

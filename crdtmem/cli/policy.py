@@ -132,7 +132,7 @@ def _read_schema(source: str) -> Any:
 )
 @_limits
 @node_options
-@counts_once()
+@counts_once(added=("schema", "no_schema"))
 def policy_command(
     space: str,
     lifted: tuple[str, ...],

@@ -8,6 +8,7 @@ from pathlib import Path
 import click
 import pytest
 
+from crdtmem.api.call_keys import CallKey
 from crdtmem.cli import _root
 from crdtmem.cli.operation_ids import REPEATED
 from tests.cli.conftest import Outcome, Run
@@ -37,6 +38,40 @@ _WITHOUT_ID = {
     "the first attempt ends what it needs": "join, leave, rejoin, retire, settle",
 }
 
+_DIGESTS_OF_0_8_0 = {
+    "invite": "f05e657d41",
+    "facts add 1": "104d1642aa",
+    "facts delete 1": "877d89be68",
+    "facts delete-all 1": "302ad80f00",
+    "facts instructions write 1 1 1": "5567154006",
+    "facts relate 1 1 same 1": "0806e99d37",
+    "facts resolve 1 1": "34bf90a862",
+    "facts update 1 1": "34093e8d60",
+    "relearn": "4711aed232",
+    "stream groups 1 1": "3fe58c1fcd",
+    "stream rule 1 1 1 1": "9da6a3d0fc",
+    "files restore 1 1 --as-of 1": "019ea7b80e",
+    "import 1": "c56e13b847",
+    "policy 1": "982faf641d",
+    "team settle 1 1 --topic 1": "399e2fc385",
+    "team share 1 1": "2dbdda5d28",
+    "tasks add 1 1": "10c50fcdf5",
+    "tasks cancel 1 1": "a9fc21d824",
+    "tasks claim 1": "c0e2be2a24",
+    "tasks done 1 1": "945c0e9211",
+    "tasks extend 1 1": "c30ee5c9cd",
+    "tasks release 1 1": "47063c3cfa",
+    "tasks remove 1 1": "8825630020",
+    "tasks retry 1 1": "dd7380d9bb",
+    "undo --author 1 --since 1": "bbd70f8662",
+    "evict": "9cb8825c86",
+    "keys create 1": "e6458edeff",
+    "keyring install": "5b3d7ac1c4",
+    "keyring rotate": "2d0ccdc1a8",
+    "budgets": "90efb77dd2",
+}  # fmt: skip
+"""The first five bytes of the digest that release 0.8.0 records for a command with the id ``a``."""
+
 
 def _commands(group: click.Group, path: str = "") -> Iterator[tuple[str, set[str]]]:
     context = click.Context(group)
@@ -64,6 +99,23 @@ def test_every_command_takes_an_id_or_says_why_not() -> None:
     lacking = [name for name, options in _commands(_root) if "--operation-id" not in options]
     excused = [name for names in _WITHOUT_ID.values() for name in names.split(", ")]
     assert sorted(lacking) == sorted(excused)
+
+
+def test_commands_recognise_the_ids_of_the_previous_release(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    digests = []
+
+    async def note_digest(key: CallKey, *_: object) -> None:
+        digests.append(key._digest[:5].hex())
+
+    monkeypatch.setattr(CallKey, "once", note_digest)
+    Path("1").write_text("{}")
+    for command in [*_DIGESTS_OF_0_8_0, "policy 1 --schema 1"]:
+        assert run(*command.split(), "--operation-id=a").code == 0
+    with_schema = digests.pop()
+    assert dict(zip(_DIGESTS_OF_0_8_0, digests, strict=True)) == _DIGESTS_OF_0_8_0
+    assert with_schema not in digests
 
 
 def test_repeated_claim_takes_no_second_task(ask: Run) -> None:

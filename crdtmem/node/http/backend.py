@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from crdtmem.api.backend import ChangeFeed, InternalBackend
@@ -21,6 +22,7 @@ from crdtmem.api.facts.turn_step import Step, StepOutcome
 from crdtmem.api.listing import system_spaces
 from crdtmem.api.places import AnySpace, space_name
 from crdtmem.api.select import Item, Selected
+from crdtmem.api.session import Session
 from crdtmem.api.wire.selections import encode_query
 from crdtmem.api.wire.steps import decode_outcome, encode_step, fits_request
 from crdtmem.api.wire.values import encode_context
@@ -211,3 +213,10 @@ async def _page_of_rows(
             return found, end
         size_bytes += sum([weigh(one.as_value()) for one in some])
     return found, None
+
+
+async def session_of(exchange: HttpExchange) -> Session:
+    """Return a session that may commit several times, once ``X-Context`` has been joined."""
+    options = replace(exchange.write_options(), operation_id=None)
+    await exchange.join_context()
+    return Session(RequestBackend(exchange), options)

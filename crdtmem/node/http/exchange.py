@@ -46,7 +46,7 @@ from aiohttp import web
 from pydantic import ValidationError
 
 from crdtmem.api.backend import ChangeFeed, InternalBackend
-from crdtmem.api.call_keys import CallKey
+from crdtmem.api.call_keys import CallKey, KeyStep, Overtaken
 from crdtmem.api.moments import parse_as_of
 from crdtmem.api.transfer.export import value_of_json
 from crdtmem.api.wire.values import decode_context, encode_context, encode_write_options
@@ -130,10 +130,6 @@ _CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 def _itself(value: Any) -> Any:
     return value
-
-
-class Overtaken(Exception):
-    """Ends an attempt of a request, since another attempt has completed it."""
 
 
 class ExchangeServer(Protocol):
@@ -506,7 +502,7 @@ class HttpExchange:
 
     # ------------------------------------------------------------------ the idempotency key
 
-    async def open_key(self) -> None:
+    async def open_key(self) -> CallKey:
         """Set ``call_key`` from the header. It covers a body in pieces once that has arrived."""
         route, request = self.route, self.request
         identity = _operation_id(request.headers["Idempotency-Key"])
@@ -519,29 +515,28 @@ class HttpExchange:
         asked = named.encode() + self._data
         is_routed = self.face.node.shards.shard is not None
         self.call_key = CallKey(identity, asked, space, kind=route.name, is_routed=is_routed)
+        return self.call_key
 
     async def earlier_attempt(self) -> Committed | None:
         """Return the outcome of an attempt that has used the request's key, if there is one."""
-        if self.call_key is None:
-            return None
-        return await self.call_key.earlier(self.commit_plainly, self._key_options())
+        return None if self.call_key is None else await self.run_key_step(self.call_key.earlier)
 
-    async def record_key(self) -> Committed:
-        """Record the request's key, without another change."""
-        assert self.call_key is not None
-        return await self.call_key.record(self.commit_plainly, self._key_options())
-
-    def _key_options(self) -> WriteOptions:
+    async def run_key_step(self, step: KeyStep) -> Committed | None:
+        """Look up or record the request's key, without another change."""
         # The routes of operators wait for no context.
-        return WriteOptions() if self.route.path.startswith("/v1/admin/") else self.write_options()
+        is_admin = self.route.path.startswith("/v1/admin/")
+        return await step(self.commit_plainly, WriteOptions() if is_admin else self.write_options())
+
+    def salted_key(self, key: CallKey) -> bytes:
+        """Return the id as replicas hold it: API keys of different authors share no ids."""
+        return key.identity if self.grant is None else salted_operation_id(self.grant, key.identity)
 
     async def _is_overtaken(self, key: CallKey) -> bool:
         """Return whether a key is used. Without shards, that takes none of an API key's writes."""
         if self.face.node.shards.shard is not None:
             return await key.earlier(self.commit_plainly, WriteOptions()) is not None
-        grant, operations = self.grant, self.face.node.memory.engine.replica.operations
-        salted = key.identity if grant is None else salted_operation_id(grant, key.identity)
-        return operations.find(salted) is not None
+        operations = self.face.node.memory.engine.replica.operations
+        return operations.find(self.salted_key(key)) is not None
 
     # ------------------------------------------------------------------ verbs and answers
 

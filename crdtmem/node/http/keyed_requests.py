@@ -1,7 +1,7 @@
 """Gives ``Idempotency-Key`` its one meaning, on every route that declares the header.
 
 A request with a known key changes nothing if its method, path, query and body are those of the
-first attempt, and is refused otherwise. ``api.call_keys`` keeps the key. A route chooses how:
+first attempt, and is refused otherwise. ``CallKey.once`` sees to that. A route chooses how:
 
 * By default its first commit has the key. A request without a commit records the key afterwards.
 * With ``repeat``, the key is looked up first, and ``repeat`` answers a retry.
@@ -17,15 +17,17 @@ Invariants: the ``X-Context`` of an answer covers the record of its key; attempt
 from __future__ import annotations
 
 import asyncio
-import logging
+from contextlib import AsyncExitStack
+from functools import partial
 from typing import Any, Final
 
 from aiohttp import web
 
+from crdtmem.api.call_keys import CallKey
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import CrdtmemError, UnknownName
-from crdtmem.node.http.exchange import CONTEXT, HttpExchange, Overtaken
-from crdtmem.node.http.problems import Refusal, is_key_reused
+from crdtmem.errors import UnknownName
+from crdtmem.node.http.exchange import CONTEXT, HttpExchange
+from crdtmem.node.http.problems import Refusal
 from crdtmem.node.http.routing import RouteHandler
 from crdtmem.replica.transaction import WriteOptions
 
@@ -34,76 +36,50 @@ REPLAYED: Final = "Idempotent-Replayed"
 
 _MISSING: Final = b"missing"
 
-_log = logging.getLogger("crdtmem.http")
-
 
 async def run_keyed(exchange: HttpExchange) -> web.StreamResponse:
     """Answer a request that has an ``Idempotency-Key``."""
-    await exchange.open_key()
-    repeat = exchange.route.repeat
-    if repeat is None:
-        answer = await _run(exchange)
-    else:
-        name = exchange.author, exchange.request.headers["Idempotency-Key"]
-        lock = exchange.face.write_locks.setdefault(name, asyncio.Lock())
-        if lock.locked():
-            exchange.release_admission()
-        async with lock:
-            try:
-                if await exchange.earlier_attempt():
-                    await _refuse_if_missing(exchange)
-                    answer = await repeat(exchange)
-                else:
-                    answer = await _run(exchange)
-            except Overtaken:
-                await exchange.earlier_attempt()
-                answer = await repeat(exchange)
+    key, route = await exchange.open_key(), exchange.route
+    async with AsyncExitStack() as stack:
+        if route.repeat is not None:
+            lock = exchange.face.write_locks.setdefault(exchange.salted_key(key), asyncio.Lock())
+            if lock.locked():
+                # The earlier attempt may wait for long, as a claim does for a task.
+                exchange.release_admission()
+            await stack.enter_async_context(lock)
+        try:
+            answer = await key.once(
+                exchange.run_key_step,
+                partial(route.handler, exchange),
+                route.repeat and partial(_repeat, exchange, key, route.repeat),
+                is_success=lambda answer: answer.status in (200, 201, 204),
+            )
+        except UnknownName:
+            await _record_missing(exchange, key)
+            raise
+        if answer.status == 404:
+            await _record_missing(exchange, key)
+    if key.recorded is not None and CONTEXT in answer.headers:
+        context = Context.parse(answer.headers[CONTEXT])
+        answer.headers[CONTEXT] = str(context.merge(key.recorded.context))
     if exchange.is_repeated:
         answer.headers[REPLAYED] = "true"
     return answer
 
 
-async def _run(exchange: HttpExchange) -> web.StreamResponse:
-    """Run the route's handler, and record the key of a success unless a commit has it."""
-    try:
-        answer = await exchange.route.handler(exchange)
-    except UnknownName:
-        await _record_missing(exchange)
-        raise
-    if answer.status == 404:
-        await _record_missing(exchange)
-    key = exchange.call_key
-    if key is None or key.is_recorded or answer.status not in (200, 201, 204):
-        return answer
-    try:
-        context = (await exchange.record_key()).context
-    except CrdtmemError as error:
-        if is_key_reused(error) and not (exchange.has_written or exchange.route.in_steps):
-            raise
-        # After a refusal, the client would repeat what is done.
-        _log.warning("a retry of %s would not be recognised: %s", exchange.route.name, error)
-        return answer
-    if CONTEXT in answer.headers:
-        answer.headers[CONTEXT] = str(Context.parse(answer.headers[CONTEXT]).merge(context))
-    return answer
-
-
-async def _record_missing(exchange: HttpExchange) -> None:
+async def _record_missing(exchange: HttpExchange, key: CallKey) -> None:
     """Use up the key of a ``DELETE`` that has found nothing, so that it spares later data."""
-    key = exchange.call_key
-    if key is None or key.is_recorded or exchange.has_written or exchange.route.method != "DELETE":
+    if key.is_recorded or exchange.has_written or exchange.route.method != "DELETE":
         return
-    await exchange.record_key()
+    await exchange.run_key_step(key.record)
     if exchange.route.repeat is not None and not exchange.is_repeated:
         await key.flag(_MISSING).record(exchange.commit_plainly, WriteOptions())
 
 
-async def _refuse_if_missing(exchange: HttpExchange) -> None:
-    """Raise ``Refusal`` (404) for the retry of a ``DELETE`` that has found nothing."""
-    key = exchange.call_key
-    if key is None or exchange.route.method != "DELETE":
-        return
-    if await key.flag(_MISSING).earlier(exchange.commit_plainly, WriteOptions()):
+async def _repeat(exchange: HttpExchange, key: CallKey, repeat: RouteHandler) -> web.StreamResponse:
+    """Answer a retry. Raises ``Refusal`` (404) for that of a ``DELETE`` that has found nothing."""
+    is_delete = exchange.route.method == "DELETE"
+    if is_delete and await key.flag(_MISSING).earlier(exchange.commit_plainly, WriteOptions()):
         raise Refusal(
             "unknown_name",
             "the first request with this Idempotency-Key found nothing to delete",
@@ -111,6 +87,7 @@ async def _refuse_if_missing(exchange: HttpExchange) -> None:
             status=404,
             **{REPLAYED: "true"},
         )
+    return await repeat(exchange)
 
 
 def answering(fields: dict[str, Any]) -> RouteHandler:

@@ -62,8 +62,9 @@ class SeveralCommits(RequestBackend):
         with exchange.reporting_partial_writes():
             yield Session(self, replace(exchange.write_options(), operation_id=None))
         if self._late is not None:
-            if exchange.call_key is not None and not exchange.call_key.is_recorded:
-                self._written = self._written.merge((await exchange.record_key()).context)
+            key = exchange.call_key
+            if key and not key.is_recorded and (record := await exchange.run_key_step(key.record)):
+                self._written = self._written.merge(record.context)
             self._late.details["context"] = str(self._written)
             raise self._late
 

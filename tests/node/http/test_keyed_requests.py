@@ -293,7 +293,7 @@ def test_late_attempt_stops_when_the_key_arrives_in_its_course(
         async def overtaken(exchange: HttpExchange) -> None:
             monkeypatch.undo()
             assert exchange.call_key is not None
-            await exchange.record_key()
+            await exchange.run_key_step(exchange.call_key.record)
             exchange.call_key.is_recorded = False
             await facts.add("Stored after the other attempt.")
 

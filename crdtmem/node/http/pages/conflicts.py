@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import replace
-from operator import itemgetter
+from functools import partial
+from operator import itemgetter, not_
 from typing import Any, Final, Literal, NamedTuple
 
 from aiohttp import web
@@ -49,7 +50,6 @@ from crdtmem.node.http.pages.visit import OfSpaceQuery, Visit, form, page, redir
 from crdtmem.node.http.routes.values import cursor_of, position_of
 from crdtmem.replica.read_results import Conflict
 from crdtmem.replica.transaction import (
-    Committed,
     WriteOptions,
 )
 from crdtmem.teams.conflicts import support_text, topic_at
@@ -60,8 +60,6 @@ _FURTHER_READS, _PER_READ = 10, 200
 _MOST_FORMS: Final = 50
 _MERGED_LETTERS: Final = 200_000
 """A page shows so much of its merged values together."""
-
-_DONE: Final = "done"
 
 STILL_OPEN: Final = "still open"
 """The result in the audit log of a settlement whose trust was too low."""
@@ -113,16 +111,18 @@ class SettlingForm(AuthoredForm):
         """Return the options of the write that settles."""
         return replace(super().options(visit), operation_id=self.once.encode())
 
-    async def earlier(self, visit: Visit) -> Committed | None:
-        """Return the outcome of an earlier submission of this form, if the node knows one."""
-        return await self._key(visit).earlier(visit.memory.commit, self.options(visit))
+    async def apply(self, visit: Visit, work: Callable[[], Awaitable[str | None]]) -> str:
+        """Run ``work`` unless the form was sent before; return the result for the audit log.
 
-    async def record(self, visit: Visit) -> None:
-        """Let ``earlier`` know a submission whose writes had no operation id."""
-        await self._key(visit).record(visit.memory.commit, self.options(visit))
+        ``work`` returns the reason why it has left the conflict open. The form may then come again.
+        """
 
-    def _key(self, visit: Visit) -> CallKey:
-        return CallKey(self.once.encode(), space=visit.space, is_routed=True)
+        async def repeat() -> None:
+            """Change nothing."""
+
+        key = CallKey(self.once.encode(), space=visit.space, is_routed=True)
+        commit, options = visit.memory.commit, self.options(visit)
+        return await key.once(lambda step: step(commit, options), work, repeat, not_) or "done"
 
 
 class ConflictPageQuery(SettledQuery):
@@ -379,7 +379,7 @@ async def _settle(visit: Visit) -> web.StreamResponse:
     try:
         async with visit.recorded("settle") as outcome, turn_to_settle(visit):
             visit.require_write()
-            outcome.result = await _write_answer(visit, sent)
+            outcome.result = await sent.apply(visit, partial(_write_answer, visit, sent))
     except (InvalidValue, LimitExceeded) as refusal:
         if not sent.is_typed:
             raise
@@ -394,10 +394,8 @@ async def _settle(visit: Visit) -> web.StreamResponse:
     return redirect("/conflicts")
 
 
-async def _write_answer(visit: Visit, sent: SettleValue) -> str:
-    """Settle the conflict that the form has shown; return the result for the audit log."""
-    if await sent.earlier(visit) is not None:
-        return _DONE
+async def _write_answer(visit: Visit, sent: SettleValue) -> str | None:
+    """Settle the conflict that the form has shown, or return the reason why that was not done."""
     member = _parsed_json(sent.member)
     if visit.query().datatype == "map":
         member = [*check_path(member)]
@@ -418,8 +416,7 @@ async def _write_answer(visit: Visit, sent: SettleValue) -> str:
         if "trust" not in error.details:
             raise
         return STILL_OPEN
-    await sent.record(visit)
-    return _DONE
+    return None
 
 
 ROUTES: Final = (

@@ -8,7 +8,7 @@ from typing import Any, Final, cast
 from aiohttp import web
 from pydantic import Field
 
-from crdtmem.api.facts import Facts, Remembered, Said, Verdict
+from crdtmem.api.facts import Facts, Said, Verdict
 from crdtmem.api.facts.kinds import of_kind, without_kind
 from crdtmem.api.facts.reader import IN_CONFLICT
 from crdtmem.api.session import Session
@@ -31,7 +31,7 @@ from crdtmem.node.http.pages.overtaken import (
 from crdtmem.node.http.pages.parts import path_to
 from crdtmem.node.http.pages.sides import ShownSide, settlement_of, sides_of_fact, sides_of_topic
 from crdtmem.node.http.pages.visit import ROWS, Visit, form, page, redirect
-from crdtmem.node.http.routes.facts import cursor_after, position_after, remember
+from crdtmem.node.http.routes.facts import cursor_after, position_after
 from crdtmem.replica.transaction import WriteOptions
 from crdtmem.teams.conflicts import topic_at
 from crdtmem.teams.findings import Findings
@@ -167,13 +167,12 @@ async def _change(visit: Visit) -> web.StreamResponse:
     said: dict[str, str] = {}
     if sent.mark or sent.other:
         async with visit.recorded("mark" if sent.mark else "overrule"):
-            await (_mark if sent.mark else _overrule)(visit, sent)
+            await sent.apply(visit, partial(_mark if sent.mark else _overrule, visit, sent))
     else:
         async with visit.recorded("settle") as outcome, turn_to_settle(visit):
             visit.require_write()
-            repeated = Remembered(visit.key, "update", "settled")
             try:
-                await remember(partial(sent.earlier, visit), _settle(visit, sent), repeated)
+                await sent.apply(visit, partial(_settle, visit, sent))
             except Overtaken:
                 outcome.result, said = OVERTAKEN, {"late": "true"}
             else:
@@ -193,7 +192,7 @@ async def _is_still_open(visit: Visit, sent: Settle) -> bool:
     return max(trusts, default=trust) > trust
 
 
-async def _settle(visit: Visit, sent: Settle) -> Remembered:
+async def _settle(visit: Visit, sent: Settle) -> None:
     """Store the written claim, or else the chosen one. Raises ``Overtaken``."""
     said = {name: value for name in ("text", "object") if (value := getattr(sent, name)).strip()}
     if not (sent.claim or said):
@@ -208,9 +207,10 @@ async def _settle(visit: Visit, sent: Settle) -> Remembered:
         raise Overtaken
     # A standing rule stays a rule, whichever text a person chooses for it.
     if topic is None or any(one.rules for one in topic.claimed):
-        return await visit.opened(options).facts.resolve(visit.key, dot=dot, expect=seen, **said)
-    findings = Findings(Session(visit.memory, options), visit.space[-1])
-    return await findings.resolve(topic, dot, seen, cast("Said", said))
+        await visit.opened(options).facts.resolve(visit.key, dot=dot, expect=seen, **said)
+    else:
+        findings = Findings(Session(visit.memory, options), visit.space[-1])
+        await findings.resolve(topic, dot, seen, cast("Said", said))
 
 
 async def _is_overtaken(visit: Visit, topic: Topic | None, seen: Observed) -> bool:
@@ -229,25 +229,20 @@ async def _is_overtaken(visit: Visit, topic: Topic | None, seen: Observed) -> bo
 async def _mark(visit: Visit, sent: Settle) -> None:
     """Store the kind of the form, unless the fact's claims have changed since the page."""
     options, kind = sent.options(visit), "" if sent.mark == "none" else sent.mark
-    work = visit.opened(options).facts.update(visit.key, expect=sent.observed, kind=kind)
-    await remember(partial(sent.earlier, visit), work, Remembered(visit.key, "update"))
+    await visit.opened(options).facts.update(visit.key, expect=sent.observed, kind=kind)
 
 
 async def _overrule(visit: Visit, sent: Settle) -> None:
     """Store the verdict of the form, unless one of its claims has changed since the page."""
     options, seen = sent.options(visit), Observed.parse(sent.observed).dots
     facts = visit.opened(options).facts
-
-    async def relate() -> Remembered:
-        pair = [await facts.get(name) for name in (visit.key, sent.other)]
-        shown = [fact for fact in pair if fact is not None and parse_dot(fact.dot) in seen]
-        if len(shown) < len(pair):
-            raise ConditionFailed("one of the facts has changed", hint="go back, and reload")
-        is_reversed = sent.relation == REPLACED_BY
-        first, second = shown[::-1] if is_reversed else shown
-        return await facts.relate(first, REPLACES if is_reversed else sent.relation, second)
-
-    done = await remember(partial(sent.earlier, visit), relate(), Remembered(visit.key, "update"))
+    pair = [await facts.get(name) for name in (visit.key, sent.other)]
+    shown = [fact for fact in pair if fact is not None and parse_dot(fact.dot) in seen]
+    if len(shown) < len(pair):
+        raise ConditionFailed("one of the facts has changed", hint="go back, and reload")
+    is_reversed = sent.relation == REPLACED_BY
+    first, second = shown[::-1] if is_reversed else shown
+    done = await facts.relate(first, REPLACES if is_reversed else sent.relation, second)
     if done.reason:
         raise ConditionFailed(done.reason, hint="go back, and give a higher trust")
 

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable
 from dataclasses import asdict
 from typing import Any, Final
 
@@ -26,7 +25,7 @@ from crdtmem.api.transfer.export import value_of_json
 from crdtmem.api.wire.queries import decode_position, encode_position
 from crdtmem.crdt.entries import SEQUENCE_MASK, unpack_dot
 from crdtmem.crdt.version_vector import Context, Observed
-from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidToken, InvalidValue, UnknownName
+from crdtmem.errors import ConditionFailed, CrdtmemError, InvalidToken, InvalidValue
 from crdtmem.node.http.backend import RequestBackend
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.node.http.models.facts import (
@@ -70,7 +69,7 @@ from crdtmem.node.http.routes.values import (
 from crdtmem.node.http.routing import Route
 from crdtmem.node.http.server_sent_events import EVENT_STREAM, EventWriter, stream_events
 from crdtmem.replica.facts.views import Position
-from crdtmem.replica.transaction import Committed, WriteOptions
+from crdtmem.replica.transaction import WriteOptions
 
 _READ_REFUSALS: Final = PAST_REFUSALS | {413}
 _QUIET_S: Final = 5.0
@@ -237,25 +236,6 @@ async def _read(exchange: HttpExchange, **named: str) -> web.StreamResponse:
 # ------------------------------------------------------------------ writing
 
 
-async def remember(
-    earlier: Callable[[], Awaitable[Committed | None]],
-    work: Awaitable[Remembered],
-    retry_outcome: Remembered,
-) -> Remembered:
-    """Return the outcome of a write to a fact.
-
-    A retry may fail because its first attempt has changed or deleted the fact. If ``earlier``
-    finds that attempt, ``retry_outcome`` is returned instead of that error.
-    """
-    try:
-        return await work
-    except UnknownName, ConditionFailed:
-        done = await earlier()
-        if done is None:
-            raise
-        return Remembered(retry_outcome.id, retry_outcome.action, retry_outcome.reason, done)
-
-
 async def _outcome_response(exchange: HttpExchange, remembered: Remembered) -> web.StreamResponse:
     """Return the response to a write."""
     committed = remembered.committed or await exchange.earlier_attempt()
@@ -312,10 +292,13 @@ async def _update(exchange: HttpExchange) -> web.StreamResponse:
     await exchange.join_context()
     facts = facts_of(exchange, query, options)
     work = facts.update(identity, expect=expect, **body.said(exchange.plain))
-    return await _outcome_response(
-        exchange,
-        await remember(exchange.earlier_attempt, work, Remembered(identity, "update")),
-    )
+    return await _outcome_response(exchange, await work)
+
+
+async def _repeat_change(exchange: HttpExchange) -> web.StreamResponse:
+    """Answer the retry of an update, a settlement or a verdict."""
+    reason = "settled" if exchange.route.handler is _resolve else ""
+    return await _outcome_response(exchange, Remembered(exchange.key, "update", reason))
 
 
 async def _delete(exchange: HttpExchange) -> web.StreamResponse:
@@ -384,10 +367,7 @@ async def _resolve(exchange: HttpExchange) -> web.StreamResponse:
     await exchange.join_context()
     facts = facts_of(exchange, query, options)
     work = facts.resolve(identity, dot=body.dot, expect=observed, **body.said(exchange.plain))
-    return await _outcome_response(
-        exchange,
-        await remember(exchange.earlier_attempt, work, Remembered(identity, "update", "settled")),
-    )
+    return await _outcome_response(exchange, await work)
 
 
 async def _relate(exchange: HttpExchange) -> web.StreamResponse:
@@ -399,10 +379,7 @@ async def _relate(exchange: HttpExchange) -> web.StreamResponse:
     work = facts_of(exchange, query, options).relate(
         identity, body.relation, body.other, judge=body.judge, version=body.version
     )
-    return await _outcome_response(
-        exchange,
-        await remember(exchange.earlier_attempt, work, Remembered(identity, "update")),
-    )
+    return await _outcome_response(exchange, await work)
 
 
 # ------------------------------------------------------------------ versions and disagreements
@@ -502,6 +479,7 @@ _PAGES: Final = (
     "Newest first. Name a scope, or set `everybody`. A page has fewer than `limit` facts if they "
     "are large. With `as_of`, each page takes as long as all of them."
 )
+_CHANGING: Final[dict[str, Any]] = {**WRITING, "repeat": _repeat_change}
 
 ROUTES: Final = (
     Route(
@@ -553,7 +531,7 @@ ROUTES: Final = (
         "PATCH", f"{_PATH}/{{id}}", "facts_update", "Change a fact.", _update,
         tag="facts", description="Fields that are not given keep their values. A contested "
         "fact is settled by the change. With `expect`, a 409 contains the newer claims.",
-        answer=RememberedAnswer, body=UpdateFact, query=ScopesQuery, **WRITING,
+        answer=RememberedAnswer, body=UpdateFact, query=ScopesQuery, **_CHANGING,
     ),
     Route(
         "DELETE", f"{_PATH}/{{id}}", "facts_delete", "Delete a fact.", _delete, tag="facts",
@@ -571,7 +549,7 @@ ROUTES: Final = (
     Route(
         "POST", f"{_PATH}/{{id}}/resolve", "facts_resolve", "Settle a conflict.", _resolve,
         tag="facts", description="Concurrent claims, and concurrent settlements, are a new "
-        "conflict.", answer=RememberedAnswer, body=ResolveFact, query=ScopesQuery, **WRITING,
+        "conflict.", answer=RememberedAnswer, body=ResolveFact, query=ScopesQuery, **_CHANGING,
     ),
     Route(
         "GET", f"{_PATH}/{{id}}/nearest", "facts_nearest", "List the facts to compare one with.",
@@ -586,7 +564,7 @@ ROUTES: Final = (
         "POST", f"{_PATH}/{{id}}/verdict", "facts_relate", "Store a verdict on two facts.", _relate,
         tag="facts", description="It overrules verdicts of equal and lower trust, and ends when "
         "either claim changes.", answer=RememberedAnswer, body=RelateFacts, query=ScopesQuery,
-        **WRITING,
+        **_CHANGING,
     ),
     Route(
         "GET", _INSTRUCTIONS_PATH, "instructions_list", "List the instructions of a space.",

@@ -1,6 +1,6 @@
 """Routes to files: the methods of ``space.files`` over HTTP.
 
-``node.http.file_retries`` makes a change count once if it is repeated with its key.
+``node.http.keyed_files`` gives an ``Idempotency-Key`` to the commit that completes a change.
 """
 
 from __future__ import annotations
@@ -17,15 +17,14 @@ from crdtmem.api.files.paths import file_path
 from crdtmem.api.files.records import FileInfo
 from crdtmem.api.versions import KeyHistory
 from crdtmem.errors import InvalidToken, InvalidValue
-from crdtmem.node.http.backend import RequestBackend
+from crdtmem.node.http.backend import RequestBackend, session_of
 from crdtmem.node.http.exchange import HttpExchange
-from crdtmem.node.http.file_retries import change_once
+from crdtmem.node.http.keyed_files import change_once
 from crdtmem.node.http.keyed_requests import answering
 from crdtmem.node.http.models.requests import Body, QueryModel
 from crdtmem.node.http.models.responses import AnswerModel, DotText, Gap
 from crdtmem.node.http.routes.values import PAST_REFUSALS, READ_HEADERS, WRITING, ReadQuery
 from crdtmem.node.http.routing import Route
-from crdtmem.node.http.task_retries import session_of
 from crdtmem.replica.transaction import Transaction
 
 _FILES: Final = "/v1/spaces/{space}/files"

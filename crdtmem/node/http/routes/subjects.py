@@ -189,7 +189,8 @@ async def _erase(exchange: HttpExchange) -> web.StreamResponse:
     body: EraseSubject = await exchange.body()
     places = [_mention(place) for place in body.places]
     # The erasure keeps the key itself. A record of the request would confirm a guess of the name.
-    key, exchange.call_key = exchange.call_key, None
+    if (key := exchange.call_key) is not None:
+        key.is_recorded, exchange.call_key = True, None
     identity = await RequestBackend(exchange).erase(
         body.subject,
         reason=body.reason,

@@ -1,6 +1,6 @@
 """Routes to tasks: the methods of ``space.tasks`` over HTTP.
 
-``node.http.task_retries`` makes a request count once if it is repeated with its key.
+The handlers that change tasks also answer their retries, from ``node.http.task_outcomes``.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from pydantic import Field
 
 from crdtmem.api.tasks.tasks import Tasks
 from crdtmem.errors import ConditionFailed, CrdtmemError, UnknownName
+from crdtmem.node.http.backend import session_of
 from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.node.http.models.requests import Body, QueryModel, ReplicaText, Value
 from crdtmem.node.http.models.responses import AnswerModel
@@ -24,7 +25,7 @@ from crdtmem.node.http.routes.values import (
     WRITE_REFUSALS,
 )
 from crdtmem.node.http.routing import Route
-from crdtmem.node.http.task_retries import session_of, task_request
+from crdtmem.node.http.task_outcomes import TaskRequest
 
 _PATH: Final = "/v1/spaces/{space}/tasks"
 _WRITING: Final[dict[str, Any]] = {"headers": WRITE_HEADERS, "refusals": WRITE_REFUSALS | {503}}
@@ -205,66 +206,66 @@ async def _add(exchange: HttpExchange) -> web.StreamResponse:
     """Add a task."""
     body: AddTask = await exchange.body()
     given = {**body.model_dump(), "value": exchange.plain(body.value)}
-    async with task_request(exchange) as request:
-        if request.is_repeated:
-            task = await request.tasks.get(request.outcome) if request.outcome else None
-        elif body.key:
-            # In a transaction, a concurrent request with the same ``key`` would be refused.
-            task = await request.tasks.add(**given)
-            await request.remember(task.id if task.is_new else task.id + _EXISTED)
-        else:
-            async with request.transaction() as transaction:
-                task = await transaction.space(exchange.space).tasks.add(**given)
-                await request.remember(task.id, transaction)
+    request = await TaskRequest.of(exchange)
+    if is_retry := exchange.is_repeated:
+        task = await request.tasks.get(request.outcome) if request.outcome else None
+    elif body.key:
+        # In a transaction, a concurrent request with the same ``key`` would be refused.
+        task = await request.tasks.add(**given)
+        await request.remember(task.id if task.is_new else task.id + _EXISTED)
+    else:
+        async with request.transaction() as transaction:
+            task = await transaction.space(exchange.space).tasks.add(**given)
+            await request.remember(task.id, transaction)
     if task is None:
         raise ConditionFailed(
             "the task that was added with this Idempotency-Key is gone, or over a day old",
             hint="to add it again, use a new key",
         )
-    added = not str(request.outcome).endswith(_EXISTED) if request.is_repeated else task.is_new
+    added = not str(request.outcome).endswith(_EXISTED) if is_retry else task.is_new
     return exchange.reply({**task.as_value(), "added": added}, status=201)
 
 
 async def _claim(exchange: HttpExchange) -> web.StreamResponse:
     """Claim the next task. A retry gets the same task, or none if that claim has ended."""
     body: ClaimTask = await exchange.body()
-    async with task_request(exchange) as request:
-        exchange.release_admission()
-        tasks, wait_ms = request.tasks, max(exchange.timeout_ms(), 1)
-        if request.is_repeated:
-            task = await tasks.get(request.outcome) if request.outcome else None
-            if task is not None and (str(task), task.state) != (request.outcome, "claimed"):
-                task = None
-        else:
-            task = await tasks.claim(**body.model_dump(), timeout_ms=wait_ms)
-            if task is not None:
-                try:
-                    await request.remember(str(task))
-                except CrdtmemError as error:
-                    # After a refusal the client would claim again, and nobody would have this task.
-                    _log.warning("a retry of the claim %s would not be recognised: %s", task, error)
+    request = await TaskRequest.of(exchange)
+    exchange.release_admission()
+    tasks, wait_ms = request.tasks, max(exchange.timeout_ms(), 1)
+    if exchange.is_repeated:
+        task = await tasks.get(request.outcome) if request.outcome else None
+        if task is not None and (str(task), task.state) != (request.outcome, "claimed"):
+            task = None
+    else:
+        task = await tasks.claim(**body.model_dump(), timeout_ms=wait_ms)
+        if task is not None:
+            try:
+                await request.remember(str(task))
+            except CrdtmemError as error:
+                # After a refusal the client would claim again, and nobody would have this task.
+                _log.warning("a retry of the claim %s would not be recognised: %s", task, error)
     return exchange.reply({"task": None if task is None else task.as_value()})
 
 
 async def _change(exchange: HttpExchange) -> web.StreamResponse:
     """Change a task."""
     body: ChangeTask = await exchange.body()
-    async with task_request(exchange) as request:
-        if request.is_repeated:
-            return exchange.reply({"until_us": request.outcome})
-        exchange.release_admission()
-        tasks, claim = request.tasks, exchange.key
-        wait_ms, until_us = max(exchange.timeout_ms(), 1), None
-        if body.do == "extend":
-            until_us = await tasks.extend(claim, for_ms=body.for_ms, timeout_ms=wait_ms)
-        elif body.do == "done":
-            await tasks.done(claim, exchange.plain(body.result), timeout_ms=wait_ms)
-        elif body.do == "release":
-            await tasks.release(claim, body.error or None, timeout_ms=wait_ms)
-        else:
-            change = {"cancel": tasks.cancel, "remove": tasks.remove, "retry": tasks.retry}[body.do]
-            await change(claim, timeout_ms=wait_ms)
-        await request.remember(until_us)
+    request = await TaskRequest.of(exchange)
+    if exchange.is_repeated:
+        return exchange.reply({"until_us": request.outcome})
+    exchange.release_admission()
+    tasks, claim = request.tasks, exchange.key
+    wait_ms, until_us = max(exchange.timeout_ms(), 1), None
+    if body.do == "extend":
+        until_us = await tasks.extend(claim, for_ms=body.for_ms, timeout_ms=wait_ms)
+    elif body.do == "done":
+        await tasks.done(claim, exchange.plain(body.result), timeout_ms=wait_ms)
+    elif body.do == "release":
+        await tasks.release(claim, body.error or None, timeout_ms=wait_ms)
+    else:
+        change = {"cancel": tasks.cancel, "remove": tasks.remove, "retry": tasks.retry}[body.do]
+        await change(claim, timeout_ms=wait_ms)
+    await request.remember(until_us)
     return exchange.reply({"until_us": until_us})
 
 
@@ -301,12 +302,12 @@ ROUTES: Final = (
     ),
     Route(
         "POST", _PATH, "tasks_add", "Add a task.", _add, tag="tasks", answer=AddedTask,
-        body=AddTask, status=201, **_WRITING,
+        body=AddTask, status=201, repeat=_add, **_WRITING,
     ),
     Route(
         "POST", f"{_PATH}/claim", "tasks_claim", "Claim the next task.", _claim, tag="tasks",
         description="The claim is a lease: if it expires, another worker may claim the task.",
-        answer=ClaimedTask, body=ClaimTask, **_WRITING,
+        answer=ClaimedTask, body=ClaimTask, repeat=_claim, **_WRITING,
     ),
     Route(
         "GET", f"{_PATH}/counts", "tasks_counts", "Count tasks by state.", _counts, tag="tasks",
@@ -323,6 +324,6 @@ ROUTES: Final = (
         "Extend, finish, release, cancel, remove or retry a task.", _change, tag="tasks",
         description="The path ends with a claim, or with the id of a task. 409 means that the "
         "task's state does not allow the change, for example since another worker has claimed it.",
-        answer=ChangedTask, body=ChangeTask, **_WRITING,
+        answer=ChangedTask, body=ChangeTask, repeat=_change, **_WRITING,
     ),
 )  # fmt: skip

@@ -6,7 +6,6 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from crdtmem.api.facts import Remembered
 from crdtmem.api.session import Session
 from crdtmem.crdt.facts.findings import is_team_space
 from crdtmem.crdt.space_names import space_text
@@ -25,7 +24,6 @@ from crdtmem.node.http.models.teams import (
     TopicQuery,
     WrittenFindingAnswer,
 )
-from crdtmem.node.http.routes.facts import remember
 from crdtmem.node.http.routes.values import READ_HEADERS, READ_REFUSALS, WRITING
 from crdtmem.node.http.routing import Route
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
@@ -66,16 +64,18 @@ async def _share(exchange: HttpExchange) -> web.StreamResponse:
 
 
 async def _settle(exchange: HttpExchange) -> web.StreamResponse:
-    """Settle a topic."""
+    """Settle a topic, or answer the retry of that request."""
     body: SettleFinding = await exchange.body()
     session = await _session(exchange, exchange.write_options())
     findings = Findings(session, _team(exchange, ttl_ms=_ttl_ms(body)), body.agent)
     topic = await findings.topic(body.topic)
     seen = None if body.observed is None else Observed.parse(body.observed)
-    work, repeated = findings.decide(topic, body.text, seen), Remembered(topic.id, "update")
-    done = await remember(exchange.earlier_attempt, work, repeated)
-    assert done.committed is not None
-    return await _written(exchange, findings, done.id, done.committed)
+    if exchange.is_repeated:
+        committed = await exchange.earlier_attempt()
+    else:
+        committed = (await findings.decide(topic, body.text, seen)).committed
+    assert committed is not None
+    return await _written(exchange, findings, topic.id, committed)
 
 
 def _ttl_ms(body: ShareFinding | SettleFinding) -> int | None:
@@ -120,7 +120,7 @@ ROUTES: Final = (
     ),
     Route(
         "POST", f"{_PATH}/settle", "findings_settle", "Settle a contested topic.", _settle,
-        tag="teams", answer=WrittenFindingAnswer, body=SettleFinding, **WRITING,
+        tag="teams", answer=WrittenFindingAnswer, body=SettleFinding, repeat=_settle, **WRITING,
     ),
     Route(
         "GET", _PATH, "findings_topic", "Read all sides of a topic.", _topic, tag="teams",

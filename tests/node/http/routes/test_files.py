@@ -117,7 +117,7 @@ def test_clashing_write_keeps_a_copy_and_counts_once(tmp_path: Path) -> None:
 def test_retry_finishes_the_delete_of_a_folder_that_was_interrupted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in ("api.files.files", "node.http.file_retries"):
+    for module in ("api.files.files", "node.http.keyed_files"):
         monkeypatch.setattr(f"crdtmem.{module}.FILES_PER_WRITE", 2)
     commit = HttpExchange.commit
 
@@ -142,7 +142,7 @@ def test_retry_finishes_the_delete_of_a_folder_that_was_interrupted(
 def test_retry_of_a_request_without_a_last_record_leaves_later_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("crdtmem.node.http.file_retries.FILES_PER_WRITE", 2)
+    monkeypatch.setattr("crdtmem.node.http.keyed_files.FILES_PER_WRITE", 2)
 
     async def scene(served: Served) -> None:
         team = served.node.memory.space("team")

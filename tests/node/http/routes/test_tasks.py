@@ -12,7 +12,7 @@ import pytest
 from crdtmem import Overloaded, Task, connect
 from crdtmem.api.tasks.tasks import TaskCounts
 from crdtmem.node.http.routes.tasks import AddedTask, TaskAnswer, TaskCountsAnswer
-from crdtmem.node.http.task_retries import TaskRequest
+from crdtmem.node.http.task_outcomes import TaskRequest
 from tests.node.http.description import fits_description
 from tests.support.keyed import bearer, make_key
 from tests.support.serving import Served, run

@@ -1,8 +1,8 @@
-"""Makes a change of files count once if it is repeated with its ``Idempotency-Key``.
+"""Chooses the commit of a change of files that carries its ``Idempotency-Key``.
 
 A change may take several commits, for a large content or a conflict copy. The key is the operation
 id of the one that writes the file's record, so the change and its id are stored together. For a
-request without such a last record, as a purge, ``keyed_requests`` records the key afterwards.
+request without such a last record, as a purge, ``CallKey.once`` records the key afterwards.
 
 Invariant: a change that was interrupted before its last record is carried out by its retry.
 """
@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Any
 
+from crdtmem.api.call_keys import Overtaken
 from crdtmem.api.files.editions import MergedText
 from crdtmem.api.files.files import FILES_PER_WRITE, Files
 from crdtmem.api.files.reader import StoredRecord
@@ -20,8 +21,7 @@ from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.file_keys import is_file_key
-from crdtmem.errors import ConditionFailed, InvalidValue, UnknownName
-from crdtmem.node.http.exchange import HttpExchange, Overtaken
+from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.node.http.long_requests import SeveralCommits
 from crdtmem.replica.transaction import Committed, Operation
 
@@ -33,7 +33,7 @@ class _KeyedFiles(Files):
         super().__init__(session._backend, space, self._commit, trust=session.options.trust)
         self._session, self._plain = session, session.space(space).files
         self._keyed = Session(session._backend, replace(session.options, operation_id=operation_id))
-        self.is_written = False
+        self._is_written = False
 
     async def _at(self, path: str) -> Sequence[StoredRecord]:
         # It may write the correction of a merge, which is not the caller's change.
@@ -52,12 +52,12 @@ class _KeyedFiles(Files):
         # A transaction that is full of records may be followed by more of the same folder.
         is_last = 0 < sum(map(_is_record, steps)) < FILES_PER_WRITE
         # Only the conflict copy of a less trusted writer names a trust.
-        if self.is_written or not is_last or trust is not None:
+        if self._is_written or not is_last or trust is not None:
             return await self._session._commit_steps(steps, locally=locally, trust=trust)
         committed = await self._keyed._commit_steps(steps, locally=locally)
         if committed.repeated:
             raise Overtaken
-        self.is_written = True
+        self._is_written = True
         return committed
 
 
@@ -74,11 +74,4 @@ async def change_once(exchange: HttpExchange, change: Callable[[Files], Awaitabl
     async with SeveralCommits(exchange).session() as session:
         if operation_id is None:
             return await change(session.space(exchange.space).files)
-        files = _KeyedFiles(session, exchange.space, operation_id)
-        try:
-            return await change(files)
-        except (ConditionFailed, InvalidValue, UnknownName) as error:
-            # The attempt at another node may have arrived meanwhile, and removed what this names.
-            if not files.is_written and await exchange.earlier_attempt():
-                raise Overtaken from error
-            raise
+        return await change(_KeyedFiles(session, exchange.space, operation_id))
