@@ -197,7 +197,7 @@ def test_refusals_of_prolongation() -> None:
 
 def test_value_that_was_emptied_in_the_same_transaction_is_not_prolonged() -> None:
     node = KernelNode()
-    until = {"ttl_ms": 1, "whole_key": True}
+    until = {"ttl_ms": 1}
     node.commit(operation("log", "x", "append", 1))
     node.commit(operation("log", "x", "pop"), operation("log", "x", "extend", [], **until))
     assert not list(node.replica.state.entries())

@@ -74,7 +74,6 @@ OPTIONS = st.one_of(
         optional={
             "expires_at_us": st.sampled_from([NOW_US - 5, NOW_US + 5, NOW_US + 15]),
             "ttl_ms": st.sampled_from([1, 2]),
-            "whole_key": st.just(True),
             "observed": st.frozensets(st.tuples(st.integers(1, 2), st.integers(1, 12)), max_size=3),
             "conditional": st.booleans(),
             "metadata": st.sampled_from([{}, {"c": 1}]),
@@ -110,8 +109,6 @@ def _transaction(drawn: Any, vector: VersionVector, *, is_gathered: bool = False
         transaction.run_results = []
     for key, (datatype, name, arguments), options in steps:
         given = dict(options)
-        if given.get("whole_key") and "ttl_ms" not in given:
-            del given["whole_key"]
         if "observed" in given:
             dots = [pack_dot(*dot) for dot in given["observed"]]
             given["observed"] = frozenset(dot for dot in dots if vector.covers(dot))

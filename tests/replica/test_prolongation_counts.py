@@ -23,8 +23,7 @@ WRITES["map"] = "set", ["a"], 1
 
 
 def written(kind: str, key: str = "k") -> Any:
-    is_nested = kind not in ("register", "flag")
-    return operation(kind, key, *WRITES[kind], ttl_ms=10, whole_key=is_nested)
+    return operation(kind, key, *WRITES[kind], ttl_ms=10)
 
 
 def values(node: KernelNode) -> int:

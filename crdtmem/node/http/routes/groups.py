@@ -290,7 +290,7 @@ async def _commit(exchange: HttpExchange) -> web.StreamResponse:
             return exchange.reply({"repeated": True})
         subscription = _holder_of(consumer, batch)
         async with session.transaction() as together:
-            together.transaction.steps += writes.steps
+            writes.add_to(together.transaction)
             await subscription.commit(together)
             # If the transaction fails, the subscription returns the events again.
             consumer.batch = ""

@@ -235,6 +235,14 @@ class Prepared(NamedTuple):
     expires_at_us: int | None = None
     """The earliest time at which an operation lets its entry expire."""
 
+    def add_to(self, transaction: Transaction) -> None:
+        """Add the steps to a transaction."""
+        for step in self.steps:
+            if isinstance(step, Operation):
+                transaction.add_with_result(step)
+            else:
+                transaction.steps.append(step)
+
     def require_future_expiry(self, exchange: HttpExchange) -> None:
         """Raise ``InvalidValue`` if an entry would have expired already by the node's date."""
         if self.expires_at_us is not None and self.expires_at_us <= exchange.date_us():
@@ -270,8 +278,8 @@ async def commit_prepared(exchange: HttpExchange, wanted: Prepared) -> web.Strea
     wanted.require_future_expiry(exchange)
     options = exchange.write_options()
     transaction = options.transaction(options.operation_id)
-    transaction.steps += wanted.steps
-    committed = await exchange.commit(transaction, options)
+    wanted.add_to(transaction)
+    committed = transaction.outcome(await exchange.commit(transaction, options))
     context = committed.context[:]  # The plain text, without encoding it again.
     first = str(unpack_dot(committed.first)) if committed.count else None
     if wanted.are_plain and first is not None and not committed.repeated:

@@ -488,6 +488,36 @@ def test_expiry_is_prolonged_by_a_lifetime_or_until_a_time(tmp_path: Path) -> No
     run(tmp_path, scene)
 
 
+@pytest.mark.parametrize(
+    ("datatype", "writes"),
+    [
+        ("log", [{"operation": "append", "value": name} for name in "abc"]),
+        ("set", [{"operation": "add", "element": name} for name in "abc"]),
+        ("map", [{"operation": "set", "path": [name], "value": 1} for name in "abc"]),
+    ],
+)
+def test_lifetime_renews_the_earlier_entries_and_a_fixed_expiry_does_not(
+    datatype: str, writes: list[dict[str, Any]], tmp_path: Path
+) -> None:
+    path = f"/v1/spaces/team/{datatype}/session"
+
+    async def scene(served: Served) -> None:
+        async def ends_us() -> list[int]:
+            entries = (await served.good("GET", path + "?siblings=true"))["siblings"]
+            return sorted(entry["expires_at_us"] for entry in entries)
+
+        await served.good("POST", path, {**writes[0], "ttl_ms": "1h"})
+        (first_us,) = await ends_us()
+        written = await served.good("POST", path, {**writes[1], "ttl_ms": "1h"})
+        assert len(written["results"]) == 1
+        renewed_us, second_us = await ends_us()
+        assert first_us < renewed_us == second_us
+        await served.good("POST", path, {**writes[2], "expires_at_us": 2 * second_us})
+        assert await ends_us() == [second_us, second_us, 2 * second_us]
+
+    run(tmp_path, scene)
+
+
 def test_listing_many_keys_yields_to_other_requests(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
