@@ -89,7 +89,7 @@ CLOSING_S: Final = 60.0
 
 ERASURE_ID: Final = re.compile("[0-9a-f]{1,16}-[0-9a-f]{8}")
 
-DOT_BYTES: Final = 16
+_DOT_BYTES: Final = 16
 SECRET_BYTES: Final = 32
 _HASH_BYTES: Final = 16
 _SUBJECT_BYTES: Final = 32
@@ -118,7 +118,9 @@ class Erasure:
 
     The other fields are for shards: see ``runtime.subjects.copied_erasures``. ``first_us`` is set
     in the copy of another shard's record, to the time of that one. ``is_wider`` says that the
-    request went beyond marked entries. ``spares`` are the dots of data from after ``first_us``.
+    request went beyond marked entries.
+
+    ``spares`` are dots that the erasure leaves; only records that 0.8.0 has stored have any.
     """
 
     id: str
@@ -265,7 +267,7 @@ def erasure_of(key: str, dot: int, value: Any) -> Erasure | None:
     is_wider = bool(value.get("wider", places or authors))
     of_shards = value.get("first_us", 0), is_wider, tuple(value.get("repeats", ()))
     found = value["found"] if value.get("found") in FOUND else FOUND_MARKS
-    spares = frozenset(map(int.from_bytes, _parts(value.get("spares", b""), DOT_BYTES)))
+    spares = frozenset(map(int.from_bytes, _parts(value.get("spares", b""), _DOT_BYTES)))
     left = found, value.get("doubtful", 0), spares
     return Erasure(
         identity, dot, subject, hashes, secret, reason, by, at_us, names, keeps, *of_shards, *left,

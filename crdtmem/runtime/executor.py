@@ -174,7 +174,7 @@ class Mender:
         executor.landed()
         if not executor.store.boot.continuous:
             # Acknowledged deltas are lost, so this replica id must not be used again.
-            executor.set_back_id = own = executor.engine.identity.replica
+            own = executor.engine.identity.replica
             reason = f"the store lost what it had acknowledged: {executor.store.boot.reason}"
             executor.apply(executor.engine.membership.retire(reason, {own: heads.get(own, 0)}))
         if held_back is not None:
@@ -290,8 +290,6 @@ class Executor(ABC):
         self.store = store
         self.alarms: deque[Alarm] = deque(maxlen=_ALARMS_KEPT)
         self.broken: StoreError | None = None
-        # The latest replica id of which the store has lost acknowledged deltas.
-        self.set_back_id = 0
         self.closed = False
         self.mender = Mender(self)
         # Set by the first exception in the engine; see ``stop_for``.

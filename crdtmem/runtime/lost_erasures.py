@@ -3,10 +3,9 @@
 Their records are permanent, so the state in RAM has all of them, however far the store is set
 back. They are repeated after a deliberate restore too: no operator means to undo them.
 
-A repeated erasure keeps its id and time. If the store has lost it, it spares what the person has
-stored since, as the late copy on a shard does: see ``subjects.copied_erasures``. A quarantined one
-is written as it was. The other members never had it, so it also takes what they have written
-meanwhile, as after a partition.
+A record is written again as it was, with its id and time. The replicas that lacked it did not know
+of the erasure, so it also takes what they have written about the person meanwhile, as after a
+partition.
 """
 
 from __future__ import annotations
@@ -20,13 +19,12 @@ from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import as_siblings, unpack_dot
 from crdtmem.crdt.policy import API_KEY_PREFIX, ERASURES_SPACE, SYSTEM_SPACE
-from crdtmem.crdt.subjects import ERASURE, erasure_of
+from crdtmem.crdt.subjects import ERASURE
 from crdtmem.engine import Engine
 from crdtmem.errors import CrdtmemError
 from crdtmem.replica.effects import Alarm
 from crdtmem.replica.transaction import Operation, Options, Transaction
 from crdtmem.runtime.asyncio_runtime import Runtime
-from crdtmem.runtime.slices import Slicer
 
 LOST_WRITES: Final = "lost writes"
 """The event of a database failover that has lost writes, which the status shows as a note too."""
@@ -70,11 +68,6 @@ def _is_revoked(record: Record) -> bool:
     return type(record.value) is dict and record.value.get("revoked_us") is not None
 
 
-def _lacking(engine: Engine, records: Sequence[Record]) -> dict[str, Record]:
-    held = {one.key for one in lasting_records(engine)}
-    return {one.key: one for one in records if one.key not in held}
-
-
 async def _write(runtime: Runtime, record: Record) -> None:
     """Write a record as it was. Of concurrent versions of an API key, the revoked one wins."""
     space = ERASURES_SPACE if record.key.startswith(ERASURE) else SYSTEM_SPACE
@@ -86,56 +79,37 @@ async def _write(runtime: Runtime, record: Record) -> None:
     await ticket
 
 
-async def _repeat_quarantined(runtime: Runtime, records: Sequence[Record]) -> int:
-    lacking = _lacking(runtime.engine, records)
-    for record in lacking.values():
-        await _write(runtime, record)
-    return len(lacking)
-
-
-async def repeat_lost(runtime: Runtime, slicer: Slicer, records: Sequence[Record]) -> int:
+async def repeat_lost(runtime: Runtime, records: Sequence[Record]) -> int:
     """Write the records that the store has lost, and return their number.
 
     No read shows the erased data afterwards. Raises the errors of a commit.
     """
-    lost, erasures = _lacking(runtime.engine, records), []
+    held = {record.key for record in lasting_records(runtime.engine)}
+    lost = {record.key: record for record in records if record.key not in held}
     for record in lost.values():
-        if erasure := erasure_of(record.key, 0, record.value):
-            erasures.append(erasure)
-        else:
-            await _write(runtime, record)
-    if erasures:
-        # Only a store with erasures needs these modules.
-        from crdtmem.runtime.subjects.copied_erasures import copy_erasures
-        from crdtmem.runtime.subjects.requests import pseudonymize_authors
-
-        own = {one.id: thaw(lost[ERASURE + one.id].value) for one in erasures}
-        await copy_erasures(runtime, slicer, erasures, own)
+        await _write(runtime, record)
+    if any(key.startswith(ERASURE) for key in lost):
         replica = runtime.engine.replica
         while runtime.engine.eraser.has_work or replica.has_work or replica.flight is not None:
             runtime.check_open()
             await asyncio.sleep(_POLL_S)
-        await slicer.run(pseudonymize_authors(runtime.engine))
     return len(lost)
 
 
 class LostErasures:
     """Carries the records from a replica that gives up its id to the one that succeeds it."""
 
-    def __init__(self, runtime: Runtime, slicer: Slicer) -> None:
-        self._runtime, self._slicer = runtime, slicer
-        self._lost: list[Record] = []
-        self._quarantined: list[Record] = []
+    def __init__(self, runtime: Runtime) -> None:
+        self._runtime = runtime
+        self._records: list[Record] = []
 
     def keep(self) -> None:
         """Take the records of the engine that is about to be replaced."""
-        engine = self._runtime.engine
-        kept = self._lost if engine.replica_id == self._runtime.set_back_id else self._quarantined
-        kept += lasting_records(engine)
+        self._records += lasting_records(self._runtime.engine)
 
     def repeat(self) -> None:
         """Start to write them with the new engine."""
-        if self._lost or self._quarantined:
+        if self._records:
             self._runtime.spawn(self._repeat(self._runtime.engine))
 
     async def _repeat(self, engine: Engine) -> None:
@@ -144,15 +118,14 @@ class LostErasures:
             # Peers send the records that they hold.
             if engine.replica.writable and engine.membership.state_wait.is_over:
                 try:
-                    count = await repeat_lost(runtime, self._slicer, self._lost)
-                    count += await _repeat_quarantined(runtime, self._quarantined)
+                    count = await repeat_lost(runtime, self._records)
                 except CrdtmemError as error:
                     if failure != (failure := error.code):
                         words = f"lost erasures and revocations wait to be repeated: {error}"
                         runtime.alarm(Alarm(LOST_WRITES, words, {"code": error.code}))
                 else:
                     if engine is runtime.engine:
-                        self._lost, self._quarantined = [], []
+                        self._records = []
                     words = f"{count} lost erasures and revocations of API keys were repeated"
                     runtime.apply([Alarm("rescued", words, {"written": count})] if count else [])
                     return

@@ -88,7 +88,7 @@ class Repair:
         elif vector.dominates(answer.vector):
             return
         await await_evictions(runtime)
-        erasures = await repeat_lost(runtime, self._memory.slicer, answer.records)
+        erasures = await repeat_lost(runtime, answer.records)
         if not await runtime.in_store(partial(store.may_take, answer.tail)):
             reason = "an operator has restored it"
         elif not await self._is_anchored(answer.tail):

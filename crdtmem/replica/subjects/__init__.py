@@ -11,7 +11,6 @@
 * ``store_items``: decides whether an unmarked item of a LangGraph store is a person's.
 * ``session_items``: finds a person's unmarked items in the sessions of the OpenAI Agents SDK.
 * ``unmarked``: finds a person's entries that lack the mark.
-* ``returns``: tells a returned person's new data from the old, on a shard that missed an erasure.
 * ``old_forms``: finds stored copies of a subject's entries that do not name the subject.
 
 ``runtime.subjects`` takes the requests, and removes the bytes from logs, checkpoints and archives.

@@ -32,8 +32,9 @@ def fill(release: str, home: Path, store_url: str, copies: Path | None = None) -
         arguments += ("--set=checkpoints.log_bytes=65536",)
     python = partial(run_python, release, home)
     notes = {}
-    if since(release, "0.8.0"):
+    if release == "0.8.0":
         notes |= json.loads(python(PROGRAM, release, "missed", store_url))
+    if since(release, "0.8.0"):
         arguments += ("--kafka=127.0.0.1:0",)
     with ReleasedNode(home, "--region=eu", *arguments, version=release) as node:
         notes |= write_all(node, release, program=release, second=release)

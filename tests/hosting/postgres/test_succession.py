@@ -127,7 +127,8 @@ def test_host_that_returns_late_has_its_writes_repeated_once(site: Site, crashes
         winner.ask("die_in_a_rescue")
     site.host.process.resume()
     books = wait_until(lambda: (found := site.host.ask("books")) != "unreachable" and found, "it")
-    assert books == books_of("host", "one", "two", notes=["meanwhile", "new"])
+    # The new host did not know of the erasure, but the former one did when it wrote its last note.
+    assert books == books_of("host", "one", "two", notes=["new"])
     if crashes:
         assert winner.process.status() == psutil.STATUS_ZOMBIE
     else:

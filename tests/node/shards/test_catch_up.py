@@ -22,7 +22,6 @@ from crdtmem.node.shards import catch_up
 from crdtmem.node.shards.comparison import POLICY, Holdings
 from crdtmem.node.shards.shard_file import ShardFile, write_shard_file
 from crdtmem.replica.transaction import Operation
-from crdtmem.runtime.subjects import copied_erasures
 from crdtmem.runtime.subjects.receipts import faults_of
 from crdtmem.version import PREVIOUS_RELEASE
 from tests.compatibility.released_node import unpacked
@@ -233,8 +232,7 @@ async def _erase_without(fleet: Fleet, shard: int, person: str, **options: Any) 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("has_returned", [False, True])
-def test_copied_erasure_takes_old_data_and_what_was_made_from_it(has_returned: bool) -> None:
+def test_copied_erasure_takes_what_the_shard_wrote_before_it_knew_of_it() -> None:
     async def play() -> None:
         async with fleet_of(TWO) as fleet:
             tenant = fleet.tenant_on(1)
@@ -255,17 +253,10 @@ def test_copied_erasure_takes_old_data_and_what_was_made_from_it(has_returned: b
             claim = await space.tasks.claim()
             assert claim is not None
             await space.tasks.done(claim, "OLD result")
-            if has_returned:
-                ada = space.facts.of(user="ada", session="friday")
-                again = await ada.add("NEW message", source=USER_TURN, tags=["fresh"])
-                await ada.add("NEW lesson", evidence=[citation(again.id)])
-                await space.stream("s").publish("NEW event")
-                await space.tasks.add("NEW task")
-                await space.put("k", "NEW value")
-            new = {one.dot for one in await admin.mentions("NEW")}
-            assert len(new) == (5 if has_returned else 0)
+            await admin.session(about="bob").space(*tenant).put("other", "NEW of another")
 
             assert await fleet.compare(1) == CAUGHT_UP
+            await space.put("k", "NEW value")
 
             async def is_complete() -> bool:
                 return [(one["id"], one["complete"]) for one in await admin.erasures()] == [
@@ -274,9 +265,7 @@ def test_copied_erasure_takes_old_data_and_what_was_made_from_it(has_returned: b
 
             await eventually_answered(is_complete, "both shards have erased the bytes")
             assert await admin.mentions("OLD") == []
-            assert {one.dot for one in await admin.mentions("NEW")} == new
-            if has_returned:
-                assert (await ada.get(again.id)).tags == ("fresh",)
+            assert {one.key for one in await admin.mentions("NEW")} == {"k", "other"}
             assert _alarms(fleet, 1) == []
 
     run(play)
@@ -293,29 +282,6 @@ def test_copied_erasure_finds_the_unmarked_items_of_a_person_by_the_hash() -> No
             assert await fleet.compare(1) == CAUGHT_UP
             left = await (await fleet.client()).mentions("tea")
             assert [one.space[-1] for one in left] == ["bob"]
-
-    run(play)
-
-
-@pytest.mark.parametrize("kind", ["entry", "event"])
-def test_erasure_is_not_taken_while_too_much_new_data_would_have_to_be_spared(
-    kind: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def play() -> None:
-        async with fleet_of(TWO) as fleet:
-            await _erase_without(fleet, 1, "ada")
-            monkeypatch.setattr(copied_erasures, "DOT_BYTES", 1 << 30)
-            admin = await fleet.client()
-            space = admin.session(about="ada").space(*fleet.tenant_on(1))
-            await (space.put("k", 1) if kind == "entry" else space.stream("s").publish(1))
-            assert (await fleet.compare(1))["lacks"] == 1
-            assert len(await admin.mentions(about="ada")) == 1
-            assert ["newer than the erasure" in one for one in _alarms(fleet, 1)] == [True]
-            # A later erasure removes the newer data, also if the shard misses that one too.
-            await _erase_without(fleet, 1, "ada")
-            assert (await fleet.compare(1))["lacks"] == 0
-            assert await (await fleet.client()).mentions(about="ada") == []
-            assert _alarms(fleet, 1) == []
 
     run(play)
 

@@ -25,7 +25,7 @@ def test_offered_record_has_the_first_time_and_no_places():
 
 
 @pytest.mark.parametrize("is_wider", [False, True])
-def test_copy_takes_marked_entries_and_older_ones_of_many_persons(is_wider):
+def test_copy_takes_marked_entries_and_those_of_many_persons(is_wider):
     async def body(memory):
         ann, bo, many = (
             memory.session(about=one).space("s") for one in ("ann", "bo", MANY_SUBJECTS)
@@ -37,10 +37,10 @@ def test_copy_takes_marked_entries_and_older_ones_of_many_persons(is_wider):
         given = replace(erasure("ann", between(memory)), is_wider=is_wider)
         await many.put("newer", 1)
         held = memory.engine.replica.erased.erasures
-        assert await copy_erasures(memory.runtime, memory.slicer, [given]) == set()
-        assert set(await bo.all_keys()) == {"bo", "newer"}
+        await copy_erasures(memory.runtime, memory.slicer, [given])
+        assert set(await bo.all_keys()) == {"bo"}
         assert held["ann"].at_us > held["ann"].first_us == given.at_us
-        assert len(held["ann"].places) == 2
+        assert len(held["ann"].places) == 3
         receipt, (listed,) = await memory.receipt("ann"), await memory.erasures()
         assert "from another one" in receipt["not_covered"]["unmarked"]
         assert ("copies" in receipt["waits"]) is bool(listed["copies_wait"]) is is_wider
@@ -49,17 +49,18 @@ def test_copy_takes_marked_entries_and_older_ones_of_many_persons(is_wider):
 
 
 @pytest.mark.parametrize("is_event", [False, True])
-@pytest.mark.parametrize(("earlier_us", "returned"), [(0, set()), (1, {"ann"})])
-def test_copy_spares_only_newer_data(is_event, earlier_us, returned):
+@pytest.mark.parametrize("dated_us", [1, 1 << 60])
+def test_copy_takes_what_was_written_before_it_whatever_its_date(is_event, dated_us):
     async def body(memory):
-        space = memory.session(about="ann").space("s")
-        await (space.stream("e").publish(1) if is_event else space.put("k", 1))
-        await memory.space("s").stream("e").publish(2)
-        (written,) = await memory.mentions(about="ann")
-        given = [erasure(name, written.time_us - earlier_us) for name in ("ann", "bo")]
-        assert await copy_erasures(memory.runtime, memory.slicer, given) == set()
-        held = memory.engine.replica.erased.erasures
-        assert {name for name in ("ann", "bo") if held[name].spares} == returned
-        assert len(await memory.mentions(about="ann")) == len(returned)
+        async def write(person, text):
+            space = memory.session(about=person).space("s")
+            await (space.stream("e").publish(text) if is_event else space.put(text, text))
+
+        await write("ann", "note before")
+        await write("bo", "note of another")
+        await copy_erasures(memory.runtime, memory.slicer, [erasure("ann", dated_us)])
+        await write("ann", "note after")
+        left = sorted(mention.text for mention in await memory.mentions("note"))
+        assert left == ["note after", "note of another"]
 
     with_memory(fresh_url(), body)

@@ -311,7 +311,7 @@ def test_archived_events_are_searched_by_space_and_spared_by_an_older_copy(tmp_p
             )
             assert len([one async for one in memory.export(label, about="alice")]) == count
         older = erasure_of(ERASURE + "e", 1, record_value(b"secret", "alice", (), "", "", 1))
-        assert await copy_erasures(memory.runtime, memory.slicer, [older]) == set()
+        await copy_erasures(memory.runtime, memory.slicer, [older])
         assert len(await find_events(memory.runtime, Slicer(), query, None, None)) == 6
 
     _play(tmp_path, scene)
