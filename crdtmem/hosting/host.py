@@ -279,9 +279,7 @@ def _recovered(
     archive = open_archive(os.environ.get("CRDTMEM_ARCHIVE", ""))
     node = NodeInfo(isolated=is_reading_copy, is_embedded=True, is_reading_copy=is_reading_copy)
     packing = packing_for(store)
-    engine = open_engine(
-        store, region="local", node=node, limits=DEFAULT_LIMITS, packing=packing, defers=True
-    )
+    engine = open_engine(store, node=node, limits=DEFAULT_LIMITS, packing=packing, defers=True)
     # ``attach`` has no argument ``tune_gc``, so it never tunes another program's collector.
     runtime = Runtime(engine, store, tune_gc=is_own_process())
     runtime.archive = archive

@@ -70,6 +70,9 @@ RESTORED: Final = "restored"
 SHARD: Final = "shard"
 """The metadata with the shard of the store's replica ids; absent for shard 0."""
 
+_REGION: Final = "region"
+"""The metadata with the region that the store was last opened with, or else ``local``."""
+
 _EVENTS_UNCHECKED: Final = "events unchecked"
 """The metadata that is present from a change of the id until ``_recover_events`` has run.
 
@@ -91,7 +94,7 @@ random bits are left; an id that holds the number of a shard has none to spare.
 def open_engine(
     store: Store,
     *,
-    region: str,
+    region: str | None = None,
     node: NodeInfo | None = None,
     limits: Limits = DEFAULT_LIMITS,
     sync: SyncConfig = DEFAULT_SYNC,
@@ -103,8 +106,11 @@ def open_engine(
 
     ``packing`` gives the empty state its allowance and shelf; without it no table is packed. With
     ``defers``, which needs a ``Runtime``, chunks may be read later: see ``deferred_chunks``.
-    Raises ``InvalidValue`` for an invalid name of a region, and ``StoreError``s.
+    Without ``region``, the store keeps its last one. Raises ``InvalidValue`` for an invalid name of
+    a region, and ``StoreError``s.
     """
+    held = store.metadata().get(_REGION, b"local").decode()
+    region = held if region is None else region
     check_label(region, "region", REGION_BYTES)
     node = node or NodeInfo()
     is_whole = False
@@ -117,6 +123,9 @@ def open_engine(
         is_whole = _load(engine, store, defers=defers)
     drop_lost_beginnings(store, engine.replica.state.vector)
     metadata = store.metadata()
+    if region != held:
+        store.put_metadata({_REGION: region.encode()})
+        store.sync()
     if DAMAGED in metadata and defers:
         store.put_metadata({DAMAGED: None})
         store.sync()

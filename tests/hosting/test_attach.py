@@ -11,7 +11,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import Never
+from typing import Any, Never
 
 import pytest
 
@@ -30,6 +30,7 @@ from crdtmem import (
     attach_sync,
     connect,
 )
+from crdtmem.api.opening import Opening
 from crdtmem.hosting.candidate import CANDIDATES
 from crdtmem.hosting.host import Host
 from crdtmem.store import Store, open_store
@@ -384,3 +385,25 @@ def test_candidate_that_is_closed_twice_closes_the_store_cleanly(tmp_path: Path)
         wait_until(lambda: candidate.has_ended, "end of the host")
     with closing(open_store(store)) as opened:
         assert opened.boot.clean
+
+
+@pytest.mark.slow
+def test_store_keeps_the_region_that_it_was_last_opened_with(tmp_path: Path) -> None:
+    store = tmp_path / "memory.db"
+
+    async def region_of_write(opening: Opening[Any]) -> str:
+        async with opening as memory:
+            note = memory.space("notes").register("day")
+            await note.set("Thursday")
+            return (await note.read()).siblings[0].region
+
+    async def scenario() -> None:
+        assert await region_of_write(attach(store)) == "local"
+        for region in ("laptop", "local"):
+            assert await region_of_write(Memory.open(store, region=region)) == region
+            with pytest.raises(InvalidValue):
+                await Memory.open(store, region="")
+            assert await region_of_write(attach(store)) == region
+            assert await region_of_write(Memory.open(store)) == region
+
+    play(scenario)
