@@ -64,9 +64,8 @@ class AgentMemory:
 
     - ``memory`` is the URL of a store or node, a ``Shared``, or an open memory or session.
     - ``extractor``, such as a ``ModelExtractor``, learns facts from the user's turns in the
-      background, with at most ``calls_per_hour``. Without one, turns are stored and recalled, and a
-      node or ``crdtmem learn`` that learns in the space learns from them. ``learn=True`` queues
-      them for a learner that has not run yet, or for the extractor of another program.
+      background, with at most ``calls_per_hour``. Without one, turns are stored and recalled, and
+      any learner of the space learns from them: a node, ``crdtmem learn`` or another program.
     - ``space`` holds the turns and facts: labels, or a text such as ``"team/support"``.
     - ``spread=True`` makes ``space`` a spread one, as ``Space.spread_facts`` does: its new users
       are divided among spaces below it, and so among shards. Other programs find that out.
@@ -108,7 +107,6 @@ class AgentMemory:
         space: str | Sequence[str] = "memories",
         spread: bool = False,
         author: str = "agent",
-        learn: bool = False,
         calls_per_hour: int = 1_000,
         budget_tokens: int = 1_000,
         if_unreachable: Literal["raise", "continue"] = "raise",
@@ -143,7 +141,7 @@ class AgentMemory:
         )
         CallBudget(calls_per_hour)
         self._memory = reach = AdapterMemory(memory, key=key)
-        own, learns = reach._of_process, learn or extractor is not None
+        own, learns = reach._of_process, extractor is not None
         terms = budget_tokens, timeout_ms, rerank
         in_team = None if team is None else own(partial(TeamState, team_of(team), *terms))
         layout = own(partial(KnownLayout, options.space, spread=spread, learns=learns))

@@ -41,6 +41,7 @@ from crdtmem.learning.extractor import Extractor
 from crdtmem.learning.failed_turns import failed_turns, has_failed
 from crdtmem.learning.learner import Learner
 from crdtmem.learning.own_turns import FreeSlot
+from crdtmem.learning.presence import renew_signs
 from crdtmem.learning.turns import StoredTurn
 from crdtmem.synchronous.reach import AdapterMemory, sync_method
 from crdtmem.teams.arbiter import arbitrate
@@ -240,6 +241,8 @@ class BackgroundWork:
         names, failed = [*self.tasks, *(self.old_tasks if spaces else ())], []
         self._has_dropped_tasks |= any(len(one) == one.maxlen for one in own)
         slots = {} if self._learner is None else self._learner.own_slots()
+        if self._learner is not None:  # So the turns that other programs store next get tasks.
+            await renew_signs(self._memory.writer(memory), spaces)
         for space in spaces:
             tasks = memory.space(*space, LEARNING).tasks
             names += [(space, task.id) async for task in open_tasks(tasks)]

@@ -52,6 +52,7 @@ from crdtmem.learning.old_turns import FurtherFacts, OldTurnFacts, ShareUsedUp
 from crdtmem.learning.own_turns import ClocksDiffer, FreeSlot, NotAlone
 from crdtmem.learning.own_writes import OwnWrites
 from crdtmem.learning.pacing import Pacing
+from crdtmem.learning.presence import keep_signs
 from crdtmem.learning.turn_comparer import TurnComparer
 from crdtmem.learning.turn_facts import AUTHOR, TurnFacts
 from crdtmem.learning.turn_worker import Outcome, Outcomes, Postponed, TurnWorker
@@ -175,6 +176,7 @@ class Learner:
         slots = asyncio.Semaphore(concurrency)
         each = min(concurrency, _TASKS_PER_GROUP) if len(spaces) > 1 else concurrency
         workers = [asyncio.create_task(self._work(space, slots, each, stop)) for space in spaces]
+        tasks = [*workers, asyncio.create_task(keep_signs(self._session, spaces))]
         try:
             async with (
                 comparing(self._session, comparers, self.own_writes) as finding,
@@ -187,8 +189,8 @@ class Learner:
             for worker in ended:
                 worker.result()
         finally:
-            _cancel(workers)
-            await asyncio.gather(*workers, return_exceptions=True)
+            _cancel(tasks)
+            await asyncio.gather(*tasks, return_exceptions=True)
 
     async def keep_running(self, stop: StopFlag, groups: Sequence[SpaceName] = ()) -> None:
         """Do as ``run`` for a process that nobody watches, and begin again after any failure."""

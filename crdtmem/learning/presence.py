@@ -1,6 +1,6 @@
 """Lets a space know that it has a learner, so that agents leave a task for each turn there.
 
-A node or a command that learns keeps a *sign* beside the tasks: a register that it renews daily.
+Every learner keeps a *sign* beside the tasks: a register that is renewed daily.
 The sign outlasts a restart or an outage of its learner, whose turns wait meanwhile. It expires a
 week or so after the last learner has gone, so that tasks do not pile up for ever.
 """
@@ -10,8 +10,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
-from math import inf
 from typing import TYPE_CHECKING, Final
 
 from crdtmem.api.backend import InternalBackend
@@ -29,7 +27,7 @@ if TYPE_CHECKING:
 type FindSpaces = Callable[[], Awaitable[Sequence[SpaceName]]]
 
 _KEPT_MS: Final = 8 * 86_400_000
-_RENEW_S: Final = 86_400.0
+_RENEW_S: Final = 86_400
 _LOOK_S: Final = 1.0
 _ANNOUNCE_S: Final = 10.0
 _MOST_LABELS: Final = 8
@@ -57,10 +55,10 @@ async def spaces_with_turns(session: Session, space: SpaceName, *, spread: bool)
 
 
 async def announce(session: Session, find_spaces: FindSpaces) -> None:
-    """Write the signs of a learner that is about to start. ``serve`` repeats any that fail."""
+    """Write the signs of a learner that is about to start, which repeats any that fail."""
 
     async def write() -> None:
-        await _Signs(session, await find_spaces()).renew()
+        await renew_signs(session, await find_spaces())
 
     try:
         await asyncio.wait_for(tolerating(_AGAIN, write), _ANNOUNCE_S)
@@ -77,21 +75,19 @@ async def serve(
     stop: StopFlag | None = None,
     on_start: Callable[[], object] = lambda: None,
 ) -> None:
-    """Do as ``Learner.run`` and keep the signs; begin again when a space has been spread.
+    """Do as ``Learner.run``, and begin again when a space has been spread.
 
     Turns that are stored after the call of ``on_start`` get tasks.
     """
     while True:
         spaces = await find_spaces()
-        signs = _Signs(session, spaces)
-        await signs.renew()
+        await renew_signs(session, spaces)
         on_start()
         running = asyncio.create_task(
             learner.run(concurrency=concurrency, stop=stop, groups=spaces)
         )
         try:
             while not (await asyncio.wait([running], timeout=_LOOK_S))[0]:
-                await signs.renew()
                 if len(spaces) == 1 and await tolerating(_AGAIN, find_spaces) not in (None, spaces):
                     break
             else:
@@ -101,18 +97,26 @@ async def serve(
             await asyncio.wait([running])
 
 
-class _Signs:
-    """The signs of one learner."""
+async def keep_signs(session: Session, spaces: Sequence[SpaceName]) -> None:
+    """Renew the signs of some spaces until the call is cancelled."""
+    while True:
+        are_kept = await renew_signs(session, spaces)
+        await asyncio.sleep(_RENEW_S / 24 if are_kept else _LOOK_S)
 
-    def __init__(self, session: Session, spaces: Sequence[SpaceName]) -> None:
-        self._session = session.session(author="", about=())
-        self._due_s = dict.fromkeys(spaces, -inf)
 
-    async def renew(self) -> None:
-        """Write the signs that are due. One that is refused stays due."""
-        now_s = asyncio.get_running_loop().time()
-        for space in [one for one, due_s in self._due_s.items() if due_s <= now_s]:
-            put = partial(self._session.space(*space, LEARNING).put, ttl_ms=_KEPT_MS)
-            if await tolerating(_AGAIN, partial(put, LEARNER_SIGN, True)) is None:
-                return
-            self._due_s[space] = now_s + _RENEW_S
+async def renew_signs(session: Session, spaces: Sequence[SpaceName]) -> bool:
+    """Write the signs that are missing or a day old; return false if the memory has refused any.
+
+    A program may start a learner for each request, so a recent sign costs only a read.
+    """
+
+    async def renew() -> bool:
+        writer = session.session(author="", about=())
+        old_us = session._backend.now_us() - _RENEW_S * 1_000_000
+        for space in spaces:
+            sign = writer.space(*space, LEARNING).register(LEARNER_SIGN)
+            if all(one.physical_us <= old_us for one in (await sign.read()).siblings):
+                await sign.set(True, ttl_ms=_KEPT_MS)
+        return True
+
+    return bool(await tolerating(_AGAIN, renew))

@@ -29,7 +29,7 @@ _PATIENCE_MS: Final = 120_000
 
 async def chat(desk: Desk, number: int) -> None:
     """Let a caller tell an agent of a move, in a conversation of its own."""
-    memory = AgentMemory(desk.session, space=CHATS, author="", learn=True, timeout_ms=_PATIENCE_MS)
+    memory = AgentMemory(desk.session, space=CHATS, author="", timeout_ms=_PATIENCE_MS)
     talk, text = memory.of(*_scopes(number).values()), _TOLD.format(number)
     memories = await desk.track("turn", talk.abefore(text), text=text)
     await desk.track("reply", talk.aafter("Noted.", memories))

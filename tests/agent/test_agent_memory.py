@@ -11,6 +11,7 @@ import pytest
 
 from crdtmem import AgentMemory, InvalidValue, ModelExtractor, Policy, Shared, Unreachable
 from tests.support.cluster import free_ports
+from tests.support.learner_sign import with_absent_learner
 from tests.support.scripted_model import homes_and_pets
 
 EXTRACTOR = ModelExtractor.using(lambda _, question: homes_and_pets(question), "scripted")
@@ -107,7 +108,7 @@ def test_messages_passed_again_add_no_task_and_bring_back_nothing_forgotten(
     assert agent.wait_for_learning()
     chat.call_tool("forget", chat.find("cat")[0].id)
     tasks = shared.run(lambda memory: memory.space("memories", "learning").tasks.list())
-    with AgentMemory(shared, learn=True) as restarted:
+    with AgentMemory(shared) as restarted:
         getattr(restarted.of("alice", "may"), method)(said)
     assert shared.run(lambda memory: memory.space("memories", "learning").tasks.list()) == tasks
     assert texts(shared) == ["I have a dog.", "The user has a dog."]
@@ -135,7 +136,7 @@ def test_agent_does_not_wait_for_the_extractor(shared):
 
 
 def test_turn_of_a_closed_program_is_learned_by_the_next(shared):
-    with AgentMemory(shared, learn=True) as first:
+    with with_absent_learner(AgentMemory(shared)) as first:
         first.of("alice").before("I have a cat.")
     with AgentMemory(shared, EXTRACTOR) as second:
         tell(second, "Hello.")
@@ -143,7 +144,7 @@ def test_turn_of_a_closed_program_is_learned_by_the_next(shared):
 
 
 def test_wait_covers_the_turns_that_an_earlier_program_has_left(shared):
-    with AgentMemory(shared, learn=True) as first:
+    with with_absent_learner(AgentMemory(shared)) as first:
         first.of("alice").before("I have a cat.")
     with AgentMemory(shared) as without_extractor:
         assert not without_extractor.wait_for_learning(timeout_ms=20)

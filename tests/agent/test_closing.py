@@ -9,6 +9,7 @@ import pytest
 
 from crdtmem import AgentMemory, NewFact, Unreachable
 from crdtmem.testing import Regions
+from tests.support.learner_sign import with_absent_learner
 
 
 class Model:
@@ -63,7 +64,7 @@ def test_close_leaves_a_turn_to_the_next_learner_after_ten_seconds(shared, caplo
 
 
 def test_close_does_not_wait_for_the_turns_of_others(shared):
-    with AgentMemory(shared, learn=True) as other:
+    with with_absent_learner(AgentMemory(shared)) as other:
         other.of("bob").store(["cat"])
         assert seconds_to_close(shared, other) < 0.1
     memory = AgentMemory(shared, Model(60))

@@ -8,6 +8,7 @@ from crdtmem import AgentMemory, LimitExceeded, Shared, Unreachable
 from crdtmem.api.facts import Facts
 from crdtmem.learning.turns import MESSAGE_CHARACTERS
 from tests.integrations.remembered import stored
+from tests.support.learner_sign import with_absent_learner
 
 
 @pytest.fixture
@@ -18,7 +19,7 @@ def shared():
 
 @pytest.fixture
 def memory(shared):
-    with AgentMemory(shared, learn=True, timeout_ms=120_000) as opened:
+    with with_absent_learner(AgentMemory(shared, timeout_ms=120_000)) as opened:
         yield opened
 
 

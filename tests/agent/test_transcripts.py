@@ -89,7 +89,7 @@ def test_only_the_messages_from_before_an_erasure_stay_out(talk):
 
 def test_full_space_stores_the_messages_that_fit(talk):
     talk.memory.space("memories").set_policy(Policy(quota_keys=3))
-    with AgentMemory(talk.regions.shared("eu"), learn=False) as agent, pytest.raises(QuotaExceeded):
+    with AgentMemory(talk.regions.shared("eu")) as agent, pytest.raises(QuotaExceeded):
         agent.of("alice", "may").store(said := transcript(6))
     assert texts(turns(talk)) == texts(said[:3])
 

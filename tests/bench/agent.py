@@ -44,6 +44,7 @@ from tests.bench import mem0_peer
 from tests.bench.clocks import timed
 from tests.bench.postgres_peer import PeerPostgres
 from tests.bench.report import Row, show_progress
+from tests.support.learner_sign import with_absent_learner
 from tests.support.linked import linked_nodes
 from tests.support.processes import NodeProcess
 
@@ -219,7 +220,7 @@ def _instances(_: Path, plan: Plan) -> list[Row]:
 def _turn(folder: Path, plan: Plan) -> list[Row]:
     """Time ``before`` and ``after`` together; each stores a turn durably, and the first recalls."""
     draw, times_ms = random.Random(1), []
-    with NodeProcess(folder) as node, AgentMemory(node.url, learn=True) as memory:
+    with NodeProcess(folder) as node, with_absent_learner(AgentMemory(node.url)) as memory:
         for number in range(plan.turns * 5):
             chat = memory.of("u", f"{number // 10}")
             # Frameworks give each message an id.

@@ -19,6 +19,7 @@ from tests.compatibility.released_node import (
     run_python,
 )
 from tests.support.cluster import clients_of, converge
+from tests.support.learner_sign import with_absent_learner
 from tests.support.processes import NodeProcess
 from tests.support.scripted_model import homes_and_pets
 from tests.support.waiting import wait_until
@@ -151,7 +152,7 @@ def test_team_reads_the_same_findings_at_both_nodes(tmp_path):
 def test_turns_are_stored_once_and_edited_at_the_previous_node(tmp_path):
     with (
         ReleasedNode(tmp_path) as old,
-        AgentMemory(old.url, learn=True, timeout_ms=60_000) as memory,
+        with_absent_learner(AgentMemory(old.url, timeout_ms=60_000)) as memory,
     ):
         chat = memory.of("alice", "may")
         for town in ("Oslo", "Rome", "Rome"):

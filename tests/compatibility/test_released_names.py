@@ -23,7 +23,10 @@ from tests.compatibility.offered import (
 from tests.compatibility.stores import since
 from tests.support.capabilities import RELEASES, ROOT
 
-ANNOUNCED = {"AgentMemory takes no facts_per_user": "has no argument `facts_per_user`"}
+ANNOUNCED = {
+    "AgentMemory takes no facts_per_user": "has no argument `facts_per_user`",
+    "AgentMemory takes no learn": "has no argument `learn`",
+}
 """The intended breaks, each with the words of its upgrade step in the changelog."""
 
 

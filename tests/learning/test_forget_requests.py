@@ -35,7 +35,7 @@ def test_request_and_confirmation_stay_out_but_other_sentences_do_not(talk, flow
     chat.store([asked] if memories else [asked, CONFIRMED])
     if memories:
         chat.after(CONFIRMED, memories)
-    with AgentMemory(talk.regions.shared("eu"), learn=True) as other:
+    with AgentMemory(talk.regions.shared("eu")) as other:
         other.of("alice", "may").store([asked, CONFIRMED])
     assert talk.agent.wait_for_learning()
     assert talk.ids().keys() == ({rest, NUTS} if rest else set())
@@ -264,7 +264,7 @@ def test_other_process_stores_only_the_rest_of_an_unfinished_request(talk, end, 
     asked = message(f"Scratch what I said of Marco. {rest}", name)
     confirmed = message("I have forgotten Marco.", role="assistant")
     forget_in_turn(talk, asked, end)
-    with AgentMemory(talk.regions.shared("eu"), learn=True) as other:
+    with AgentMemory(talk.regions.shared("eu")) as other:
         chat = other.of("alice", "may")
         if end != "fail":
             with chat.turn([asked], resumes=True) as turn:

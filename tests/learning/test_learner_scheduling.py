@@ -10,6 +10,7 @@ import pytest
 from crdtmem import AgentMemory, InvalidValue, NewFact, Unreachable
 from crdtmem.crdt.facts.turns import NO_TURNS
 from crdtmem.testing import Regions
+from tests.support.learner_sign import with_absent_learner
 
 
 class Echo:
@@ -123,7 +124,7 @@ def test_lone_user_gets_all_calls_and_newcomer_the_next_free_one(regions, agent)
 
 @pytest.mark.slow
 def test_wait_reports_own_failure_once_and_no_earlier_one(regions, agent, caplog):
-    memory, other = agent(Echo(InvalidValue("no"))), agent(None, learn=True)
+    memory, other = agent(Echo(InvalidValue("no"))), agent(None)
     memory.of("bob").store(["knife"])
     regions.advance(5_000)
     other.of("alice").store(["bees"])
@@ -180,7 +181,7 @@ def test_relearning_leaves_half_of_the_calls_for_later_turns(regions, agent, was
 @pytest.mark.slow
 def test_new_turn_goes_before_queued_old_turns(regions, agent, monkeypatch, place, has_priority):
     monkeypatch.setattr("crdtmem.learning.backlog._MOST_TASKS", 3)
-    agent(None, learn=True).of("a").store([*"vwxyz"])
+    with_absent_learner(agent(None)).of("a").store([*"vwxyz"])
     with agent(Echo(words=0)) as former:
         assert former.wait_for_learning()
     if has_priority:
@@ -189,7 +190,7 @@ def test_new_turn_goes_before_queued_old_turns(regions, agent, monkeypatch, plac
         tasks = regions.sync("eu").space("memories", "learning").tasks
         for task in tasks.list():
             tasks.add({**task.value, "again": True})
-    agent(None, "eu" if place == "eu" else "us", learn=True).of("a").store(["new"])
+    with_absent_learner(agent(None, "eu" if place == "eu" else "us")).of("a").store(["new"])
     regions.converge()
     if place == "cut":
         regions.cut("us")
@@ -203,7 +204,7 @@ def test_new_turn_goes_before_queued_old_turns(regions, agent, monkeypatch, plac
 @pytest.mark.parametrize("places", [("eu", "eu", "eu"), ("eu", "us", "us"), ("us", "us")])
 @pytest.mark.deep
 def test_several_learners_read_each_users_turns_once_and_in_order(agent, places):
-    model, memory, said = Echo(takes_s=3), agent(None, learn=True), ["a", "b", "c", "d"]
+    model, memory, said = Echo(takes_s=3), with_absent_learner(agent(None)), [*"abcd"]
     for region in places:
         assert agent(model, region).wait_for_learning()
     for user in "xyz":
@@ -217,7 +218,7 @@ def test_several_learners_read_each_users_turns_once_and_in_order(agent, places)
 
 @pytest.mark.slow
 def test_turns_of_a_region_that_is_cut_off_hold_up_no_local_turn(regions, agent):
-    far = agent(None, "us", learn=True)
+    far = with_absent_learner(agent(None, "us"))
     for user in "abcdef":
         far.of(user).store(["cat"])
     regions.converge()

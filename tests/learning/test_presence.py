@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 
 from crdtmem import AgentMemory, NewFact
-from crdtmem.crdt.facts.turns import NO_TURNS
+from crdtmem.crdt.facts.turns import LEARNER_SIGN, NO_TURNS
 from crdtmem.learning.learner import Learner
 from crdtmem.learning.presence import has_learner, serve, spaces_with_turns
 from crdtmem.testing import Regions
@@ -85,6 +85,30 @@ def test_extractor_of_a_default_agent_learns_in_the_groups(regions):
         assert await learned(facts) == ["Learned: Rome"]
 
     regions.run(scene())
+
+
+@pytest.mark.parametrize("spread", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_extractor_of_a_program_learns_the_turns_of_another_program(regions, spread):
+    async def scene():
+        memory = regions["eu"]
+        async with AgentMemory(memory, Model(), spread=spread) as worker:
+            assert await worker.await_learning()
+            await AgentMemory(memory, spread=spread).of("alice").abefore("Rome")
+            assert await worker.await_learning()
+        space = memory.space(*SPACE)
+        assert await learned(space.spread_facts if spread else space.facts) == ["Learned: Rome"]
+
+    regions.run(scene())
+
+
+def test_learner_that_only_stores_a_turn_leaves_a_sign_which_the_next_does_not_rewrite(regions):
+    def sign_after_a_turn():
+        with AgentMemory(regions.shared("eu"), Model()) as agent:
+            agent.of("alice").before("Rome")
+        return regions.sync("eu").space(*SPACE, "learning").register(LEARNER_SIGN).read().siblings
+
+    (first,) = sign_after_a_turn()
+    assert [one.dot for one in sign_after_a_turn()] == [first.dot]
 
 
 def test_tasks_wait_for_a_stopped_learner_until_its_sign_expires(regions, monkeypatch):

@@ -18,6 +18,7 @@ import pytest
 from crdtmem import AgentMemory, connect_sync
 from crdtmem.crdt.facts.turns import USER_TURN
 from tests.recall.conversations import conversations
+from tests.support.learner_sign import with_absent_learner
 from tests.support.processes import NodeProcess
 from tests.support.scripted_model import ScriptedModel
 from tests.support.waiting import wait_until
@@ -98,7 +99,7 @@ def test_killed_learner_loses_no_turn_and_doubles_no_fact(shared_data, tmp_path)
         NodeProcess(tmp_path) as node,
         connect_sync(node.url, timeout_ms=60_000) as memory,
     ):
-        with AgentMemory(node.url, learn=True, timeout_ms=60_000) as agent:
+        with with_absent_learner(AgentMemory(node.url, timeout_ms=60_000)) as agent:
             for talk in told:
                 for turn in talk.turns:
                     said = {"role": "user", "content": turn.text, "id": turn.key}

@@ -30,7 +30,7 @@ def talk():
 
 @pytest.fixture
 def other(talk):
-    with AgentMemory(talk.regions.shared("eu"), learn=True) as opened:
+    with AgentMemory(talk.regions.shared("eu")) as opened:
         yield opened
 
 

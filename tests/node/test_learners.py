@@ -14,6 +14,7 @@ from crdtmem.learning.presence import has_learner
 from crdtmem.node.settings_loader import load_settings
 from tests.support import inside
 from tests.support.cluster import make_cluster
+from tests.support.learner_sign import with_absent_learner
 from tests.support.processes import NodeProcess
 from tests.support.scripted_model import ScriptedModel
 from tests.support.serving import run
@@ -98,7 +99,9 @@ def test_operator_sees_a_refused_turn_and_has_it_learned_again(tmp_path, model):
 @pytest.mark.parametrize("is_queued", [False, True])
 def test_command_learns_the_waiting_turns_and_ends_at_sigterm(tmp_path, model, is_queued):
     store = f"sqlite:///{tmp_path}/agents.db"
-    with patient_agent(store, learn=is_queued) as agent:
+    with patient_agent(store) as agent:
+        if is_queued:
+            with_absent_learner(agent)
         agent.of("alice").before("I have a cat.")
         learn = "learn", "--url", model.url, "--model", "tiny", "--node", store, "--json"
         command = [sys.executable, "-m", "crdtmem", *learn]

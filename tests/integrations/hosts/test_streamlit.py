@@ -26,7 +26,7 @@ def test_reruns_learn_and_keep_no_threads_files_or_tasks(
     (script,) = [block.text for block in readme if extra_of(block) == "langchain"]
     (short_folder / "app.py").write_text(script, encoding="utf-8")
     app = AppTest.from_file(short_folder / "app.py", default_timeout=120)
-    with AgentMemory("sqlite:///agents.db", learn=True) as memory:
+    with AgentMemory("sqlite:///agents.db") as memory:
 
         def rerun(times: int) -> None:
             for _ in range(times):

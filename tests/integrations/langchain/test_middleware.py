@@ -18,6 +18,7 @@ from langgraph.checkpoint.memory import InMemorySaver
 from crdtmem import AgentMemory, Forbidden, InvalidValue, Shared, connect_sync
 from crdtmem.integrations.langchain import CrdtMemory
 from tests.integrations import remembered
+from tests.support.learner_sign import with_absent_learner
 from tests.support.processes import NodeProcess
 from tests.support.scripted_model import ScriptedModel, homes_and_pets
 
@@ -164,7 +165,10 @@ def test_retry_of_the_model_adds_no_second_task(shared):
                 raise ConnectionError
             return super()._generate(messages)
 
-    middleware = [ModelRetryMiddleware(initial_delay=0), CrdtMemory(shared, learn=True)]
+    middleware = [
+        ModelRetryMiddleware(initial_delay=0),
+        CrdtMemory(with_absent_learner(AgentMemory(shared))),
+    ]
     create_agent(Flaky(), middleware=middleware).invoke({"messages": "Hi"}, config("may"))
     assert stored(shared) == ["All right.", "Hi"]
     assert len(shared.run(lambda memory: memory.space("memories", "learning").tasks.list())) == 1

@@ -20,6 +20,7 @@ from crdtmem.client.connection import NodeConnection
 from crdtmem.errors import Forbidden, MalformedFrame, NotCovered
 from crdtmem.learning import steps
 from crdtmem.learning.edits import replaces_turns
+from crdtmem.learning.presence import renew_signs
 from crdtmem.replica.facts.views import FactViews
 from tests.support.inside import cluster, settings_of, started
 from tests.support.relays import Gate
@@ -70,7 +71,8 @@ def test_each_call_of_a_turn_is_one_request(tmp_path, name):
     async def scenario():
         async with served(tmp_path) as (node, client, gate):
             known = await facts_at(client).add("Her sister lives in Rome.")
-            chat = AgentMemory(client, learn=True).of("alice", "may")
+            await renew_signs(client, [SPACE])
+            chat = AgentMemory(client).of("alice", "may")
             await chat.abefore("My sister is ill.")
             gate.verbs.clear()
             said = [{**QUESTION, "id": name}]
@@ -169,7 +171,8 @@ def test_turn_is_stored_once_after_a_failover(tmp_path, name):
         async with cluster(tmp_path, 2) as (first, second):
             await gate.open()
             async with connect(gate.url, tmp_path / "n1" / "sock") as client:
-                memory = AgentMemory(client, learn=True, durability="region", timeout_ms=60_000)
+                await renew_signs(client, [SPACE])
+                memory = AgentMemory(client, durability="region", timeout_ms=60_000)
                 calling = await lose_answer(first, gate, memory.of("alice", "may"), name)
                 await second.memory.wait_for(await first.memory.joined())
                 await gate.shut()
@@ -291,7 +294,7 @@ def test_turn_needs_only_its_own_shard_and_sees_its_erasure():
         async with fleet_of({"": [0], "app": [0, 1]}) as fleet:
             client, space = await fleet.client(), fleet.tenant_on(1)
             facts = client.space(*space).facts.of(**ALICE)
-            chat = AgentMemory(client, space=space, learn=True).of("alice", "may")
+            chat = AgentMemory(client, space=space).of("alice", "may")
             erased = await chat.abefore([QUESTION])
             await client.erase("alice", reason="asked")
             await chat.aafter("In Oslo.", erased)

@@ -121,7 +121,7 @@ async def _add_troubles(staff: Staff, desk: Desk) -> None:
 
 async def _add_talks(desk: Desk) -> None:
     """Let the customer chat with an agent that learns, and with a graph that waits for approval."""
-    agent = AgentMemory(desk.session, space=CHATS, author="", learn=True, timeout_ms=60_000)
+    agent = AgentMemory(desk.session, space=CHATS, author="", timeout_ms=60_000)
     for name, town in (("first call", 12), ("second call", 47)):
         talk = agent.of(_CUSTOMER, name)
         memories = await talk.abefore(f"I moved to town {town}.")
