@@ -8,6 +8,8 @@ Any other write is a *statement*, whose author may know nothing of the fact.
   the dates of a value, or a revision corrects it, each source of that value gets the new claim.
 * A statement that repeats a value lasts at least as long as the claims that it replaces.
 * A statement that repeats a claim and adds persons leaves the claim with the fewest.
+* A claim that is written before its ``valid_at`` is *upcoming* until then. It stays beside the
+  claims about other times, and readers put it in their place once it has begun.
 
 A turn's source only names its speaker, and its date is that of its message, so turns are revisions.
 """
@@ -58,7 +60,7 @@ def is_earlier(claim: _Claim, held: _Claim, recorded_us: int) -> bool:
     return first_us is not None and bool(first_us < since_us)
 
 
-def is_outdated(claim: _Claim, held: _Claim, recorded_us: int, now_us: int) -> bool:
+def is_outdated(claim: _Claim, held: _Claim, recorded_us: int, now_us: float = math.inf) -> bool:
     """Return whether another claim has certainly taken over from a claim by now.
 
     It has not if it begins in the future, or if it has no date and the claim may still hold.
@@ -78,16 +80,59 @@ def is_beyond_period(claim: _Claim, held: _Claim, now_us: int) -> bool:
     return is_undated and is_of_other and end_us is not None and bool(end_us <= now_us)
 
 
+def is_upcoming(entry: Entry, now_us: int = 0) -> bool:
+    """Return whether an entry is a claim that has not begun; by default, when it was written."""
+    begin_us = entry[1].get("valid_at_us") if type(entry[1]) is dict else None
+    return type(begin_us) is int and begin_us > max(now_us, entry[2].recorded_us)
+
+
+def _since_us(entry: Entry) -> int:
+    return int(entry[1].get("valid_at_us", entry[2].recorded_us))
+
+
+def overtaken(claims: Sequence[Entry], now_us: int) -> list[Entry]:
+    """Return the claims that one which was upcoming, and has their trust, has replaced by now."""
+    begun = [one for one in claims if is_upcoming(one) and not is_upcoming(one, now_us)]
+    return [
+        old
+        for old in claims
+        if any(_since_us(old) < _since_us(new) and old[2].trust <= new[2].trust for new in begun)
+    ]
+
+
+def current_claims(claims: Sequence[Entry], now_us: int) -> tuple[Entry, ...]:
+    """Return the claims that compete at a time; if none has begun, those that begin first."""
+    begun = [one for one in claims if not is_upcoming(one, now_us)]
+    if claims and not begun:
+        return current_claims(claims, min(map(_since_us, claims)))
+    replaced = overtaken(begun, now_us)
+    return tuple([one for one in begun if one not in replaced])
+
+
+def of_other_times(claim: _Claim, live: list[Entry], now_us: int, *, revises: bool) -> list[Entry]:
+    """Return the claims that stay beside a new one, because either of the two is upcoming.
+
+    A revision still replaces the claim that it corrects: the shown one, if that is upcoming or only
+    gets another date.
+    """
+    begin_us, current = claim.get("valid_at_us", 0), current_claims(live, now_us)
+
+    def stays(held: Entry) -> bool:
+        if is_upcoming(held, now_us):
+            return _since_us(held) != begin_us and not (revises and held in current)
+        return begin_us > now_us and not (revises and has_same_value(claim, held[1]))
+
+    return [*filter(stays, live)]
+
+
 def without_outdated(claims: tuple[Entry, ...]) -> tuple[Entry, ...]:
-    """Return the claims from which no other one had taken over when the last was recorded."""
-    dated = [e for e in claims if "valid_at_us" in e[1] or "invalid_at_us" in e[1]]
-    now_us = max([entry[2].recorded_us for entry in claims]) if dated else 0
-    outdated = {
-        dot
-        for dot, claim, _ in dated
-        if any(is_outdated(claim, e[1], e[2].recorded_us, now_us) for e in claims if e[0] != dot)
-    }
-    return tuple([entry for entry in claims if entry[0] not in outdated]) or claims
+    """Return those of the ``current_claims`` from which no other one has certainly taken over."""
+    holding = [
+        one
+        for one in claims
+        if not any(is_outdated(one[1], e[1], e[2].recorded_us) for e in claims if e is not one)
+    ]
+    return tuple(holding) or claims
 
 
 def staying_equals(

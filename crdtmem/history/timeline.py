@@ -44,6 +44,7 @@ from crdtmem.errors import HistoryGap, MalformedFrame
 from crdtmem.history.batch_excerpt import cut_out
 from crdtmem.replica.fact_walks import fact_parts
 from crdtmem.replica.facts.users import UserSpaces, united
+from crdtmem.replica.followed_filters import is_lasting
 from crdtmem.replica.install_snapshot import Installation, Kind, dots_from_flat
 from crdtmem.replica.reader import ReadSide
 
@@ -133,10 +134,9 @@ class PastState(ReadSide):
         self._policies.note_all()
 
     @property
-    def expires(self) -> bool:
-        """Whether any entry has an expiry."""
-        entries = (entry for _, _, _, entry in self.state.entries())
-        return any(stamp.expires_at_us is not None for _, _, stamp in entries)
+    def depends_on_time(self) -> bool:
+        """Whether any entry expires or begins later."""
+        return not all(is_lasting(entry) for _, _, _, entry in self.state.entries())
 
 
 # ------------------------------------------------------------------ reading records

@@ -37,11 +37,12 @@ from crdtmem.common.event_loops import retrieve_error
 from crdtmem.common.wall_clock import now_us
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack, thaw, unpack
-from crdtmem.crdt.entries import Entry, Slot, as_siblings
+from crdtmem.crdt.entries import Entry, Slot
 from crdtmem.crdt.facts.turns import NO_TURNS
 from crdtmem.crdt.facts.user_spaces import is_user_space, main_space_of, user_space
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.scopes import lacks_user
+from crdtmem.crdt.succession import is_upcoming
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, InvalidValue, StoreCorrupt, StoreFailed, StoreVersion
 from crdtmem.recall.answer_cache import AnswerCache, CacheUsage, EncodedAnswer, Name
@@ -98,7 +99,7 @@ class _Validity:
 
 
 class _ExpiryReader(SpaceReader):
-    """A reader that records the first expiry among the entries that it returns."""
+    """A reader that records the first expiry or beginning among the entries that it returns."""
 
     __slots__ = ("_validity",)
 
@@ -107,15 +108,11 @@ class _ExpiryReader(SpaceReader):
         self._validity = validity
 
     def live(self, slot: Slot | None) -> tuple[Entry, ...]:
-        entries = as_siblings(slot)
-        for entry in entries:
-            if entry[2].expires_at_us is not None:
-                break
-        else:
-            return entries
         entries = super().live(slot)
-        for _, _, stamp in entries:
-            self._validity.note_expiry(stamp.expires_at_us)
+        for entry in entries:
+            self._validity.note_expiry(entry[2].expires_at_us)
+            if is_upcoming(entry, self.now_us):
+                self._validity.note_expiry(entry[1]["valid_at_us"])
         return entries
 
 

@@ -21,6 +21,7 @@ from typing import Final
 
 from crdtmem.crdt.entries import Slot, as_siblings
 from crdtmem.crdt.slices import SLICE, sliced
+from crdtmem.crdt.succession import is_upcoming
 from crdtmem.replica.lazy_order import FEW, LazyOrder
 
 KEYS_KEPT: Final = 1_000_000
@@ -35,8 +36,8 @@ Sieve = Callable[[Iterable[str]], tuple[list[str], list[str]]]
 
 
 def is_lasting(slot: Slot) -> bool:
-    """Return whether no entry of a slot expires."""
-    return all(entry[2].expires_at_us is None for entry in as_siblings(slot))
+    """Return whether a slot reads alike at all times: nothing in it expires or begins later."""
+    return all(one[2].expires_at_us is None and not is_upcoming(one) for one in as_siblings(slot))
 
 
 class _Journal:

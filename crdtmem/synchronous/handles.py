@@ -1101,8 +1101,8 @@ class SyncFacts(SyncFactsRead):
     def set(self, about: str, name: str, value: Any, /, **said: Unpack[Said]) -> Remembered:
         """Set the only object of a subject and predicate: ``set("alice", "lives_in", "Rome")``.
 
-        The new object replaces the former one, unless its ``valid_at`` is earlier. Further fields
-        are those of ``Said``.
+        The new object replaces the former one once its ``valid_at`` has come, unless that is
+        earlier. Further fields are those of ``Said``.
         """
 
     def update(

@@ -65,6 +65,8 @@ class Topic:
         self.votes = [vote for one in claimed for vote in one.votes]
         self.rule = leading_rule(claimed[0].rules)
         """The standing rule of the topic, which always leads."""
+        self.leader: Vote | None = None
+        """The vote that led a topic of the past, whose records only the node knows."""
         self.lines: dict[int, str] = {}
         """The lines that were worded so far, by the length of their texts."""
         self._records = records
@@ -78,7 +80,7 @@ class Topic:
     def sides(self) -> list[Side]:
         """The sides, the leader first."""
         chosen = resolved(self.votes, self.resolver) if self.resolver and not self.rule else None
-        return self._tally.sides(self._records, self.rule or chosen)
+        return self._tally.sides(self._records, self.rule or self.leader or chosen)
 
     @cached_property
     def _tally(self) -> Tally:

@@ -120,6 +120,9 @@ class TopicReader:
             return None
         rivals = [await self.claimed(name) for name in sorted(head.fact.rivals)]
         topic = Topic([head, *filter(None, rivals)], self.resolver or "")
+        if self._as_of is not None and not rivals:
+            shown = parse_dot(head.fact.dot)
+            topic.leader = next((one for one in head.votes if one.entry[0] == shown), None)
         topic.take_findings_of(former)
         # Verdicts and the authors of copies may change without a write to this fact.
         is_copied = any(UNDOES in stamp.metadata for _, _, stamp in reading.entries)

@@ -10,6 +10,7 @@ import pytest
 from crdtmem import AgentMemory, ConditionFailed, Limits, Memory, Policy, SiblingLimit
 from crdtmem.crdt.facts.findings import mark_in
 from crdtmem.teams.findings import Findings
+from crdtmem.teams.topic_reader import TopicReader
 from tests.support.depth import deep
 
 SPACE = "teams", "scouts"
@@ -101,6 +102,33 @@ def test_reads_follow_a_record_that_changes_on_other_topics():
         assert await leaders(memory, name) == {"open"}
         await facts_of(memory).delete_all(where={"subject": {"ne": "port"}})
         assert await leaders(memory, name) == {"shut"}
+
+    play(scene)
+
+
+@pytest.mark.slow
+def test_read_of_the_past_has_the_leader_by_the_records_of_then():
+    async def scene(memory):
+        facts, read = facts_of(memory), []
+        name = await share(memory, ["open", "shut", "shut"])
+        read.append(await facts.get(name))
+        for road in "abc":
+            await share(memory, ["yes", "red", "blue", "yes"], topic=road)
+        read.append(await facts.get(name))
+        for is_deleted in (False, True):
+            if is_deleted:
+                await facts.delete_all(where={"subject": {"ne": "port"}})
+                read.append(await facts.get(name))
+            for then in (*read, *read[::-1]):
+                moment = then.context
+                shown = [
+                    await facts.get(name, as_of=moment),
+                    *await facts.as_of(moment, where={"subject": "port"}),
+                    (await facts.recall("port", as_of=moment)).hits[0].fact,
+                    (await TopicReader(facts, as_of=moment).topic(name)).findings[0][0],
+                ]
+                assert [one.text for one in shown] == [then.text] * 4
+        assert [one.text for one in read] == ["shut", "open", "shut"]
 
     play(scene)
 

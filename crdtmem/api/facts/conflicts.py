@@ -13,12 +13,16 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass
-from typing import Any, Literal, Protocol, Self
+from typing import Any, Final, Literal, Protocol, Self
 
 from crdtmem.api.backend import ChangeFeed
 from crdtmem.api.facts.fact import Fact
 from crdtmem.crdt.version_vector import AnyContext, Context
+from crdtmem.errors import LimitExceeded
 from crdtmem.replica.changes import Change, Lagging, Part
+
+_MOST_CHANGED: Final = 100_000
+"""The most facts that may have changed since the moment of ``as_of``."""
 
 
 class ReadsFacts(Protocol):
@@ -157,6 +161,19 @@ def fact_changes(part: Part | Lagging) -> list[Change]:
     """Return the changes of facts in a part of a feed."""
     changes = () if isinstance(part, Lagging) else part.changes
     return [change for change in changes if change.datatype == "fact"]
+
+
+async def changed_facts(feed: ChangeFeed, until: Context) -> dict[str, None]:
+    """Return the ids of the facts that a feed has changes of, at least up to a context."""
+    changed: dict[str, None] = {}
+    while not feed.cursor.vector.dominates(until.vector):
+        changed |= {change.key: None for change in fact_changes(await feed.next())}
+        if len(changed) > _MOST_CHANGED:
+            raise LimitExceeded(
+                f"over {_MOST_CHANGED} facts have changed since this moment",
+                hint="ask for a later moment, or for single facts that are no team's topics",
+            )
+    return changed
 
 
 def _contested(fact: Fact | None) -> frozenset[int]:

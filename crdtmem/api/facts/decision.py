@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal, Protocol
 
-from crdtmem.api.facts.fact import Claim, Fact
+from crdtmem.api.facts.fact import Claim, Fact, is_ahead
 from crdtmem.crdt.datatypes.fact import SAME_FACT, repeats
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue
@@ -130,15 +130,16 @@ DEFAULT_POLICY: Final = SameFact()
 def repeated_claims(fact: Fact, claim: Mapping[str, Any]) -> list[Claim]:
     """Return the claims that a statement repeats: the shown one, then by trust and time.
 
-    A statement without a date is about the present, so it repeats no claim whose time is over.
+    A statement without a date is about the present, so it repeats no claim of another time.
     """
     others = sorted(fact.claims, key=lambda held: (held.trust, held.recorded_at_us), reverse=True)
     known = [held for held in (fact, *others) if repeats(claim, held.as_value())]
-    begins = [held.valid_at_us for held in others if held.valid_at_us is not None]
-    if "valid_at_us" in claim or not begins:
+    if "valid_at_us" in claim:
         return known
-    last_us = max(begins)
-    return [held for held in known if held.valid_at_us in (None, last_us)]
+    begun = [held for held in fact._all_claims if not is_ahead(held, claim.get("created_at_us", 0))]
+    last_us = max(filter(None, [held.valid_at_us for held in begun]), default=None)
+    dates = (last_us, None) if fact.contested else (last_us,)
+    return [held for held in known if held.valid_at_us in dates]
 
 
 def record_of(

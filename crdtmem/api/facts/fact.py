@@ -46,6 +46,17 @@ def has_ended(claim: Claim, now_us: int) -> bool:
     return claim.invalid_at_us is not None and claim.invalid_at_us < now_us
 
 
+def is_ahead(claim: Claim, now_us: int = 0) -> bool:
+    """Return whether a claim has not begun by a time; by default, when it was written."""
+    return (claim.valid_at_us or 0) > max(now_us, claim.recorded_at_us)
+
+
+def later_claims(fact: Fact) -> list[Claim]:
+    """Return the claims that will replace the shown one when they begin, the next one first."""
+    later = [one for one in fact.claims if is_ahead(one, fact.valid_at_us or fact.recorded_at_us)]
+    return sorted([one for one in later if one.trust >= fact.trust], key=by_beginning)
+
+
 def until(claim: Claim, offset_us: int = 0) -> str:
     """Return the end of a claim's validity, to be added to a text; empty if it has none."""
     end_us = claim.invalid_at_us

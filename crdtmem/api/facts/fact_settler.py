@@ -12,7 +12,7 @@ from typing import Any, Protocol
 from crdtmem.api.backend import InternalBackend
 from crdtmem.api.facts.claim_input import Said
 from crdtmem.api.facts.conflicts import Disagreements
-from crdtmem.api.facts.fact import Claim, Fact, claims_of
+from crdtmem.api.facts.fact import Claim, Fact, claims_of, later_claims
 from crdtmem.api.jobs.job import Job
 from crdtmem.api.jobs.problems import Item
 from crdtmem.api.settling import (
@@ -172,7 +172,8 @@ class FactSettler(Settler[str, Fact]):
         return Contest(fact, sides, fact.context or Context(), is_outranked, is_one_place)
 
     def _question(self, contest: Contest[Fact], shown: list[EntryView]) -> Fact:
-        claims = tuple(deepcopy(side.value) for side in shown)
+        later = {claim.dot for claim in later_claims(contest.conflict)}
+        claims = tuple(deepcopy(side.value) for side in shown if side.value.dot not in later)
         return replace(contest.conflict, contested=True, claims=claims)
 
     def _sources(self, contest: Contest[Fact], shown: list[EntryView]) -> list[EntryView]:

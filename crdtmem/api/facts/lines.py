@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from crdtmem.api.facts.fact import Claim, Fact, began_us, one_line, until
+from crdtmem.api.facts.fact import Claim, Fact, began_us, is_ahead, later_claims, one_line, until
 from crdtmem.api.facts.long_messages import BEGINNING, beginning_of, first_part_in, first_part_of
 from crdtmem.api.facts.outdated_turns import changes_of
 from crdtmem.api.facts.quoting import quoted_name, quoted_note, quoted_text
@@ -53,7 +53,7 @@ class Wording:
 
     def notes(self, fact: Fact, rivals: Sequence[Claim] = (), before: Sequence[Fact] = ()) -> str:
         """Return the brackets behind a fact: its origin and state, rivals, and what it replaced."""
-        if not (fact.verdicts or rivals or before) and fact.object is None:
+        if not (fact.verdicts or fact.claims or rivals or before) and fact.object is None:
             return self._provenance(fact) + _part_note(fact)
         notes = [self._provenance(fact)]
         if fact.text is not None and fact.object is not None:
@@ -66,6 +66,7 @@ class Wording:
             notes[0] += ", outdated"
         changes = filter(str, changes_of(fact).values())
         notes += ["now: {} ({})".format(*self._cited(one)) for one in changes]
+        notes += ["later: {}, {}".format(*self._cited(one)) for one in later_claims(fact)[:1]]
         notes += ["contradicted by: {}, {}".format(*self._cited(rival)) for rival in rivals]
         notes += [f"before: {quoted_note(str(one))}, {self._provenance(one)}" for one in before]
         return one_line("; ".join(notes)) + _part_note(fact)
@@ -103,7 +104,8 @@ def other_claims(fact: Fact) -> tuple[Claim, ...]:
     """Return the claims that a resolver has passed over, although they have as much trust."""
     if not fact.contested:
         return ()
-    claims = [one for one in fact.claims if one.trust >= fact.trust]
+    later = later_claims(fact)
+    claims = [one for one in fact.claims if one.trust >= fact.trust and one not in later]
     other = {str(one): one for one in claims if str(one) != str(fact)}
     if len(other) > MOST_QUOTED:
         from crdtmem.api.facts.claim_order import by_support
@@ -131,7 +133,8 @@ def _part_note(turn: Fact) -> str:
 def _dates(claim: Claim) -> str:
     """Return the day since which a claim holds, in the zone of its user, and its end if any."""
     offset_us = offset_us_in(claim.metadata) if isinstance(claim, Fact) and claim.metadata else 0
-    return _day_text((began_us(claim) + offset_us) // _DAY_US) + until(claim, offset_us)
+    day = _day_text((began_us(claim) + offset_us) // _DAY_US)
+    return "from " * is_ahead(claim) + day + until(claim, offset_us)
 
 
 @lru_cache(1_024)

@@ -76,6 +76,7 @@ from crdtmem.crdt.slices import finish, sliced, sorted_in_slices
 from crdtmem.crdt.streams.event import Event
 from crdtmem.crdt.streams.fields import EVENT
 from crdtmem.crdt.subjects import persons_of, with_persons
+from crdtmem.crdt.succession import overtaken
 from crdtmem.crdt.table_walks import TableViews
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.fact_walks import listed_slot, tables_of
@@ -685,7 +686,11 @@ def _fact_operations(
     place = as_if_unmoved(place) if has_copies(place) else place
     for field in sorted(place, key=lambda field: (field != CLAIM, str(field))):
         live = sorted(reader.live(place[field]), key=_write_order)
-        if field != CLAIM:
+        if field == CLAIM:
+            # With the time of an import, a claim that is over would compete again.
+            over = overtaken(live, reader.now_us)
+            live = [one for one in live if one not in over]
+        else:
             # The label or verdict that rules is the last.
             live.sort(key=lambda entry: entry[2].trust)
         if other_of(field):

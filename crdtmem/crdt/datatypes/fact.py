@@ -6,10 +6,10 @@ its author observed, as far as it is about them: see ``crdt.succession``. Each t
 name and the last decision has its own place and merges separately, and so do the verdicts on each
 other fact (see ``crdt.facts.verdicts``).
 
-If claims differ in content, those with the highest trust count. The resolver that the space's
-policy names for the predicate, else the space's resolver, picks among their values: the object, or
-the text if there is none. The default resolver passes over claims whose time is over. All claims
-are listed while they differ.
+Only the claims that are current at the reader's time compete. If they differ in content, those with
+the highest trust count. The resolver that the space's policy names for the predicate, else the
+space's resolver, picks among their values: the object, or the text if there is none. The default
+resolver passes over claims whose time is over. All claims are listed while they differ.
 
 Trust orders facts in every space: no write or delete removes claims or labels of higher trust.
 Labels (tags and metadata) do not expire before the claim, and without a claim the fact is absent.
@@ -55,6 +55,7 @@ from crdtmem.crdt.facts.verdicts import (
     NO_CLAIM,
     REPLACED_BY,
     REPLACES,
+    UPCOMING,
     VERDICTS,
     checked_verdict,
     digest_of,
@@ -66,11 +67,15 @@ from crdtmem.crdt.resolvers.support import best_supported_claim
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.succession import (
     REVISION,
+    current_claims,
     heirs,
     is_earlier,
     is_outdated,
+    is_upcoming,
     least_personal,
     lifetime,
+    of_other_times,
+    overtaken,
     staying_equals,
     without_outdated,
 )
@@ -301,8 +306,13 @@ class FactType(NestedType):
             ]
         if _is_add_without_key(view, claim, changes.get(DECISION)):
             staying += [entry for entry in held if not is_same_statement(claim, entry[1])]
-        kept = set(_dots(staying))
-        return view.supersede([entry for entry in held if entry[0] not in kept])
+        ended: tuple[int, ...] = ()
+        if not _is_verbatim(view, claim):
+            staying += of_other_times(claim, live, view.now_us, revises=revises)
+            # They would return if this write replaced the claim that has overtaken them.
+            ended = view.supersede_all(overtaken(live, view.now_us))
+        kept = {*_dots(staying), *ended}
+        return view.supersede([entry for entry in held if entry[0] not in kept]) + ended
 
     def delete(self, view: WriteView, decision: Any = None) -> None:
         """Remove the observed claims, and the verdicts if no claim is left.
@@ -359,9 +369,7 @@ class FactType(NestedType):
     ) -> Iterator[tuple[Field | None, tuple[Entry, ...]]]:
         """Yield the claims if their contents differ."""
         entries = reader.live(None if place is None else without_pending(place).get(CLAIM))
-        if len(entries) > 1 and reader.team is not None:
-            entries = reader.team.counted(entries)
-        if _differ(entries):
+        if len(entries) > 1 and _differ(entries := _competing(entries, reader)):
             yield CLAIM, tuple(sorted(entries, key=first_dot))
 
     def resolved(self, entries: tuple[Entry, ...], reader: Reader) -> Any:
@@ -383,8 +391,9 @@ class FactType(NestedType):
             return None
         claim, entry = shown_claim(entries, reader, place)
         shown, is_dispute = with_provenance(claim, entry), True
+        competing = _competing(entries, reader) if len(entries) > 1 else entries
         if len(entries) > 1 and (team := reader.team) is not None:
-            entries, is_dispute = team.counted(entries), team.is_contested(entries)
+            entries, is_dispute = competing, team.is_contested(entries)
         if len(entries) == 1:
             author = entry[2].author
             shown["authors"], shown["contested"] = [author] if author else [], False
@@ -393,11 +402,13 @@ class FactType(NestedType):
             shown.pop("expires_at_us", None)
             shown |= {name: one for name, one in jointly(entry, agreeing).items() if one}
             shown["authors"] = sorted({e[2].author for e in agreeing if e[2].author})
-            shown["contested"] = is_dispute and len(agreeing) < len(entries)
+            shown["contested"] = is_dispute and _differ(competing)
             shown["claims"] = [with_provenance(e[1], e) for e in sorted(entries, key=first_dot)]
         shown["tags"], shown["metadata"] = [], {}
         if len(place) > 1:
             _add_labels(shown, place, reader)
+        if JUDGED in shown and is_upcoming(entry, reader.now_us):
+            shown[JUDGED][0][UPCOMING] = True
         return shown
 
 
@@ -445,9 +456,13 @@ def _is_revision(view: WriteView, claim: Mapping[str, Any], changes: Mapping[str
 
     A statement has the decision of a policy if it has read the fact, and else observes nothing.
     """
-    if view.restores or claim.get("source") in SPEAKERS:
-        return True
-    return changes[DECISION] == REVISION if DECISION in changes else view.observed is not None
+    revises = changes[DECISION] == REVISION if DECISION in changes else view.observed is not None
+    return revises or _is_verbatim(view, claim)
+
+
+def _is_verbatim(view: WriteView, claim: Mapping[str, Any]) -> bool:
+    """Return whether a claim's dates have no say in what it replaces: it is restored, or a turn."""
+    return view.restores or claim.get("source") in SPEAKERS
 
 
 def _equal_to(claim: Mapping[str, Any], entries: Iterable[Entry]) -> list[Entry]:
@@ -625,10 +640,9 @@ def shown_claim(
     """
     if len(entries) == 1:
         return entries[0][1], entries[0]
-    if (team := reader.team) is not None:
-        if leader := team.leader(entries, place):
-            return leader[1], leader
-        entries = team.counted(entries)
+    if reader.team is not None and (leader := reader.team.leader(entries, place)):
+        return leader[1], leader
+    entries = _competing(entries, reader)
     highest = max(entry[2].trust for entry in entries)
     competing = tuple([entry for entry in entries if entry[2].trust == highest])
     newest = max(competing, key=recency)
@@ -651,6 +665,13 @@ def shown_claim(
     if resolved is not None:
         claim[name] = resolved
     return claim, newest
+
+
+def _competing(claims: tuple[Entry, ...], reader: Reader) -> tuple[Entry, ...]:
+    """Return the claims among which a reader chooses. A team's vote takes no account of dates."""
+    if reader.team is not None:
+        return reader.team.counted(claims)
+    return current_claims(claims, reader.now_us)
 
 
 def _value_of(claim: Mapping[str, Any]) -> Any:

@@ -44,6 +44,9 @@ JUDGED: Final = "judged"
 FORMER: Final = "former"
 """The name under which stored verdicts list the former wordings of their fact, the latest first."""
 
+UPCOMING: Final = "upcoming"
+"""Marks the first stored verdict of a fact that has not begun, and so replaces no other yet."""
+
 WORDINGS: Final = "$wordings"
 """The metadata of a corrected claim with the digests of its former wordings, the latest first."""
 
@@ -392,7 +395,12 @@ class Rulings:
         rulings = [one for other in others if (one := self.between(key, other))]
         # Readers that take only the first few must get the trusted ones.
         rulings.sort(key=lambda one: -one["claim"]["trust"])
-        return [one for one in rulings if one["relation"] in relations]
+        return [one for one in rulings if one["relation"] in relations and not self._waits(one)]
+
+    def _waits(self, ruling: Value) -> bool:
+        """Return whether a ruling is the replacement by a fact that has not begun."""
+        other = self.fact(ruling["fact_id"]) or {}
+        return _is_replacement(ruling) and UPCOMING in other[JUDGED][0]
 
     @remembered
     def others(self, key: str, relation: str) -> Sequence[str]:

@@ -59,6 +59,11 @@ def microseconds(moment: Moment, what: str = "time") -> int:
     return (parsed - EPOCH) // _MICROSECOND
 
 
+def end_of_day(day: object) -> int:
+    """Return the last second of a day in UTC, which is a date or a text such as ``2030-01-31``."""
+    return microseconds(f"{day}T23:59:59Z")
+
+
 def as_text(time_us: int) -> str:
     """Return microseconds since 1970 as ISO 8601 text in UTC, within the calendar's years."""
     shown_us = min(max(time_us, _FIRST_DAY_US), _LAST_DAY_US)

@@ -20,6 +20,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 from crdtmem.api.choices import Choice
 from crdtmem.api.facts import Claim, Fact, Facts, Remembered
 from crdtmem.api.facts.both_places import prompt_of_places
+from crdtmem.api.facts.fact import began_us, is_ahead, later_claims
 from crdtmem.api.facts.graph_keys import OBSERVATION
 from crdtmem.api.facts.hits import Recalled
 from crdtmem.api.facts.outdated_turns import changes_of, with_changes
@@ -310,6 +311,11 @@ def _shown(fact: Fact) -> dict[str, Any]:
             }
             for claim in conflict.claims
         ]
+    if is_ahead(fact):
+        shown["true_from"] = as_text(began_us(fact))
+    for claim in later_claims(fact)[:1]:
+        text = _claim_text(claim, is_observation=is_observation)
+        shown["later"] = [{"text": text, "true_from": as_text(began_us(claim))}]
     if fact.invalid_at_us is not None:
         shown["true_until"] = as_text(fact.invalid_at_us)
     if fact.replaced_by:
@@ -349,7 +355,9 @@ def _truncate_texts(
     Each truncated fact or version gets a field ``cut`` with its full length and ``hint``.
     """
     for one in (
-        part for fact in shown for part in (fact, *fact.get("contested", ()), *fact.get("now", ()))
+        part
+        for fact in shown
+        for part in (fact, *fact.get("contested", ()), *fact.get("now", ()), *fact.get("later", ()))
     ):
         text = one["text"] or ""
         if len(text) > max(left, _CUT_LETTERS):

@@ -19,7 +19,7 @@ from cachetools import LRUCache
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import ALWAYS, CLAIM, kind_in, shown_claim
-from crdtmem.crdt.entries import Entry, Siblings
+from crdtmem.crdt.entries import Entry, as_siblings
 from crdtmem.crdt.facts.sides import Record
 from crdtmem.crdt.facts.tally import Tally, leading_rule, rules_among
 from crdtmem.crdt.facts.votes import Vote, Voter, votes_of_claims
@@ -68,6 +68,12 @@ class TeamRecords:
         self.of: dict[Voter, Record] = {}
         self.version = 1
         self._shares: dict[str, tuple[Mapping[Voter, bool], int]] = {}
+
+    def copy(self) -> TeamRecords:
+        """Return these records as they are now, once no topic is stale."""
+        other = TeamRecords(())
+        other.of, other.version, other._shares = {**self.of}, self.version, {**self._shares}
+        return other
 
     def note(self, key: str, agreed: Mapping[Voter, bool]) -> None:
         """Replace the share of a topic."""
@@ -129,17 +135,30 @@ class Teams:
                 self._tallies[dots] = found
         return found
 
+    def _claims(self, space: SpaceName, key: str) -> tuple[Entry, ...]:
+        table = self._state.find(space, FACT)
+        return as_siblings(None if table is None else table.slots.get(key, {}).get(CLAIM))
+
+    def share(self, space: SpaceName, key: str) -> Mapping[Voter, bool]:
+        """Return a topic's share of the records."""
+        return self.tally(claims).agreed if len(claims := self._claims(space, key)) > 1 else {}
+
+    def has_sides(self, space: SpaceName, key: str) -> bool:
+        """Return whether records may decide which claim of a topic leads."""
+        return self.tally(self._claims(space, key)).has_sides
+
+    def adopt(self, space: SpaceName, records: TeamRecords) -> None:
+        """Take the records of a team of which the state holds only some topics."""
+        self._records[space] = records
+
     def catch_up(self, space: SpaceName) -> Generator[None]:
         """Count the topics of a team that have changed, in slices."""
         while (records := self._begun(space)).stale:
-            table, read = self._state.find(space, FACT), 0
-            places = {} if table is None else table.slots
+            read = 0
             while records.stale and read < _CLAIMS_PER_SLICE:
                 key = records.stale.pop()
-                claims = places.get(key, {}).get(CLAIM)
-                is_shared = type(claims) is Siblings
-                records.note(key, self.tally(claims).agreed if is_shared else {})
-                read += len(claims) if is_shared else 1
+                records.note(key, self.share(space, key))
+                read += len(self._claims(space, key)) or 1
             if records.stale:
                 yield
 

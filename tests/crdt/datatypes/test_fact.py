@@ -172,6 +172,7 @@ def test_resolver_of_the_predicate_picks_a_claim_or_fills_the_latest(name, chose
         entry(2, 2, shared | {name: "b", "source": "last"}),
     )
     reader = SimpleNamespace(
+        now_us=0,
         resolve=lambda _, predicate: {"p": chosen}[predicate],
         team=None,
         weighs_claims=lambda _: False,

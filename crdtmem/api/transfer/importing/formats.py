@@ -12,7 +12,6 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
@@ -44,6 +43,7 @@ from crdtmem.api.transfer.importing.old_forms import is_audit_record
 from crdtmem.api.transfer.importing.reading import Progress, Value, read_values
 from crdtmem.api.transfer.importing.sessions import SessionReader
 from crdtmem.api.transfer.importing.tables import Columns
+from crdtmem.crdt.text.timestamps import as_text, end_of_day
 from crdtmem.errors import CrdtmemError
 
 _SUFFIXES: Final = (".gz", ".jsonl", ".ndjson", ".json", ".events", ".csv", ".tsv")
@@ -405,7 +405,8 @@ class _Unpacker:
             metadata["updated_at"] = body["updated_at"]
         if last_day := time_us(body.get("expiration_date")):
             # mem0 hides the memory after that day, and keeps it.
-            metadata["expiration_date"] = str(datetime.fromtimestamp(last_day / 1e6, UTC).date())
+            metadata["expiration_date"] = day = as_text(last_day)[:10]
+            said["invalid_at"] = max(end_of_day(day), time_us(body.get("created_at")) or 0)
         if tags:
             said["tags"] = tags
         if metadata:

@@ -9,7 +9,8 @@ that user, so ``agent_id`` alone finds the agent's memories without a user.
 Reads and deletions refuse unknown fields, since one may be a condition.
 
 An expired memory is hidden, not deleted: its last day is kept in the metadata, under the name
-``EXPIRATION``, and searches and lists leave it out on later days in UTC.
+``EXPIRATION``, and searches and lists leave it out on later days in UTC. For all other readers, the
+end of that day is the fact's ``invalid_at``.
 """
 
 from __future__ import annotations

@@ -203,6 +203,7 @@ def test_memory_of_mem0_is_kept_with_its_expiration_date(tmp_path: Path) -> None
             await import_events(memory, read_events(path), ("notes",))
             facts = (await memory.space("notes").facts.of(user="alice").get_all()).facts
             dates = {fact.text: fact.metadata["expiration_date"] for fact in facts}
+            assert all(fact.invalid_at_us for fact in facts)
             assert dates == {"Until 2025": "2025-12-31", "Until 2999": "2999-12-31"}
 
     asyncio.run(run())

@@ -136,6 +136,32 @@ def test_expired_memory_is_hidden_and_kept(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
+def test_expiration_date_ends_a_memory_for_other_readers(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        facts = served.node.memory.space("mem0").facts.of(user="ada")
+        said = _memory("The trial is running", user_id="ada")
+
+        async def end() -> str | None:
+            (fact,) = await facts.get_all()
+            return None if fact.invalid_at_us is None else as_text(fact.invalid_at_us)[:19]
+
+        for day in ("2090-06-15", None, "2020-01-31"):
+            body = {**said, "expiration_date": day}
+            added = await served.good("POST", "/mem0/v3/memories/add/", body)
+            assert await end() == (day and f"{day}T23:59:59")
+        assert "until 2020-01-31" in (await facts.prompt("Is the trial running?")).text
+        assert not await facts.count(where={"NOT": {"invalid_at_us": {"lte": now_us()}}})
+        path = f"/mem0/v1/memories/{added['results'][0]['id']}/"
+        for day in (None, "2021-02-28"):
+            await served.good("PUT", path, {"expiration_date": day})
+            assert await end() == (day and f"{day}T23:59:59")
+        # A memory cannot end before it begins.
+        await served.good("PUT", path, {"expiration_date": "2020-01-31", "timestamp": "2022-05-01"})
+        assert await end() == "2022-05-01T00:00:00"
+
+    run(tmp_path, scene)
+
+
 def test_fact_that_ends_by_itself_is_made_permanent_by_a_null_date(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         # Until the next midnight but one: a stored expiration date may have this form.
@@ -343,12 +369,14 @@ def test_spread_host_keeps_users_in_groups_and_answers_across_them(tmp_path: Pat
 def test_spread_host_returns_the_facts_that_the_node_learns(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         said = {"messages": [{"role": "user", "content": "I moved to Oslo."}], "user_id": "ada"}
+        said["expiration_date"] = "2090-06-15"
         added = await served.good(
             "POST", "/mem0-spread/v3/memories/add/", said, X_Timeout_Ms="50000"
         )
         (row,) = added["results"]
         held = await served.good("GET", f"/mem0-spread/v1/memories/{row['id']}/")
         assert (held["memory"], held["user_id"]) == ("The user lives in Oslo.", "ada")
+        assert held["invalid_at"].startswith("2090-06-15T23:59:59")
 
     with ScriptedModel() as model:
         learn = {"url": model.url, "model": "scripted", "spaces": "mem0", "spread": True}
