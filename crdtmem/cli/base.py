@@ -191,6 +191,24 @@ def write_options[F: Callable[..., Any]](command: F) -> F:
     return author(trust(durability(command)))
 
 
+def _column_meanings(_context: object, _option: object, columns: Sequence[str]) -> dict[str, str]:
+    for column in columns:
+        if "=" not in column:
+            raise click.BadParameter(f"expected NAME=MEANING, got {column!r}")
+    return dict(column.rpartition("=")[::2] for column in columns)
+
+
+column_option = click.option(
+    "--column",
+    "columns",
+    multiple=True,
+    metavar="NAME=MEANING",
+    callback=_column_meanings,
+    help="Say what a column or a field of JSON means for a fact: one of the known columns, as in "
+    "Datum=valid_at, or metadata. Repeatable.",
+)
+
+
 def find_settings(config_path: str | None, flags: dict[str, Any] | None = None) -> Settings:
     """Load the settings from the file, the environment and flags. Raises ``ConfigError``."""
     # Imported late: the models of the settings are slow to import, and --node needs none.

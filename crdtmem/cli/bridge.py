@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from crdtmem.cli.base import ask, node_options, parse_space
+from crdtmem.cli.base import ask, column_option, node_options, parse_space
 from crdtmem.cli.durations import Duration
 from crdtmem.cli.exit_codes import EXIT_FOUND, print_json
 from crdtmem.cli.terminal import one_line
@@ -83,6 +83,7 @@ _PASSWORD: Final = re.compile(r"://[^/?#]*:[^@]+@|[?&]\w*password=.|(^|\s)\w*pas
     help="With --take: the field or header that names the person whose data an item is, so "
     "that an erasure removes it; 'key' means the item's key.",
 )
+@column_option
 @click.option(
     "--plain-keys",
     is_flag=True,
@@ -187,7 +188,7 @@ def bridge_command(
     crdtmem bridge redis://localhost --space team --verify
     """
     from crdtmem.integrations.bridge.follower import Follower
-    from crdtmem.integrations.bridge.sink import Sink
+    from crdtmem.integrations.bridge.sink import Sink, source_columns
     from crdtmem.integrations.bridge.systems import open_source, open_target
     from crdtmem.integrations.bridge.taker import Taker
     from crdtmem.integrations.bridge.target import Selection
@@ -197,6 +198,9 @@ def bridge_command(
     _check_remove(remove=remove, verify=verify)
     _check_types(types)
     stored_as = {one: where.pop(one) for one in ("become", "plain_keys", "source_times")}
+    stored_as["columns"] = source_columns(columns := where.pop("columns"))
+    if columns and (take is None or stored_as["become"] != "facts"):
+        raise click.UsageError("--column is for what --take takes over --as facts")
     printer, every_s = _Printer(as_json=as_json), verify_every_ms / 1_000
     how = {"verify_every_s": every_s, "replaces": where.pop("replace")}
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from crdtmem.cli.base import about_option, ask, node_options, parse_space
+from crdtmem.cli.base import about_option, ask, column_option, node_options, parse_space
 from crdtmem.cli.exit_codes import exit_code_of, print_json
 from crdtmem.cli.operation_ids import counts_once
 from crdtmem.cli.progress import Watching
@@ -54,14 +54,7 @@ _AGENTS_SPACE: Final = "memories"
 @click.option(
     "--encoding", metavar="NAME", help="Encoding of files that are not in Unicode, such as cp1252."
 )
-@click.option(
-    "--column",
-    "columns",
-    multiple=True,
-    metavar="NAME=MEANING",
-    help="Say what a column of CSV or a field of JSON means: one of the known columns, as in "
-    "Datum=valid_at, or metadata. Repeatable.",
-)
+@column_option
 @click.option(
     "--restore",
     is_flag=True,
@@ -80,7 +73,7 @@ def import_command(
     space: str | None,
     user: str | None,
     encoding: str | None,
-    columns: tuple[str, ...],
+    columns: dict[str, str],
     restore: bool,
     spread: bool,
     about: str,
@@ -107,7 +100,6 @@ def import_command(
     _check_options(space, user, restore=restore, spread=spread)
     redirect = space is not None and user is None
     options: dict[str, Any] = {"restore": restore, "about": about, "spread": spread}
-    named = dict(_parse_column_option(column) for column in columns)
 
     async def run(client: Client) -> list[ImportTotals]:
         from crdtmem.agent.imported_turns import import_turns
@@ -126,8 +118,8 @@ def import_command(
                 Watching(f"importing {path.name}", quiet=as_json) as watching,
             ):
                 if redirect:
-                    require_one_space(read_events(held, encoding=encoding, columns=named))
-                read = partial(read_events, held, encoding=encoding, columns=named)
+                    require_one_space(read_events(held, encoding=encoding, columns=columns))
+                read = partial(read_events, held, encoding=encoding, columns=columns)
                 if user is None:
                     events = read(watching.update)
                     totals = await import_events(client, events, name, redirect=redirect, **options)
@@ -177,13 +169,6 @@ def _agent(
     session = client.session(about=about) if about else client
     options: dict[str, Any] = {"spread": True} if spread else {}
     return AgentMemory(session, space=space or _AGENTS_SPACE, timeout_ms=timeout_ms, **options)
-
-
-def _parse_column_option(column: str) -> tuple[str, str]:
-    name, sign, meaning = column.rpartition("=")
-    if not sign:
-        raise click.BadParameter(f"expected NAME=MEANING, got {column!r}", param_hint="--column")
-    return name, meaning
 
 
 @contextmanager

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, cast
 
 from crdtmem.api.facts.claim_input import CheckedStatement, Said
 from crdtmem.api.facts.facts import Facts
 from crdtmem.api.session import MemoryProtocol, OpenTransaction, Session
 from crdtmem.api.space import Space
+from crdtmem.api.transfer.importing.events import ImportEvent
+from crdtmem.api.transfer.importing.tables import Columns
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.fact import SCOPES
 from crdtmem.crdt.datatypes.stream import StreamType
@@ -27,13 +29,11 @@ from crdtmem.replica.transaction import Operation, Options, with_added_subjects
 AS: Final = ("values", "facts", "events")
 """What items can become."""
 
-_FACT_FIELDS: Final = frozenset(Said.__annotations__) - {
-    "subject",
-    "predicate",
-    "object",
-    "metadata",
-    "kind",
-}
+_NO_FIELDS: Final = dict.fromkeys(("id", "key", "author"), "metadata")
+"""Columns without their usual meaning, since a fact gets the item's key and the bridge's author."""
+
+_ARGUMENTS: Final = ("about", "evidence", "instruction", "ttl_ms")
+"""Arguments of ``facts.add`` that a source passes as they are."""
 
 _ORIGIN: Final = "crdtmem.origin"
 _TIME: Final = "crdtmem.time_us"
@@ -49,7 +49,8 @@ class Sink:
 
     With ``plain_keys``, the keys of values and facts get no prefix even if the space has another
     table, whose rows they may then replace. Without ``source_times``, an event has the time at
-    which it is taken, and a header has the time of its source.
+    which it is taken, and a header has the time of its source. ``columns`` gives the fields of
+    facts their meanings, as for an import.
     """
 
     space: SpaceName
@@ -58,6 +59,7 @@ class Sink:
     about: str = ""
     plain_keys: bool = False
     source_times: bool = True
+    columns: Columns = field(default_factory=lambda: source_columns({}))
 
     def __post_init__(self) -> None:
         if self.become not in AS:
@@ -93,8 +95,39 @@ class Sink:
             named += self.persons_of(item)
         if self.become == "facts" and isinstance(item.value, Mapping):
             about = item.value.get("about")
-            named += [item.value.get("user"), *(about if isinstance(about, list) else ())]
+            named += about if isinstance(about, list) else ()
+            with suppress(InvalidValue):  # An unreadable id names nobody, and its item is rejected.
+                named += self.columns.fields_in(_row_of(item.value), ("user",)).values()
         return [name for name in named if name and isinstance(name, str)]
+
+    def statement_in(self, value: Any) -> dict[str, Any]:
+        """Return the arguments of ``facts.add`` for an item's value. Raises ``InvalidValue``.
+
+        A row is read as an import reads it. One that states no fact gets a text of its strings.
+        """
+        if not isinstance(value, Mapping):
+            return {"text": str(value)}
+        row = _row_of(value)
+        passed = {name: row.body.pop(name) for name in _ARGUMENTS if name in row.body}
+        said = self.columns.fields_in(row)
+        if "text" not in said and "predicate" not in said:
+            parts = {"subject", "object"}
+            rest = {n: v for n, v in row.body.items() if self.columns.meaning(n) in parts}
+            said = {name: one for name, one in said.items() if name not in parts}
+            metadata = said["metadata"] = said.get("metadata", {}) | rest
+            texts = [f"{n}: {v}" for n, v in row.body.items() if type(v) is str and n in metadata]
+            said["text"] = "; ".join(texts) or str(dict(value))
+        return said | passed
+
+
+def source_columns(given: Mapping[str, str]) -> Columns:
+    """Return the meanings of a source's fields; ``given`` are those of ``--column``."""
+    return Columns({**_NO_FIELDS, **given})
+
+
+def _row_of(value: Mapping[Any, Any]) -> ImportEvent:
+    fields = {str(name): one for name, one in value.items() if one not in (None, "")}
+    return ImportEvent("fact", "", "", 0, fields)
 
 
 async def read_latest_write(register: Any, **how: Any) -> tuple[Any, Reading]:
@@ -186,7 +219,7 @@ class ItemWriter:
         self, transaction: OpenTransaction, item: SourceItem, persons: list[str]
     ) -> None:
         key, space = self.key_of(item), transaction.space(self._sink.space, about=persons)
-        said = {} if item.value is None else fact_of(item.value)
+        said = {} if item.value is None else self._sink.statement_in(item.value)
         scopes, former = _scopes_of(said), await self._stored_scopes(key)
         if item.value is None or scopes != former:
             with suppress(UnknownName):
@@ -245,7 +278,7 @@ class ItemWriter:
             return (
                 None if held is None else bool(_without_nulls(held) == _without_nulls(item.value))
             )
-        said = fact_of(item.value)
+        said = self._sink.statement_in(item.value)
         fact = await _facts(self._space, _scopes_of(said)).get(key=key)
         if fact is None:
             return None
@@ -267,23 +300,3 @@ def _facts(space: Space[Any], scopes: Mapping[str, Any] | None) -> Facts:
 
 def _scopes_of(said: Mapping[str, Any]) -> dict[str, Any]:
     return {name: said[name] for name in SCOPES if said.get(name) is not None}
-
-
-def fact_of(value: Any) -> dict[str, Any]:
-    """Convert an item's value into the keyword arguments of ``facts.add``.
-
-    Fields of a dict such as ``text``, ``user`` and ``tags`` become the arguments of those names;
-    ``subject`` and ``object`` do so only together with ``predicate``. All other fields become the
-    fact's metadata. Without ``text`` or ``predicate``, the text is built from the string fields.
-    """
-    if not isinstance(value, Mapping):
-        return {"text": value if isinstance(value, str) else str(value)}
-    parts = {"subject", "predicate", "object"} if value.get("predicate") else set()
-    said = {name: item for name, item in value.items() if name in _FACT_FIELDS | parts}
-    rest = {name: item for name, item in value.items() if name not in said and item is not None}
-    given = rest.pop("metadata", None)
-    if not (said.get("text") or parts):
-        texts = [f"{name}: {item}" for name, item in rest.items() if isinstance(item, str) and item]
-        said["text"] = "; ".join(texts) or str(dict(value))
-    metadata = {**rest, **given} if isinstance(given, Mapping) else {**rest, "metadata": given}
-    return {**said, "metadata": metadata if given is not None else rest}

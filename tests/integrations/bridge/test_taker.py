@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from pathlib import Path
 from typing import Any
 
@@ -10,10 +11,12 @@ import pytest
 from prometheus_client import generate_latest
 
 from crdtmem import ConfigError, Memory, Policy, Unreachable
+from crdtmem.api.transfer.importing.formats import read_events
+from crdtmem.api.transfer.importing.writing import import_events
 from crdtmem.client.client import connect
 from crdtmem.common.wall_clock import now_us
 from crdtmem.integrations.bridge.metrics import registry_of
-from crdtmem.integrations.bridge.sink import AS, Sink, read_latest_write
+from crdtmem.integrations.bridge.sink import AS, Sink, read_latest_write, source_columns
 from crdtmem.integrations.bridge.source import SourceItem
 from crdtmem.integrations.bridge.take_record import TakeRecord
 from crdtmem.integrations.bridge.taker import Taker
@@ -194,6 +197,50 @@ def test_fact_follows_a_row_whose_date_is_corrected() -> None:
         source.add(row("Rome", 2019), row("Paris", 2015))
         await take(memory, source, "facts")
         assert await taken(memory, "facts") == ["Paris"]
+
+    with_memory(fresh_url(), body)
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        {"id": 1, "user_id": 42, "text": "likes tea", "cups": 2},
+        {"userId": "42", "content": "likes tea", "tags": "a, b", "since": "31.03.2024"},
+        {"User ID": "42", "agent_id": "x", "subject": "Ada", "relation": "likes", "value": "tea"},
+    ],
+)
+def test_row_becomes_the_fact_that_its_import_makes_and_is_erased_with_its_user(row, tmp_path):
+    (tmp_path / "rows.jsonl").write_text(json.dumps(row))
+
+    async def body(memory: Memory) -> None:
+        await import_events(memory, read_events(tmp_path / "rows.jsonl"), ("imported",))
+        source = Rows(SourceItem("1", row), SourceItem("2", {"user_id": 7, "text": "stays"}))
+        assert not outcomes(await take(memory, source, "facts", verify=True))
+        (fact,) = await memory.space("shop").facts.of(user="42").get_all()
+        (twin,) = await memory.space("imported").facts.of(user="42").get_all()
+        for name in ("text", "subject", "predicate", "object", "agent", "tags", "valid_at_us"):
+            assert getattr(fact, name) == getattr(twin, name)
+        await memory.erase("42", reason="asked")
+        assert await taken(memory, "facts") == ["stays"]
+        assert await memory.space("shop", "bridges", "scopes").keys() == ["2"]
+
+    with_memory(fresh_url(), body)
+
+
+def test_row_without_a_text_gets_one_and_an_unreadable_field_needs_a_meaning() -> None:
+    row = {"id": 1, "owner": "ada", "subject": "Refund", "state": "open", "since": "spring"}
+
+    async def body(memory: Memory) -> None:
+        await take(memory, Rows(SourceItem("1", row)), "facts")
+        (rejection,) = await rejections(memory)
+        assert "--column since=metadata" in rejection.value["reason"]
+        sink = Sink(
+            ("shop",), "facts", columns=source_columns({"since": "metadata", "owner": "user"})
+        )
+        await Taker(memory, Rows(SourceItem("1", row)), sink, "again t").run(once=True)
+        (fact,) = await memory.space("shop").facts.of(user="ada").get_all()
+        assert fact.text == "subject: Refund; state: open; since: spring"
+        assert fact.metadata == {"id": 1, "subject": "Refund", "state": "open", "since": "spring"}
 
     with_memory(fresh_url(), body)
 

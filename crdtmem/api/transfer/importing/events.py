@@ -43,9 +43,9 @@ class ImportEvent:
 
     @property
     def place(self) -> str:
-        """The position of the event, for messages."""
+        """The position of the event, for messages; an item of a bridge has no file."""
         before = ", item " if self.in_document else ":"
-        return f"{self.path}{before}{self.line}{self.part}"
+        return f"{self.path}{before}{self.line}{self.part}" if self.path else "the item"
 
 
 def refuse(
