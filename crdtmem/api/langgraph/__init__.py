@@ -6,6 +6,7 @@
 - ``leaves`` names the newest checkpoints and a thread's deletions, and ``lineage`` finds the bases
   of its branches. ``pruning`` deletes checkpoints, and ``copying`` copies a thread.
 - ``read_ahead`` holds the first reads of a run, which a node makes in one request.
+- ``item_spaces`` has the spaces of a store's items, for the store and for imports.
 - ``plain_data`` decodes a value without running code, and ``view`` reads a checkpoint for people.
 """
 

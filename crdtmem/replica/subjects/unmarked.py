@@ -18,6 +18,7 @@ from crdtmem.crdt.datatypes.codes import FACT, LOG, MAP, REGISTER
 from crdtmem.crdt.datatypes.fact import CLAIM, user_of
 from crdtmem.crdt.datatypes.log import canonical_order
 from crdtmem.crdt.entries import Entry, Field, Slot, as_siblings, as_slot
+from crdtmem.crdt.facts.fact_ids import fact_id
 from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.policy import HIDDEN_SPACES
@@ -63,6 +64,8 @@ class UnmarkedSearch:
                 yield
             elif table.datatype == FACT:
                 self._add_fact(found, mark, table, key)
+            elif table.datatype == MAP:
+                self._add_imported_item(found, mark, table, key)
             else:
                 self._add_item(found, mark, table, key)
         if self._state.find(SESSIONS, LOG) is not None:
@@ -102,10 +105,11 @@ class UnmarkedSearch:
                 yield any(match_of(person, table.space, key) is not Match.NONE for key in keys)
 
         tables: list[Table] = []
-        for spaces in sliced(list(state.index.spaces(REGISTER)), TABLES_PER_SLICE):
-            likely = filter(self.may_hold_items, person.spaces_to_test(spaces))
-            tables += filter(None, [state.find(one, REGISTER) for one in likely])
-            yield None, ""
+        for datatype in REGISTER, MAP:
+            for spaces in sliced(list(state.index.spaces(datatype)), TABLES_PER_SLICE):
+                likely = filter(self.may_hold_items, person.spaces_to_test(spaces))
+                tables += filter(None, [state.find(one, datatype) for one in likely])
+                yield None, ""
         for table, keys in walk(state, tables, sieve):
             named = person.keys_to_test(table.space, keys)
             yield from [(table, key) for key in named if key in table.slots]
@@ -155,6 +159,19 @@ class UnmarkedSearch:
         self.doubtful.table(space, REGISTER).slots[key] = table.slots[key]
         if parts:
             self.doubtful.table(space, MAP).slots[key] = dict(parts)
+
+    def _add_imported_item(self, found: State, mark: str, table: Table, key: str) -> None:
+        """Add an evident item that 0.8.0 has imported as an unmarked map, with its text's fact."""
+        space = table.space
+        if match_of(self.person, space, key) is not Match.EVIDENT:
+            return
+        for datatype, name in (MAP, key), (FACT, fact_id({}, "key", key)):
+            fields = self._views.slot(space, datatype, name) or {}
+            if not fields or any(persons_of(as_siblings(slot)) for slot in fields.values()):
+                return
+            self.keys[space, datatype, name] = None
+            marked = {field: _marked(slot, mark) for field, slot in fields.items()}
+            found.table(space, datatype).slots[name] = marked
 
     def _names_only_others(self, entries: tuple[Entry, ...]) -> bool:
         """Return whether some entries are marked, and none of them with the person."""

@@ -422,15 +422,8 @@ class _Unpacker:
         """Convert an item of a LangGraph store."""
         namespace = body.get("namespace") or body.get("prefix")
         labels = namespace.split(".") if type(namespace) is str else list(namespace or ())
-        yield (
-            "item",
-            {
-                "namespace": [str(part) for part in labels],
-                "key": str(body["key"]),
-                "value": body["value"],
-                "at": time_us(body.get("created_at")),
-            },
-        )
+        parts = [str(part) for part in labels]
+        yield "item", {"namespace": parts, "key": body["key"], "value": body["value"]}
 
 
 @contextmanager

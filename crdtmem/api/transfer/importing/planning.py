@@ -13,8 +13,8 @@ shape        recognised by        becomes
 ``details``  beside messages      register ``details:SOURCE:RUN``
 ``chat``     conversations        log ``chat:CONVERSATION``; a fact
 ``fact``     memories, CSV        a fact
-``item``     LangGraph            map ``KEY`` in the space of the namespace; a fact where
-                                  ``text``, ``content`` or ``memory`` is a text
+``item``     LangGraph            register ``KEY`` in the space of the namespace, as a put of
+                                  ``CrdtStore`` writes it
 ``record``   space, type, key,    the operation that it names, in its space
              operation
 ``object``   anything else        register ``object:SOURCE:ID``; a fact if its members state
@@ -34,18 +34,21 @@ from dataclasses import replace
 from typing import Any, Final
 
 from crdtmem.api.facts.claim_input import CheckedStatement, Said
+from crdtmem.api.langgraph.item_spaces import space_of
 from crdtmem.api.transfer.export import check_record, digest_of, from_json
 from crdtmem.api.transfer.importing.conversations import text_of
 from crdtmem.api.transfer.importing.events import ImportEvent, label, locating_errors, refuse
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
-from crdtmem.crdt.datatypes.codes import FACT
-from crdtmem.replica.transaction import Operation, with_added_subjects
+from crdtmem.crdt.datatypes.codes import FACT, REGISTER
+from crdtmem.crdt.edits import UNITES
+from crdtmem.replica.subjects.store_items import ROOT, owner_of
+from crdtmem.replica.transaction import Operation, Options, with_added_subjects
 
 APPENDED: Final = frozenset(DATATYPES[name].code for name in ("log", "counter"))
 """The datatypes in which a repeated operation counts twice."""
 
-_TEXTS: Final = ("text", "content", "memory")
+_AS_ITEM: Final = Options(metadata={UNITES: True})
 
 
 def plan(
@@ -53,9 +56,9 @@ def plan(
 ) -> list[Operation]:
     """Return the operations for an event, in ``space``.
 
-    An exported record names its own space. An item's space is its namespace, with ``below`` under
-    the given space. ``now_us`` is the time of facts whose event has none. Raises ``InvalidValue``,
-    with the event's position, for members of the wrong type.
+    An exported record names its own space. An item's space is its namespace in a store, whose root
+    is the given space with ``below``. ``now_us`` is the time of facts whose event has none. Raises
+    ``InvalidValue``, with the event's position, for members of the wrong type.
     """
     with locating_errors(event):
         if event.shape == "record":
@@ -93,7 +96,8 @@ def identity_of(event: ImportEvent) -> list[Any]:
     if shape == "chat":
         return [shape, body["conversation"], body["id"]]
     if shape == "item":
-        return [shape, body["namespace"], body["key"]]
+        # Markers with the shape's own name stand for maps, which no store reads.
+        return ["store item", body["namespace"], body["key"]]
     if shape == "fact":
         said = body["said"]
         scopes = [said.get(name) for name in ("user", "agent", "session", "run")]
@@ -109,8 +113,8 @@ def content_of(event: ImportEvent) -> str:
 
 def place_of_item(event: ImportEvent, space: SpaceName, *, below: bool) -> SpaceName:
     """Return the space of a store's item."""
-    namespace = tuple(event.body["namespace"])
-    return (*space, *namespace) if below else namespace or space
+    *above, root = space if below else (ROOT,)
+    return *above, *space_of(root, tuple(event.body["namespace"]))
 
 
 # ------------------------------------------------------------------ operations
@@ -210,13 +214,11 @@ def _stated_fact(event: ImportEvent, space: SpaceName, now_us: int | None) -> It
         yield _fact(space, body["said"], body["key"], body["at"], now_us, expires_at_us)
 
 
-def _item(event: ImportEvent, space: SpaceName, now_us: int | None) -> Iterator[Operation]:
+def _item(event: ImportEvent, space: SpaceName, _now_us: int | None) -> Iterator[Operation]:
     body = event.body
-    yield _operation(space, "map", body["key"], "update", body["value"])
-    text = next((t for name in _TEXTS if type(t := body["value"].get(name)) is str and t), None)
-    if text is not None:
-        said = {"text": text, "source": event.source, "valid_at": body["at"]}
-        yield _fact(space, said, body["key"], body["at"], now_us)
+    put = Operation(space, REGISTER, body["key"], "set", (body["value"],), _AS_ITEM)
+    owner = owner_of([*body["namespace"], body["key"]])
+    yield put if owner is None else with_added_subjects(put, (owner,))
 
 
 def _object(event: ImportEvent, space: SpaceName, now_us: int | None) -> Iterator[Operation]:

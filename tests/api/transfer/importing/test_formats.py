@@ -253,17 +253,36 @@ def test_facts_as_python_returns_them_are_facts_again(tmp_path: Path) -> None:
     asyncio.run(run())
 
 
-def test_items_of_a_store_go_to_the_space_of_their_namespace(tmp_path: Path) -> None:
-    path = written(tmp_path / "store.json", {"items": [ITEM]}, as_document=True)
+def test_items_of_a_store_become_registers_below_its_root(tmp_path: Path) -> None:
+    deep = {**ITEM, "namespace": [*"abcdefgh"]}
+    path = written(tmp_path / "store.json", {"items": [ITEM, deep]}, as_document=True)
 
     async def run() -> None:
         async with await Memory.open("memory:", tune_gc=False) as memory:
-            await import_events(memory, read_events(path), ("notes",))
-            space = memory.space("alice", "memories")
-            assert await space.map("food").get() == ITEM["value"]
-            assert await facts_of(memory, "alice", "memories") == {"Alice likes tea"}
-            await import_events(memory, read_events(path), ("notes",), redirect=True)
-            assert await memory.space("notes", "alice", "memories").map("food").get()
+            for root, redirect in ("store", False), ("notes", True):
+                await import_events(memory, read_events(path), ("notes",), redirect=redirect)
+                assert await memory.space(root, "alice", "memories").get("food") == ITEM["value"]
+                assert await memory.space(root, *"abcdef", ".g.h").get("food") == ITEM["value"]
+            await memory.erase("alice", reason="asked")
+            assert await memory.spaces(prefix=("notes",)) == [("notes", *"abcdef", ".g.h")]
+
+    asyncio.run(run())
+
+
+def test_erasure_removes_only_the_persons_items_that_were_imported_as_maps() -> None:
+    async def run() -> None:
+        async with await Memory.open("memory:", tune_gc=False) as memory:
+            gone = [("store", "users", "alice")]
+            kept = [("store", "users", "bob"), ("store", "books", "alice"), ("users", "alice")]
+            for name in gone + kept:
+                await memory.space(*name).map("food").update(ITEM["value"])
+                await memory.space(*name).facts.add("Alice likes tea", key="food")
+            await memory.session(about="bob").space(*gone[0]).map("gift").set("for", "Bob")
+            await memory.erase("alice", reason="asked")
+            for name in gone + kept:
+                assert bool(await memory.space(*name).map("food").get()) == (name in kept)
+                assert bool(await facts_of(memory, *name)) == (name in kept)
+            assert await memory.space(*gone[0]).map("gift").get() == {"for": "Bob"}
 
     asyncio.run(run())
 
