@@ -31,21 +31,21 @@ class PastRecords:
         self, runtime: Runtime, read: Callable[[SpaceKey, VersionVector], Awaitable[PastState]]
     ) -> None:
         self._runtime, self._read = runtime, read
-        self._last = LRUCache[tuple[SpaceName, int], tuple[VersionVector, TeamRecords]](_MOST_TEAMS)
+        self._last = LRUCache[SpaceName, tuple[VersionVector, TeamRecords]](_MOST_TEAMS)
+        self._erasures = 0
 
     async def at(self, space: SpaceName, vector: VersionVector) -> TeamRecords:
         """Return a team's records at a moment. Raises as ``Facts.as_of`` does."""
         replica = self._runtime.engine.replica
         await Slicer(self._runtime.elapsed_us).run(replica.teams().catch_up(space))
-        name, present = (
-            (space, replica.erased.digest),
-            (replica.state.vector, replica.teams().records(space)),
-        )
-        known, records = min(
-            present,
-            self._last.get(name, present),
-            key=lambda base: abs(sum(base[0].values()) - sum(vector.values())),
-        )
+        known, records = replica.state.vector, replica.teams().records(space)
+        if (erasures := replica.erased.digest) != self._erasures:
+            self._erasures = erasures
+            self._last.clear()
+        # A read that fails leaves nothing, since the history may no longer reach the last moment.
+        if (last := self._last.pop(space, None)) and known.dominates(last[0]):
+            if 2 * sum(vector.values()) < sum(known.values()) + sum(last[0].values()):
+                known, records = last
         records, until = records.copy(), Context(known).merge(Context(vector))
         if known != vector:
             after = Context(known.meet(vector))
@@ -55,5 +55,6 @@ class PastRecords:
             for key in changed:
                 past = await self._read((space, key), vector)
                 records.note(key, past.teams().share(space, key))
-        self._last[name] = vector, records
+        if erasures == self._erasures:
+            self._last[space] = vector, records
         return records

@@ -253,6 +253,19 @@ def test_node_catches_up_with_a_node_of_the_other_version(
 _CARTS = Policy(schema={"properties": {"items": {"maxItems": 2}}})
 
 
+def test_upcoming_value_converges_wherever_it_is_written(cluster: Cluster) -> None:
+    homes = {"Rome": "2020-01-01T00:00Z", "Oslo": "2120-01-01T00:00Z"}
+    for version, order in ((OLD, ("Oslo", "Rome")), (NEW, ("Rome", "Oslo"))):
+        facts = cluster.clients[version].space("crm").facts.of(user=version)
+        for home in order:
+            facts.set("Ann", "lives_in", home, valid_at=homes[home])
+    wait_for_equal_digests(*cluster.nodes.values())
+    for version, client in cluster.clients.items():
+        found = client.space("crm").facts.get_all(everybody=True)
+        assert [(len(fact.claims), fact.contested) for fact in found] == [(2, version == OLD)] * 2
+        assert version == OLD or [fact.object for fact in found] == ["Rome", "Rome"]
+
+
 def test_schema_is_refused_at_each_node_until_the_upgrade(cluster: Cluster, tmp_path: Path) -> None:
     source, export = tmp_path / "source.db", tmp_path / "shop.jsonl"
     with SyncMemory.open(f"sqlite:///{source}") as memory:

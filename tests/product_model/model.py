@@ -58,6 +58,8 @@ class Write:
     trust: int = 0
     hides: list[Write] = field(default_factory=list)
     was_hidden: bool = False
+    is_upcoming: bool = False
+    """Whether it is a claim that begins only after the run; all of these have one date."""
 
 
 @dataclass
@@ -154,9 +156,11 @@ class Model:
     # ------------------------------------------------------------------ places
 
     def write(self, place: Place, write: Write, *, beside: bool = False) -> None:
-        """Add a write. Unless it stands ``beside`` them, it supersedes those of its trust."""
+        """Add a write; unless it is ``beside`` them, it supersedes those of its trust and time."""
         earlier = self.places.setdefault(place, [])
         write.hides = [] if beside else [one for one in earlier if one.trust <= write.trust]
+        if write.value != REMOVED:
+            write.hides = [one for one in write.hides if one.is_upcoming == write.is_upcoming]
         for hidden in write.hides:
             hidden.was_hidden = True
         earlier.append(write)
@@ -175,6 +179,11 @@ class Model:
         """Return the live claims of each fact of a user, by its id."""
         own = [one for one in self.places if (*one[:2], one.field) == (space, "fact", user)]
         return {one.key: self.live(one) for one in own if self.live(one)}
+
+    def current(self, place: Place) -> list[Any]:
+        """Return the live values that have begun, or else the upcoming ones."""
+        upcoming = [one.value for one in self.places.get(place, []) if one.is_upcoming]
+        return [value for value in self.live(place) if value not in upcoming] or self.live(place)
 
     def relate(self, space: Space, user: str, first: str, second: str, write: Write) -> None:
         """Add a verdict, whose relation is the value of ``write``, on the present claims."""

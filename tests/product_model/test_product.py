@@ -183,6 +183,13 @@ def test_guest_through_postgresql_agrees_with_the_model() -> None:
 
 
 @pytest.mark.slow
+def test_upcoming_value_waits_through_a_move_an_import_an_undo_and_an_erasure() -> None:
+    names = ["plan_a_move", "keep_facts_per_user", "move_facts", "plan_a_move", "list_facts"]
+    names += ["look_back", "export_and_import", "undo", "plan_a_move", "erase"]
+    play(Record(), names, labels=SHOP, key=None, turns=Counter())
+
+
+@pytest.mark.slow
 def test_facts_keep_their_answers_through_a_move_an_undo_and_an_erasure() -> None:
     record = Record([Socket])
     writing = ["tell_a_change", "confirm_fact", "disagree", "update_or_delete_fact", "look_back"]

@@ -16,7 +16,7 @@ from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from crdtmem.api.facts.checks import check_count
-from crdtmem.api.facts.fact import Claim, Fact, Verdict, by_beginning
+from crdtmem.api.facts.fact import Claim, Fact, Verdict, by_beginning, is_ahead
 from crdtmem.api.facts.model_calls import waiting_out_rate_limits
 from crdtmem.api.facts.nearest import are_of_one_replica
 from crdtmem.api.shards.tenants import backend_of
@@ -303,7 +303,7 @@ class Judging:
         """Return whether neither stated times nor the order of writes say which claim is later."""
         if are_of_one_replica(earlier, later):
             return False
-        if None not in (earlier.valid_at_us, later.valid_at_us):
+        if is_ahead(later) or None not in (earlier.valid_at_us, later.valid_at_us):
             return earlier.valid_at_us == later.valid_at_us
         first, last = sorted((earlier, later), key=lambda fact: fact.order)
         try:

@@ -149,6 +149,16 @@ def test_deleted_replacement_outdates_only_if_it_had_begun(hours: int, is_outdat
     assert bool(ann.fact().replaced_by) == is_outdated
 
 
+def test_fact_replaces_another_before_and_after_its_next_value_begins() -> None:
+    ann = Ann()
+    paris, home = ann.add("Ann lives in Paris.").id, ann.lives("Rome").id
+    finish(ann.by().relate(home, "replaces", paris))
+    ann.lives("Oslo", valid_at=at(2))
+    for city in ("Rome", "Oslo"):
+        assert finish(ann.by().get(paris)).replaced_by[home].object == city
+        ann.wait(3)
+
+
 @pytest.fixture
 def regions() -> Iterator[Regions]:
     with Regions("eu") as opened:

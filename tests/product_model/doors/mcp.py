@@ -79,6 +79,10 @@ def _memory(fact: Any, *, weak: bool = False) -> dict[str, Any]:
     contested = {"contested": claims} if fact.contested or ids else {}
     contested |= {"replaced_by": [*fact.replaced_by]} if fact.replaced_by else {}
     contested |= {"true_until": as_text(fact.invalid_at_us)} if fact.invalid_at_us else {}
+    dated = [one for one in fact.claims or [fact] if (one.valid_at_us or 0) > one.recorded_at_us]
+    for one in dated[-1:]:
+        since = {"true_from": as_text(one.valid_at_us)}
+        contested |= since if str(one) == str(fact) else {"later": [{"text": str(one), **since}]}
     contested |= {"kind": fact.kind} if fact.kind else {}
     return {"id": fact.id, **_claim(fact), **contested, **({"weak": True} if weak else {})}
 

@@ -11,7 +11,7 @@ from crdtmem.api.facts.decision import DEFAULT_POLICY
 from tests.product_model.answers import differences
 from tests.product_model.calls import IT, MEMORY, items, plain, within
 from tests.product_model.doors.mcp import STREAM
-from tests.product_model.model import REMOVED, Model, Space
+from tests.product_model.model import REMOVED, Model, Place, Space
 from tests.product_model.step import Step, rule
 from tests.product_model.stories import ADDITIONS, changes_of
 
@@ -27,6 +27,10 @@ def compare_facts(step: Step, found: Any, model: Model, space: Space, user: str)
     shown = {fact.id: sorted({str(claim) for claim in fact.claims or [fact]}) for fact in found}
     held = model.facts(space, user)
     step.expect(shown, {name: sorted(set(texts)) for name, texts in held.items()})
+    for fact in found:
+        current = model.current(Place(space, "fact", fact.id, user))
+        assert str(fact) in current or fact.contested, (fact, current)
+        assert len(set(current)) > 1 or not fact.contested, (fact, current)
 
 
 def check_facts(step: Step, space: Space, user: str) -> None:
@@ -64,7 +68,7 @@ def _held(step: Step) -> dict[str, list[str]]:
 
 
 def _plain_facts(step: Step) -> list[str]:
-    """Return the ids of the facts that are sentences; the rule ``disagree`` writes the others."""
+    """Return the ids of the facts that are sentences; other rules keep the homes to themselves."""
     return [name for name, texts in _held(step).items() if " lives_in " not in texts[0]]
 
 
@@ -168,6 +172,21 @@ def backfill_fact(step: Step) -> None:
     old = step.write(facts_of(step).add(change.before, key="job", valid_at="2019-05-01T12:00:00Z"))
     step.expect((old["id"], old["action"]), (fact_id, "noop"))
     check_facts(step, step.labels, step.user)
+
+
+@rule
+def plan_a_move(step: Step) -> None:
+    """State a present home and one that begins after the run, in either order."""
+    family, facts = f"{step.user}'s family", facts_of(step)
+    for is_upcoming in step.one_of((True, False), (False, True)):
+        home = step.text("fact", step.user)
+        dates = {"valid_at": "2125-03-01T12:00:00Z"} if is_upcoming else {}
+        fact_id = step.write(facts.set(family, "lives_in", home, **dates))["id"]
+        write = step.written(f"{family} lives_in {home}", step.user, 0)
+        write.is_upcoming = is_upcoming
+        step.model.write(step.place("fact", fact_id, step.user), write)
+        check_facts(step, step.labels, step.user)
+    ask_everywhere(step, "Where does the family live?")
 
 
 @rule
