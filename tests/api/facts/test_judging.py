@@ -122,6 +122,19 @@ async def test_asynchronous_judge_has_begun_when_its_call_is_cancelled(memory):
         assert noting.asked == {(ROME, OSLO): 1}
 
 
+def test_upcoming_fact_of_another_region_is_no_conflict_and_outdates_nothing_yet():
+    async def body(regions):
+        facts = alice(regions[0])
+        oslo = await alice(regions[1], "bob").add(OSLO, valid_at="2125-01-01T00:00Z")
+        (rome,) = await added(facts, ROME)
+        await regions.exchange()
+        await facts.judge(Noting())
+        assert await relations(facts, oslo.id) == {rome: "replaces"}
+        assert await relations(facts, rome) == {}
+
+    in_regions(body, "eu", "us")
+
+
 def test_fact_that_knew_the_earlier_one_of_another_region_replaces_it():
     async def body(regions):
         (rome,) = await added(alice(regions[0]), ROME)
