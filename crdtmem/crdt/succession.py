@@ -127,12 +127,13 @@ def of_other_times(claim: _Claim, live: list[Entry], now_us: int, *, revises: bo
 
 def without_outdated(claims: tuple[Entry, ...]) -> tuple[Entry, ...]:
     """Return those of the ``current_claims`` from which no other one has certainly taken over."""
-    holding = [
-        one
-        for one in claims
-        if not any(is_outdated(one[1], e[1], e[2].recorded_us) for e in claims if e is not one)
-    ]
-    return tuple(holding) or claims
+    outdated = {
+        dot
+        for dot, claim, _ in claims
+        if "valid_at_us" in claim or "invalid_at_us" in claim
+        if any(is_outdated(claim, e[1], e[2].recorded_us) for e in claims if e[0] != dot)
+    }
+    return tuple([entry for entry in claims if entry[0] not in outdated]) or claims
 
 
 def staying_equals(

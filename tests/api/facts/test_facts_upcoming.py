@@ -16,8 +16,8 @@ from crdtmem.api.transfer.importing.formats import read_events
 from crdtmem.api.transfer.importing.writing import import_events
 from crdtmem.errors import InvalidValue
 from crdtmem.testing import Regions
+from tests.api.facts.anns_facts import HOUR_MS, Ann, homes
 from tests.api.facts.kernel_memory import finish
-from tests.api.facts.test_facts_succession import HOUR_MS, Ann, homes
 
 HOUR_US = 1_000 * HOUR_MS
 START_US = Ann().memory.node.now_us
