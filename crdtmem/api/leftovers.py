@@ -1,11 +1,10 @@
 """Finds the live entries that hold only deleted content, so that an export leaves them out.
 
-Files, blobs, streams and LangGraph's threads keep such *leftovers* for concurrent writers:
+Files, blobs and LangGraph's threads keep such *leftovers* for concurrent writers:
 
 - the record, links and contents of a deleted file, and a file's contents of a former kind;
 - the editions of a text, unless they are needed to merge it;
 - the parts of a blob, or of a large item of a store, that its register does not name;
-- the latest event of a stream, once a cut has deleted it;
 - the channels of a thread without checkpoints, and the content that only remainders need.
 
 An entry is a leftover only if stored data says so; a key that merely has such a form is exported.
@@ -29,12 +28,10 @@ from crdtmem.crdt.codec import pack, thaw
 from crdtmem.crdt.datatypes.codes import DOCUMENT, MAP, MULTI_VALUE, REGISTER
 from crdtmem.crdt.datatypes.document import updates_of
 from crdtmem.crdt.datatypes.member import parse_field
-from crdtmem.crdt.datatypes.stream import begin_of
-from crdtmem.crdt.entries import Entry, Field, Siblings, Slot, as_siblings
+from crdtmem.crdt.entries import Entry, Field, Slot, as_siblings
 from crdtmem.crdt.file_keys import file_of
 from crdtmem.crdt.own_records import CHANNELS, THREADS
-from crdtmem.crdt.streams.fields import EVENT, STREAM
-from crdtmem.crdt.table_walks import TableViews
+from crdtmem.replica.frozen_views import FrozenViews
 from crdtmem.replica.read_results import SpaceReader
 
 _OF_FILES: Final = frozenset({REGISTER, MULTI_VALUE, DOCUMENT, MAP})
@@ -51,10 +48,8 @@ _Place = tuple[int, str]
 class Leftovers:
     """The leftovers of one space, during one export."""
 
-    def __init__(self, views: TableViews, space: SpaceName, reader: SpaceReader) -> None:
+    def __init__(self, views: FrozenViews, space: SpaceName, reader: SpaceReader) -> None:
         self._views, self._space, self._reader = views, space, reader
-        # A file that is deleted after its record was exported must not arrive without content.
-        self._of_files: dict[str, set[_Place]] = {}
         self._of_threads: frozenset[str] | None = None
 
     def removed_from(self, datatype: int, key: str, place: Any) -> Any:
@@ -63,8 +58,6 @@ class Leftovers:
             return None
         if self._space[-3:-2] == (CHANNELS,) and key in self._unused_channels():
             return None
-        if datatype == STREAM:
-            return self._without_cut_events(key, place)
         return self._without_unnamed_parts(key, place) if datatype == MAP else place
 
     def _entries(self, key: str, space: SpaceName | None = None) -> tuple[Entry, ...]:
@@ -85,11 +78,9 @@ class Leftovers:
         ranked = [trust for trust, value in held if is_alive(value)]
         least = max(ranked, default=None) if self._reader.trust_ordered else None
         records = [value for trust, value in held if least is None or trust >= least]
-        needed = self._of_files.setdefault(file, set())
-        needed.update(_places_of_file(file, records))
-        if (datatype, key) == (MULTI_VALUE, file) and self._needs_editions(file, records):
-            needed.add((datatype, key))
-        return (datatype, key) not in needed
+        if (datatype, key) in _places_of_file(file, records):
+            return False
+        return (datatype, key) != (MULTI_VALUE, file) or not self._needs_editions(file, records)
 
     def _needs_editions(self, file: str, records: list[dict[str, Any]]) -> bool:
         """Return whether a file's editions merge into anything else than its document's text."""
@@ -123,13 +114,6 @@ class Leftovers:
         kept = {f: place[f] for f, path in paths.items() if unused.isdisjoint((path, path[:-1]))}
         return kept or None
 
-    def _without_cut_events(self, key: str, place: Mapping[Field, Slot]) -> Any:
-        begin = begin_of(self._views.state, self._space, key)
-        latest = as_siblings(place.get(EVENT))
-        if not any(begin.covers(entry[0]) for entry in latest):
-            return place
-        return {**place, EVENT: Siblings([one for one in latest if not begin.covers(one[0])])}
-
     def _unused_channels(self) -> frozenset[str]:
         """Return the keys among a thread's channels that only deleted checkpoints need."""
         if self._of_threads is None:
@@ -154,7 +138,7 @@ class Leftovers:
 
     def _keys(self, space: SpaceName, datatype: int) -> list[str]:
         table = self._views.state.tables.get((space, datatype))
-        return [] if table is None else list(self._views.of(table).slots)
+        return [] if table is None else self._views.keys(table)
 
     def _content_of(self, keys: list[str], space: SpaceName, parts: Transcripts) -> set[str]:
         """Return the keys among the channels that the checkpoints' records at some keys name."""

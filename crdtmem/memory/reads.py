@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import (
-    AsyncIterator,
+    AsyncGenerator,
     Callable,
     Generator,
     Iterable,
 )
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -24,7 +24,7 @@ from crdtmem.crdt.entries import unpack_dot
 from crdtmem.crdt.fold_index import marks_in
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.memory.memory_parts import MemoryParts
-from crdtmem.memory.one_shard import require_own, require_own_below
+from crdtmem.memory.one_shard import require_exportable, require_own, require_own_below
 from crdtmem.replica.select.newest import SelectOrders
 from crdtmem.replica.select.selection import (
     Page,
@@ -137,39 +137,28 @@ class LocalReads:
             self._runtime.subscriptions.append(self._key_orders)
         return self._key_orders
 
-    async def export_about(
+    async def export_among(
         self,
-        about: str,
-        *,
-        history: bool,
+        space: SpaceName | None,
+        about: str = "",
         words: Iterable[str] = (),
-        space: SpaceName | None = None,
         among: Callable[[SpaceName], bool] | None = None,
-    ) -> AsyncIterator[Iterable[dict[str, Any]]]:
-        """Yield the records of ``export`` about the person ``about``, in parts.
+        *,
+        history: bool = False,
+    ) -> AsyncGenerator[Iterable[dict[str, Any] | None]]:
+        """Yield the parts of ``export``, only of spaces for which ``among`` is true.
 
-        ``history`` adds the overwritten and deleted versions, and ``words`` the entries with these
-        texts. ``space`` limits the export to one space and its groups, and ``among`` to the spaces
-        for which it returns true.
-
-        Raises ``InvalidValue`` for an empty name, ``NotCaughtUp`` while this replica still fetches
-        older events, and ``HistoryGap`` if it cannot read the archive or, with ``history``, if
-        another member has a more complete history or a part of the history arrives meanwhile.
+        Raises as ``runtime.export`` says. With ``history`` it also raises ``HistoryGap`` if another
+        member has a more complete history, or a part of the history arrives meanwhile.
         """
-        from crdtmem.api.covered_spaces import covering
-        from crdtmem.runtime.subjects.export import export_subject
+        from crdtmem.runtime.export import Export
 
-        among = covering(self._runtime.engine.replica, space, among)
+        self._runtime.check_alive()
+        require_exportable(self._runtime.engine, space, about)
         async with self._memory.histories.exporting() if history else nullcontext():
-            async for part in export_subject(
-                self._runtime,
-                self._slicer,
-                about,
-                history=history,
-                words=words,
-                among=among,
-            ):
-                yield part
+            with closing(Export(self._runtime, self._slicer, space, among)) as export:
+                async for part in export.parts(about, words, history=history):
+                    yield export.checked(part)
 
     async def mentions_among(
         self,

@@ -13,8 +13,9 @@ In JSON, bytes are ``{"$bytes": base64}``, NaN and the infinities ``{"$float": "
 that has one of these names as a key is ``{"$dict": …}``.
 
 An import into an empty memory gives equal values, siblings included. Times, dots and regions are
-exported for information only, because every replica stamps its own writes. Only the records of one
-person's data carry the time of writing in their metadata, which an import keeps.
+exported for information only, because every replica stamps its own writes. Only the records of
+events, and of one person's data, carry the time of writing in their metadata, which an import
+keeps. ``runtime.export`` reads the events, which the state does not hold.
 """
 
 from __future__ import annotations
@@ -25,19 +26,17 @@ import json
 import math
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from copy import copy
-from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from crdtmem.api.covered_spaces import with_groups
-from crdtmem.api.transfer.import_notes import origin_of
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.api.transfer.import_notes import NOTE_OF_STREAM, origin_of
+from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.codec import freeze, pack, thaw
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE, DataType
 from crdtmem.crdt.datatypes.base import field_element, most_trusted
 from crdtmem.crdt.datatypes.bounded import NOBODY
-from crdtmem.crdt.datatypes.codes import DOCUMENT, REGISTER
+from crdtmem.crdt.datatypes.codes import DOCUMENT, FACT, REGISTER
 from crdtmem.crdt.datatypes.document import update_of, visible
-from crdtmem.crdt.datatypes.fact import CLAIM, FactType, part_of
+from crdtmem.crdt.datatypes.fact import CLAIM, part_of
 from crdtmem.crdt.datatypes.log import canonical_order
 from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.member import member_field, parse_field
@@ -61,9 +60,10 @@ from crdtmem.crdt.entries import (
     Siblings,
     Slot,
     as_siblings,
+    pack_dot,
 )
 from crdtmem.crdt.facts.findings import for_copy
-from crdtmem.crdt.facts.moves import as_if_unmoved, has_copies, without_pending
+from crdtmem.crdt.facts.moves import as_if_unmoved, has_copies
 from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.facts.verdicts import other_of
 from crdtmem.crdt.limits import Limits
@@ -72,14 +72,12 @@ from crdtmem.crdt.own_records import is_unlisted
 from crdtmem.crdt.policy import HIDDEN_SPACES, IMPORTS_SPACE, SYSTEM_SPACE, policy_key, policy_space
 from crdtmem.crdt.policy_choices import value_of
 from crdtmem.crdt.resolvers import EDITS, MERGE
-from crdtmem.crdt.slices import finish, sliced, sorted_in_slices
-from crdtmem.crdt.streams.event import Event
-from crdtmem.crdt.streams.fields import EVENT
+from crdtmem.crdt.slices import sliced, sorted_in_slices
+from crdtmem.crdt.streams.event import EventRow, event_of, operation_of
 from crdtmem.crdt.subjects import persons_of, with_persons
 from crdtmem.crdt.succession import overtaken
-from crdtmem.crdt.table_walks import TableViews
 from crdtmem.errors import InvalidValue
-from crdtmem.replica.fact_walks import listed_slot, tables_of
+from crdtmem.replica.facts.users import united
 from crdtmem.replica.read_results import SpaceReader, describe
 from crdtmem.replica.transaction import (
     OVERWRITTEN,
@@ -90,10 +88,10 @@ from crdtmem.replica.transaction import (
 )
 
 if TYPE_CHECKING:
-    from crdtmem.api.leftovers import Leftovers
     from crdtmem.crdt.table import Table
+    from crdtmem.replica.frozen_views import FrozenViews
     from crdtmem.replica.replica import Replica
-    from crdtmem.replica.subjects.erased import Found
+    from crdtmem.replica.subjects.erased import Chosen
 
 Record = dict[str, Any]
 _ExportedOperation = tuple[str, tuple[Any, ...], Entry, bool]
@@ -132,128 +130,156 @@ _FIELDS: Final = frozenset({
 })  # fmt: skip
 
 
+class PersonFilter(NamedTuple):
+    """The entries and events of one person, to which an export is limited."""
+
+    entries: dict[SpaceName, dict[tuple[int, SpaceName], dict[str, Chosen]]]
+    """The dots of the entries: by main space, by datatype and stored space, and by key."""
+    events: dict[SpaceKey, dict[int, None]]
+    """The dots of the events of each stream, in the order in which they were found."""
+    with_deleted: bool
+    """Whether to keep the deleted files, text and events that are still held."""
+
+
 def export_records(
     replica: Replica,
-    space: SpaceName | None,
+    views: FrozenViews,
     now_us: int,
+    spaces: list[SpaceName] | None = None,
     among: Callable[[SpaceName], bool] | None = None,
+    person: PersonFilter | None = None,
 ) -> Iterator[Record | None]:
-    """Yield a record per live entry, of one space or of all, sorted by space, type and key.
+    """Yield a record per entry of the views, sorted by space, type and key, but none of an event.
 
-    The facts of a space with users' spaces come user by user: see ``replica.fact_walks``. A spread
-    space comes with its groups; raises as ``with_groups`` does.
-
-    ``None`` is a pause, in which other work may be done. ``among`` filters the spaces. Writes may
-    happen between two records: each key is exported whole, in its state at that time.
+    The facts of a space with users' spaces come user by user. ``None`` is a pause, in which other
+    work may be done. ``spaces``, by default all, are filtered by ``among``.
     """
-    in_space = replica.state.in_space
-    if space is not None:
-        names = with_groups(replica, space)
-    else:
-        held = set(_spaces_with_policy(replica))
-        for some in sliced(list(in_space)):
+    if person is not None:
+        spaces = list(person.entries)
+    elif spaces is None:
+        held = set(_spaces_with_policy(views))
+        for some in sliced(list(replica.state.in_space)):
             held.update([main_space_of(name) for name in some if name not in HIDDEN_SPACES])
             yield None
-        names = yield from sorted_in_slices(list(held))
-    cluster, views = _cluster_of(replica), TableViews(replica.state, 0)
-    for number, name in enumerate(names, 1):
+        spaces = list(held)
+    cluster = _cluster_of(replica)
+    for number, name in enumerate((yield from sorted_in_slices(spaces)), 1):
         if number % _SPACES_PER_SLICE == 0:
             yield None
         if among is not None and not among(name):
             continue
         # A policy comes last, because on import its quota could refuse the records after it.
         # Without a quota, ``facts_per_user`` comes first, so that it places the imported facts.
-        policy = replica.policy(name)
+        policy = views.policy(name)
+        policies = [] if person else [*_policy_records(views, name, now_us)]
         is_policy_first = policy.facts_per_user and not policy.has_quota
-        if is_policy_first:
-            yield from _policy_records(replica, name, now_us)
-        codes = {*in_space.get(name, ()), FactType.code}
-        leftovers = _leftovers(views, name, SpaceReader(now_us, policy))
-        for code in [] if is_unlisted(name) else sorted(codes):
-            for table in tables_of(replica, name, code):
-                if table is None:
-                    yield None
-                else:
-                    yield from _table_records(replica, views, table, leftovers, cluster, now_us)
-        if not is_policy_first:
-            yield from _policy_records(replica, name, now_us)
+        yield from policies if is_policy_first else ()
+        reader = SpaceReader(now_us, policy, outsiders=replica.state.outsiders)
+        for record in _space_records(replica, views, name, reader, person):
+            if record is not None and counted_by(record) is not None:
+                _add_parts(record, views, cluster)
+            yield record and with_digests(record, keeps_time=person is not None)
+        yield from () if is_policy_first else policies
 
 
-def _leftovers(views: TableViews, space: SpaceName, reader: SpaceReader) -> Leftovers:
+def _space_records(
+    replica: Replica,
+    views: FrozenViews,
+    name: SpaceName,
+    reader: SpaceReader,
+    person: PersonFilter | None,
+) -> Iterator[Record | None]:
+    """Yield the records of one space, without their digests."""
     # Imported here, since it loads the library of documents, and every command needs this module.
     from crdtmem.api.leftovers import Leftovers
 
-    return Leftovers(views, space, reader)
-
-
-def _table_records(
-    replica: Replica,
-    views: TableViews,
-    table: Table,
-    leftovers: Leftovers,
-    cluster: str,
-    now_us: int,
-) -> Iterator[Record | None]:
-    """Yield the records of one datatype in a space."""
-    name, kind = main_space_of(table.space), DATATYPES_BY_CODE[table.datatype]
-    notes = replica.state.find(IMPORTS_SPACE, REGISTER)
-
-    def records_of(key: str) -> Iterator[Record | None]:
-        place = listed_slot(views, replica.facts.users, table, key)
-        gone = replica.state.outsiders
-        reader = SpaceReader(now_us, replica.policy(name), outsiders=gone).of_key(place)
-        reader = reader.of_value(kind.code, key)
-        if place is None or not kind.exists(place, reader):
-            return
-        place = leftovers.removed_from(kind.code, key, place)
-        operations = [] if place is None else list(_operations(kind, place, reader))
-        if kind.code == DOCUMENT:
-            operations = yield from _without_removed_text(operations)
-        if not operations:
+    leftovers, users = Leftovers(views, name, reader), replica.facts.users
+    with_deleted = person is not None and person.with_deleted
+    chosen = person.entries[name] if person else {}
+    tables: Iterable[tuple[int, SpaceName]] = sorted(chosen)
+    if person is None and not is_unlisted(name):
+        spaces = yield from sorted_in_slices(list(users.of(name)))
+        codes = sorted({*replica.state.in_space.get(name, ()), FACT})
+        tables = ((code, space) for code in codes for space in [name, *spaces * (code == FACT)])
+    for number, (code, space) in enumerate(tables, 1):
+        if number % _SPACES_PER_SLICE == 0:
             yield None
-        for made in operations:
-            record = _record_of_entry(name, kind, key, made, reader, notes)
-            if counted_by(record) is not None:
-                _add_parts(record, replica, cluster)
-            yield _with_digests(record)
-
-    yield from views.load(table)
-    for key in (yield from sorted_in_slices(list(views.of(table).slots))):
-        yield from read_anew_after_erasures(replica, partial(records_of, key))
-
-
-def read_anew_after_erasures[T: Record | None](
-    replica: Replica, read: Callable[[], Iterable[T]]
-) -> Iterator[T]:
-    """Yield the records of one key; if an erasure comes between two, the rest of a new read."""
-    sent: list[Record] = []
-    while True:
-        erasures, known = replica.erased.digest, {*map(_identity_of, sent)}
-        for record in read():
-            if record is not None:
-                if known and _identity_of(record) in known:
-                    continue
-                sent.append({**record})  # The reader may change the record.
-            yield record
-            if replica.erased.digest != erasures:
-                break
-        else:
-            return
+        if (table := replica.state.find(space, code)) is None:
+            continue
+        yield from views.load(table)
+        dots = chosen.get((code, space), {})
+        for key in (yield from sorted_in_slices(list(dots) or views.keys(table))):
+            if code == FACT:
+                yield from users.catch_up(name)
+                holders = views.spaces_of_fact(space, key)
+                # A fact that lies in several tables is exported with the first.
+                is_listed = person is not None or holders[:1] == [space]
+                place = united([views.slot(holder, code, key) for holder in holders * is_listed])
+            else:
+                place = views.slot(space, code, key)
+            if place is not None and not with_deleted:
+                place = leftovers.removed_from(code, key, place)
+            hit = name, code, key, dots.get(key)
+            yield from key_records(replica, hit, place, reader, with_deleted=with_deleted)
 
 
-def _identity_of(record: Record) -> bytes:
-    """Return what tells a record from the others of its key, also after a counter has changed."""
-    if (counted := counted_by(record)) is not None:
-        return pack([*counted[:2], _COUNTED[counted[2]]])
-    return pack([record["dot"], record["operation"], record["arguments"]])
+def key_records(
+    replica: Replica,
+    hit: tuple[SpaceName, int, str, Chosen | None],
+    place: Any,
+    reader: SpaceReader,
+    *,
+    with_deleted: bool,
+) -> Iterator[Record | None]:
+    """Yield the records of the chosen entries of a key, by default of all, without their digests.
+
+    ``with_deleted`` keeps the content of these entries that others have deleted.
+    """
+    name, code, key, chosen = hit
+    kind, part, operations = DATATYPES_BY_CODE[code], place, []
+    if place is not None:
+        reader = reader.of_key(place).of_value(code, key)
+        part = place if chosen is None else _part_of(kind, place, chosen)
+        if kind.exists(place, reader) or with_deleted:
+            operations = list(_operations(kind, part, reader))
+    if operations and not with_deleted:
+        whole = operations if chosen is None else list(_operations(kind, place, reader))
+        operations = yield from _still_shown(kind, operations, whole)
+    if not operations:
+        yield None
+    notes = replica.state.find(IMPORTS_SPACE, REGISTER)
+    for made in operations:
+        yield _record_of_entry(name, kind, key, made, reader, notes)
 
 
-def _without_removed_text(
-    operations: list[_ExportedOperation],
+def _part_of(kind: DataType, place: Any, chosen: Chosen) -> Any:
+    """Return a place with only the chosen entries."""
+    fields = place if kind.nested else {None: place}
+    kept = {
+        field: Siblings([entry for entry in as_siblings(fields.get(field)) if entry[0] in dots])
+        for field, dots in chosen.items()
+    }
+    return kept if kind.nested else kept[None]
+
+
+def _still_shown(
+    kind: DataType, operations: list[_ExportedOperation], whole: list[_ExportedOperation]
 ) -> Generator[None, None, list[_ExportedOperation]]:
-    """Return all operations of a document, without the content that any of them deletes."""
-    updates = yield from without_removed([arguments[0] for _, arguments, _, _ in operations])
-    return [(one[0], (update,), *one[2:]) for one, update in zip(operations, updates, strict=True)]
+    """Return some of a key's operations without the content that any of the ``whole`` hides."""
+    if kind.code == DOCUMENT:
+        updates = yield from without_removed([arguments[0] for _, arguments, _, _ in whole])
+        own = {entry[0] for _, _, entry, _ in operations}
+        pairs = zip(whole, updates, strict=True)
+        return [(made[0], (update,), *made[2:]) for made, update in pairs if made[2][0] in own]
+    if operations is whole:
+        return operations
+    shown = {pack(made[1]) for made in whole if _may_lose_to_removal(made)}
+    return [made for made in operations if not _may_lose_to_removal(made) or pack(made[1]) in shown]
+
+
+def _may_lose_to_removal(made: _ExportedOperation) -> bool:
+    """Return whether an operation adds to a set, or to a remove-wins set within a map."""
+    return made[0] == "add" or (made[0] == "apply" and made[1][1] == "set_remove_wins")
 
 
 def _record_of_entry(
@@ -277,71 +303,9 @@ def _record_of_entry(
     if _records_changes(made[2], reader):
         changes = thaw(exported_changes(made[2]))
         record["metadata"] = {**record.get("metadata", {}), CHANGES: changes}
-    if (origin := origin_of(notes, made[2])) is not None:
+    if origin := origin_of(notes, made[2][0], made[2][2].metadata.get(OPERATION_ID)):
         record.setdefault("metadata", {}).setdefault(ORIGIN, origin)
     return record
-
-
-# ------------------------------------------------------------------ of one person
-
-
-def records_of_search_hit(
-    replica: Replica, found: Found, now_us: int, *, with_deleted: bool
-) -> Iterator[Record]:
-    """Yield the records of the entries that a search for a person found under one key.
-
-    Events are left out: the caller reads them from the store, which has all of them.
-    ``with_deleted`` keeps the deleted files and text that these entries still hold.
-    """
-    space, code, key, chosen = found
-    name, kind, place = (
-        main_space_of(space),
-        DATATYPES_BY_CODE[code],
-        replica.views.slot(space, code, key),
-    )
-    place = without_pending(place) if code == FactType.code else place
-    if place is None:
-        return
-    reader = SpaceReader(now_us, replica.policy(name)).of_key(place).of_value(code, key)
-    if not with_deleted:
-        leftovers = _leftovers(replica.views, name, SpaceReader(now_us, replica.policy(name)))
-        if (place := leftovers.removed_from(code, key, place)) is None:
-            return
-    fields = place if kind.nested else {None: place}
-    kept = {
-        field: Siblings([one for one in as_siblings(fields.get(field)) if one[0] in dots])
-        for field, dots in chosen.items()
-        if field != EVENT or not isinstance(kind, StreamType)
-    }
-    part = kept if kind.nested else kept[None]
-    if isinstance(kind, StreamType | FactType) or kind.exists(part, reader):
-        notes = replica.state.find(IMPORTS_SPACE, REGISTER)
-        operations = list(_operations(kind, part, reader))
-        for made in operations if with_deleted else _still_shown(operations, kind, place, reader):
-            yield _with_write_time(_record_of_entry(name, kind, key, made, reader, notes))
-
-
-def _still_shown(
-    operations: list[_ExportedOperation], kind: DataType, place: Any, reader: SpaceReader
-) -> list[_ExportedOperation]:
-    """Return the operations of some entries without the content that other entries there hide."""
-    if not kind.exists(place, reader):
-        return []
-    if kind.code == DOCUMENT:
-        whole = finish(_without_removed_text(list(_operations(kind, place, reader))))
-        own = {entry[0] for _, _, entry, _ in operations}
-        return [made for made in whole if made[2][0] in own]
-    if not any(map(_may_lose_to_removal, operations)) or kind.name == "set":
-        return operations
-    shown = {
-        pack(made[1]) for made in _operations(kind, place, reader) if _may_lose_to_removal(made)
-    }
-    return [made for made in operations if not _may_lose_to_removal(made) or pack(made[1]) in shown]
-
-
-def _may_lose_to_removal(made: _ExportedOperation) -> bool:
-    """Return whether an operation adds to a set, or to a remove-wins set within a map."""
-    return made[0] == "add" or (made[0] == "apply" and made[1][1] == "set_remove_wins")
 
 
 def overwritten_records(
@@ -352,36 +316,29 @@ def overwritten_records(
     place = {field: entry} if kind.nested else entry
     for operation, arguments, _, _ in _operations(kind, place, SpaceReader(0)):
         made = OVERWRITTEN, (operation, *arguments), entry, False
-        yield _with_write_time(_record(main_space_of(name), kind.name, key, made))
+        yield with_digests(_record(main_space_of(name), kind.name, key, made), keeps_time=True)
 
 
-def event_record(space: SpaceName, stream: str, event: Event) -> Record:
-    """Return the record that publishes an event again."""
+def event_record(row: EventRow, notes: Table | None) -> Record:
+    """Return the record that publishes an event again; ``notes`` are those of imports."""
+    event, dot = event_of(row), pack_dot(row.replica, row.sequence)
+    origin = notes and origin_of(notes, dot, operation_of(row.data), NOTE_OF_STREAM)
     arguments = [event.value, event.kind, event.key, event.headers or None, event.answers]
     while len(arguments) > 1 and not arguments[-1]:
         arguments.pop()
     record: Record = {
-        "space": list(space),
+        "space": list(row.space),
         "type": StreamType.name,
-        "key": stream,
+        "key": row.stream,
         "operation": "publish",
         "arguments": arguments,
         "author": event.author,
         "region": event.region,
         "time_us": event.at_us,
         "dot": event.dot,
-        "metadata": thaw(with_persons({}, event.about)),
+        "metadata": thaw(with_persons({ORIGIN: origin} if origin else {}, event.about)),
     }
-    return _with_write_time(record)
-
-
-def _with_write_time(record: Record) -> Record:
-    """Add the original time of writing and the digests to a record's metadata; return the record.
-
-    An import keeps that time.
-    """
-    record["metadata"] = {WRITTEN: record["time_us"], **record.get("metadata", {})}
-    return _with_digests(record)
+    return with_digests(record, keeps_time=True)
 
 
 def _records_changes(entry: Entry, reader: SpaceReader) -> bool:
@@ -391,21 +348,19 @@ def _records_changes(entry: Entry, reader: SpaceReader) -> bool:
     )
 
 
-def _spaces_with_policy(replica: Replica) -> Iterator[SpaceName]:
-    system = replica.state.find(SYSTEM_SPACE, REGISTER)
-    for key in () if system is None else list(system.slots):
-        if (named := policy_space(key)) is not None:
-            yield named
+def _spaces_with_policy(views: FrozenViews) -> Iterable[SpaceName]:
+    system = views.state.find(SYSTEM_SPACE, REGISTER)
+    return filter(None, map(policy_space, () if system is None else views.keys(system)))
 
 
-def _policy_records(replica: Replica, space: SpaceName, now_us: int) -> Iterator[Record]:
+def _policy_records(views: FrozenViews, space: SpaceName, now_us: int) -> Iterator[Record]:
     """Yield the record of a space's policy, if one is set."""
-    system, key = replica.state.find(SYSTEM_SPACE, REGISTER), policy_key(space)
-    live = SpaceReader(now_us).live(None if system is None else system.slots.get(key))
+    key = policy_key(space)
+    live = SpaceReader(now_us).live(views.slot(SYSTEM_SPACE, REGISTER, key))
     if live:
         latest = max(live, key=_write_order)
         made = "set", (value_of(live),), latest, False
-        yield _with_digests(_record(SYSTEM_SPACE, "register", key, made))
+        yield with_digests(_record(SYSTEM_SPACE, "register", key, made))
 
 
 def admission_key(replica_id: int) -> str:
@@ -466,12 +421,14 @@ def _digests_of(record: Record) -> list[str]:
     return [digest_of(*place), digest_of(to_json(content))]
 
 
-def _with_digests(record: Record) -> Record:
+def with_digests(record: Record, *, keeps_time: bool = False) -> Record:
     """Add the digests of a record's location and content to its metadata; return the record.
 
-    An import uses them to detect that the exported file was edited.
+    An import uses them to detect that the exported file was edited. ``keeps_time`` also adds the
+    original time of writing, which an import keeps.
     """
-    record["metadata"] = {**record.get("metadata", {}), _DIGESTS: _digests_of(record)}
+    written = {WRITTEN: record["time_us"]} if keeps_time else {}
+    record["metadata"] = {**written, **record.get("metadata", {}), _DIGESTS: _digests_of(record)}
     return record
 
 
@@ -528,11 +485,9 @@ def counter_key(space: Iterable[str], record: Mapping[str, Any]) -> str:
     return "counter:" + hashlib.blake2b(named.encode(), digest_size=16).hexdigest()
 
 
-def _add_parts(record: Record, replica: Replica, cluster: str) -> None:
+def _add_parts(record: Record, views: FrozenViews, cluster: str) -> None:
     """Add to a counter's record how much each cluster has counted: this one, and imported ones."""
-    table = replica.state.find(IMPORTS_SPACE, MapType.code)
-    key = counter_key(record["space"], record)
-    slot = None if table is None else table.slots.get(key)
+    slot = views.slot(IMPORTS_SPACE, MapType.code, counter_key(record["space"], record))
     parts: dict[str, Any] = {}
     if slot is not None:
         parts = DATATYPES["map"].value(slot, SpaceReader(0))
@@ -580,6 +535,8 @@ def _record(space: SpaceName, datatype: str, key: str, made: _ExportedOperation)
 
 def _operations(kind: DataType, place: Any, reader: SpaceReader) -> Iterator[_ExportedOperation]:
     """Yield the operations that would write this place again."""
+    if not (kind.code == FACT or kind.exists(place, reader)):
+        return
     if kind.name == "map":
         yield from _map_operations(place, reader)
     elif kind.nested:
@@ -723,7 +680,7 @@ def _map_operations(
     for path, code in sorted(members, key=lambda at: (ranks.get(at, 0), at)):
         inner = members[path, code]
         kind = DATATYPES_BY_CODE.get(code)
-        if kind is None or not kind.exists(inner, reader):
+        if kind is None:
             continue
         own = reader.of_member(member_field(path, code)) if code == REGISTER else reader
         for operation, arguments, entry, sibling in _operations(kind, inner, own):

@@ -20,10 +20,7 @@ from typing import Any, Final, NamedTuple
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.columns import as_distances, distance_bytes, distances_of
 from crdtmem.crdt.entries import (
-    OPERATION_ID,
     SEQUENCE_MASK,
-    Entry,
-    Slot,
     as_siblings,
     pack_dot,
     unpack_dot,
@@ -32,6 +29,9 @@ from crdtmem.crdt.table import Table
 
 NOTE: Final = "rows:"
 """The prefix of the key with a note of exported records."""
+
+NOTE_OF_STREAM: Final = NOTE + "stream:"
+"""The prefix of such a key if all records publish an event, which keeps no metadata."""
 
 NOTE_OF_OTHERS: Final = "others:"
 """The prefix of the key with a note of other events."""
@@ -109,23 +109,19 @@ def pack_event_digests(contents: Iterable[tuple[str, str]]) -> bytes:
     return b"".join([bytes.fromhex(key[:_HALF] + content) for key, content in contents])
 
 
-def origin_of(notes: Table | None, entry: Entry) -> str | None:
+def origin_of(notes: Table | None, dot: int, identity: Any, prefix: str = NOTE) -> str | None:
     """Return the dot, as text, that an imported entry had in the memory which first wrote it.
 
-    The dot is looked up in the note of the entry's transaction. Returns ``None`` if no note covers
-    the entry.
+    The dot is looked up in the note of the entry's transaction, whose operation id is ``identity``.
+    Returns ``None`` if no note covers the entry.
     """
-    dot, _, stamp = entry
-    identity = stamp.metadata.get(OPERATION_ID)
     if notes is None or type(identity) is not bytes or len(identity) != _ID_BYTES:
         return None
-    slot: Slot | None = notes.slots.get(NOTE + identity.hex())
     # Two regions may have imported the same records.
-    for first, value, other in as_siblings(slot):
-        if (other.order, other.replica) == (stamp.order, stamp.replica):
-            origins = unpack_note(value).origins
-            if 0 < dot - first <= len(origins):
-                return str(unpack_dot(origins[dot - first - 1]))
+    for first, value, _ in as_siblings(notes.slots.get(prefix + identity.hex())):
+        origins = unpack_note(value).origins
+        if 0 < dot - first <= len(origins):
+            return str(unpack_dot(origins[dot - first - 1]))
     return None
 
 

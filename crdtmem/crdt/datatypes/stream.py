@@ -188,22 +188,26 @@ class StreamType(NestedType):
     def operations_of(
         self, place: Mapping[Field, Slot], reader: Reader
     ) -> list[tuple[str, tuple[Any, ...], Entry, bool]]:
-        """Return the operations with which an import restores the latest events and the attributes.
+        """Return the operations with which an import restores the attributes and the groups.
 
-        Each item is ``(operation name, arguments, original entry, has siblings)``. Attributes come
-        after the events, so that a rule cannot refuse an event that is older than the rule.
+        Each item is ``(operation name, arguments, original entry, has siblings)``.
         """
-        latest = reader.live(place.get(EVENT))
-        attributes = {
-            name: exported_rule(value) if name.startswith(RULE) else value
-            for name, value in self.value(place, reader).get("attributes", {}).items()
-        }
+        read = self.value(place, reader)
         return [
-            *(("publish", entry[1], entry, len(latest) > 1) for entry in latest),
-            *(
-                ("set", (name, value), max(reader.live(place[ATTRIBUTE + name])), False)
-                for name, value in attributes.items()
-            ),
+            (
+                operation,
+                (
+                    name,
+                    exported_rule(value) if (prefix + name).startswith(ATTRIBUTE + RULE) else value,
+                ),
+                max(reader.live(place[prefix + name])),
+                False,
+            )
+            for operation, prefix, part in (
+                ("set", ATTRIBUTE, "attributes"),
+                ("commit", GROUP, "groups"),
+            )
+            for name, value in read.get(part, {}).items()
         ]
 
     def exists(self, place: Mapping[Field, Slot] | None, reader: Reader) -> bool:

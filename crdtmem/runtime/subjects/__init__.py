@@ -13,7 +13,7 @@
 - ``closing``: finishes the erasures of a memory that is being closed.
 - ``waits``: records why a member cannot finish an erasure.
 - ``receipts``: builds and checks the signed proof.
-- ``export``: everything about one subject, as records for ``crdtmem import``.
+- ``export``: the filter that limits an export to one subject.
 """
 
 from __future__ import annotations

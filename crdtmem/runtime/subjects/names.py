@@ -12,19 +12,23 @@ from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
-from crdtmem.api.transfer.export import Record, record_transaction, records_of_search_hit
+from crdtmem.api.transfer.export import Record, key_records, record_transaction, with_digests
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.base import field_element
+from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.datatypes.set import AddWinsSet, RemoveWinsSet
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import ORIGIN, Field, as_siblings
+from crdtmem.crdt.facts.moves import without_pending
+from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.table import Table
 from crdtmem.crdt.table_walks import walk
+from crdtmem.replica.read_results import SpaceReader
 from crdtmem.replica.replica import Replica
 from crdtmem.replica.subjects.erased import Found
 from crdtmem.replica.transaction import Transaction
@@ -71,7 +75,11 @@ def plan_renames(
                 for field, slot in fields.items()
             }
             place = table.space, table.datatype, key
-            for record in records_of_search_hit(replica, (*place, dots), now_us, with_deleted=True):
+            held, hit = table.slots[key], (main_space_of(table.space), table.datatype, key, dots)
+            held = without_pending(held) if table.datatype == FACT else held
+            reader = SpaceReader(now_us, replica.policy(table.space))
+            for record in filter(None, key_records(replica, hit, held, reader, with_deleted=True)):
+                with_digests(record, keeps_time=True)
                 written = record_transaction([_renamed(record, names)], replica.limits)
                 if erasure:
                     named = pack((erasure, table.space, table.datatype, key, record["dot"]))

@@ -59,7 +59,7 @@ def next_originals(
 ) -> EventPage:
     """Return the next events that are originals; ``gone`` covers the cut and archived events."""
     page = table.read(space, stream, after, **selected)
-    return replace(page, rows=_first_copies(table, page.rows, CANONICAL, gone))
+    return replace(page, rows=first_copies(table, page.rows, CANONICAL, gone))
 
 
 def last_page(
@@ -76,7 +76,7 @@ def last_page(
     wanted, rank = limit, CANONICAL if originals else _rank(selected)
     while True:
         page = table.read(space, stream, gone, newest_first=True, limit=wanted, **selected)
-        rows = _first_copies(table, page.rows, rank, gone)
+        rows = first_copies(table, page.rows, rank, gone)
         if len(rows) >= limit or len(page.rows) < wanted:
             return replace(page, rows=rows[-limit:])
         wanted *= 2
@@ -84,7 +84,7 @@ def last_page(
 
 def slice_of(table: EventTable, after: VersionVector, page: EventPage) -> Slice:
     """Return a page in canonical order as a slice, of which only the originals are archived."""
-    kept = {(row.replica, row.sequence): row for row in _first_copies(table, page.rows, CANONICAL)}
+    kept = {(row.replica, row.sequence): row for row in first_copies(table, page.rows, CANONICAL)}
     rows = [kept.get((row.replica, row.sequence), row) for row in page.rows]
     copies = frozenset([(row.replica, row.sequence) for row in rows]).difference(kept)
     later = _copies(table, list(kept.values()))
@@ -115,7 +115,7 @@ def _copies(table: EventTable, rows: list[EventRow]) -> dict[tuple[int, int], li
     return table.copies_of(rows[0].space, rows[0].stream, dots) if rows else {}
 
 
-def _first_copies(
+def first_copies(
     table: EventTable, rows: list[EventRow], rank: Rank, gone: Mapping[int, int] | None = None
 ) -> list[EventRow]:
     """Return the events that rank before all their copies, of which ``gone`` covers none."""

@@ -573,7 +573,7 @@ async def test_position_outlasts_the_erasure_of_its_transaction(shop: Shop, shar
 
 
 @in_shop
-async def test_undo_and_export_leave_a_group_alone(shop: Shop) -> None:
+async def test_undo_leaves_a_group_alone_and_an_export_has_only_its_position(shop: Shop) -> None:
     await shop.publish(3)
     stream = shop.memory.session(author="bot").space("shop").stream("orders")
     one = await stream.subscribe("billing", shared=True)
@@ -583,7 +583,8 @@ async def test_undo_and_export_leave_a_group_alone(shop: Shop) -> None:
     (undone,) = await shop.memory.undo(author="bot", since=0)
     assert len(undone.left) == 1
     assert await stream.group("billing") == before
-    assert "billing" not in str([line async for line in shop.memory.export()])
+    records = [record async for record in shop.memory.export() if "billing" in str(record)]
+    assert [record["operation"] for record in records] == ["commit"]
 
 
 # ------------------------------------------------------------------ refusals

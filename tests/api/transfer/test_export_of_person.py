@@ -127,8 +127,8 @@ def test_import_says_what_was_erased_with_its_person(tmp_path: Path) -> None:
             totals = await _imported(memory, path, restore=True)
             ((reason, count),) = totals.skipped.items()
             assert "erased" in reason
-            # All but the rain, and the latest event: its stream is still there.
-            assert count == len(records) - 2
+            # All but the rain, and the three events: their stream is still there.
+            assert count == len(records) - 4
             assert await memory.mentions(about="alice") == []
             assert await memory.space("notes").get("weather") == "rain"
             # The file of a memory that nobody was erased from is new there.

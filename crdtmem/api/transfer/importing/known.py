@@ -44,12 +44,14 @@ from crdtmem.api.transfer.import_notes import (
     BEFORE_NOTES,
     NOTE,
     NOTE_OF_OTHERS,
+    NOTE_OF_STREAM,
     ContentDigests,
     Note,
     operation_id_of_note,
     pack_event_digests,
     unpack_note,
 )
+from crdtmem.api.transfer.importing.event_copies import EventCopies
 from crdtmem.api.transfer.importing.events import (
     ImportEvent,
     located_error,
@@ -199,6 +201,7 @@ class ImportPlanner:
         self._stored = StoredKeys(memory)
         self._held = HeldFacts(memory, self._stored)
         self._teams = TeamMoves()
+        self.copies = EventCopies(memory)
         self._renewals = Renewals(memory)
         self._unmarked = UnmarkedImports(memory, space, self._stored)
         # The groups of the latest exported facts by their ids: only a claim names its user.
@@ -321,6 +324,7 @@ class ImportPlanner:
         for number, row in enumerate(rows, 1):
             if number % _EVENTS_PER_TURN == 0:
                 await asyncio.sleep(0)
+            self.copies.note(row)
             known = self._is_noted(row) or any(held[key] is not None for key in row.markers)
             if row.is_counted and row.dots:
                 if await self._is_partly_in_backup(row):
@@ -360,6 +364,7 @@ class ImportPlanner:
                 group = []
                 continue
             with locating_errors(row.event):
+                row = await self.copies.translated(row)
                 merged = row if self._restore else await self._held.merged(row)
             if merged is None:
                 part.skipped[_OUTDATED] += 1
@@ -500,7 +505,7 @@ class ImportPlanner:
             origins = [row.dots[-1] for row in rows]
             note = Note(rows[0].target, origins, [row.dots[0] for row in rows]).packed()
             transaction.operation_id = operation_id_of_note(note)
-            key = NOTE + transaction.operation_id.hex()
+            key = (NOTE_OF_STREAM if rows[0].is_event else NOTE) + transaction.operation_id.hex()
             transaction.put(IMPORTS_SPACE, REGISTER, key, note)
             if rows[0].is_plain:
                 for row in rows:

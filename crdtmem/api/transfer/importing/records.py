@@ -86,6 +86,11 @@ class RecordRow:
         return bool(self.record["operation"] == OVERWRITTEN)
 
     @property
+    def is_event(self) -> bool:
+        """Whether the record publishes an event."""
+        return bool(self.record["operation"] == "publish")
+
+    @property
     def is_counted(self) -> bool:
         """Whether the record has the total of a counter."""
         return counted_by(self.record) is not None
@@ -118,7 +123,7 @@ class RecordRow:
         """A key for batching: only records with equal keys may share a transaction."""
         record = self.record
         named = self.can_use_note and (self.is_plain, self.target)
-        return record.get("author"), record.get("trust"), named
+        return record.get("author"), record.get("trust"), named, self.is_event
 
 
 class KeyContents:

@@ -16,12 +16,17 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
-from itertools import groupby
+from itertools import chain, groupby
 from typing import Any, Final
 
 from crdtmem.api.covered_spaces import without_group
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.transfer.export import digest_of, record_transaction
+from crdtmem.api.transfer.importing.event_copies import (
+    EventCopies,
+    has_references,
+    split_at_references,
+)
 from crdtmem.api.transfer.importing.events import (
     ImportEvent,
     located_error,
@@ -190,10 +195,12 @@ async def import_events(
     ``Space.spread_facts`` finds them. ``on_commit`` is called after each commit. Raises the error
     of the first failing event, with its line and the number of events already written; those stay.
     """
-    writer = _Writer(memory, on_commit, subjects_of(about) if about else ())
     planner = ImportPlanner(memory, space, redirect=redirect, restore=restore, spread=spread)
+    writer = _Writer(memory, on_commit, subjects_of(about) if about else (), planner.copies)
     try:
-        for part in _parts(events):
+        for part in chain.from_iterable(map(split_at_references, _parts(events))):
+            if any(map(has_references, part)):
+                await writer.finish()
             try:
                 planned = await planner.plan(part)
             except CrdtmemError as error:
@@ -268,8 +275,9 @@ class _Writer:
         memory: MemoryProtocol,
         on_commit: Callable[[ImportTotals], None] | None,
         about: tuple[str, ...],
+        copies: EventCopies,
     ) -> None:
-        self._about = about
+        self._about, self._copies = about, copies
         self._memory = memory
         self._on_commit = on_commit
         self._open: dict[asyncio.Task[None], int] = {}
@@ -336,6 +344,7 @@ class _Writer:
                 self.totals.refused.append(named)
                 return
             raise named from error
+        self._copies.note_committed(planned.transaction, planned.events, committed.results)
         totals = self.totals
         totals.events += len(planned.events)
         totals.operations += sum(
