@@ -96,7 +96,7 @@ _GROUPS: Final = {
         "stream": CommandEntry("crdtmem.cli.streams", "Publish events, and read or follow them."),
         "files": CommandEntry("crdtmem.cli.files", "List and read files, now or in the past."),
         "import": CommandEntry("crdtmem.cli.import_files", "Write the events of files."),
-        "export": CommandEntry("crdtmem.cli.export", "Write all live entries as JSON lines."),
+        "export": CommandEntry("crdtmem.cli.export", "Write all events and entries as JSON lines."),
         "bridge": CommandEntry(
             "crdtmem.cli.bridge", "Keep PostgreSQL or another system equal to a memory."
         ),

@@ -1,4 +1,4 @@
-"""``crdtmem export``: writes every live entry as a line of JSON."""
+"""``crdtmem export``: writes every event and live entry as a line of JSON."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def export_command(
     as_json: bool,
     **where: Any,
 ) -> None:
-    """Write every live entry as JSON lines to PATH, or to standard output.
+    """Write every event and live entry, at one moment, as JSON lines to PATH or standard output.
 
     PATH is created when the export is complete, and only its owner can read it. If its name ends
     with .gz, it is compressed.
@@ -58,8 +58,7 @@ def export_command(
     Each line is the operation that writes the entry again, with author, region, time and dot;
     `crdtmem import` reads it. With --json, PATH is required, and the number of records is printed.
 
-    With --about, the file has all that was written about a person, events included, for the person
-    to take along.
+    With --about, the file has all that was written about a person, for the person to take along.
 
     \b
     crdtmem export notes.jsonl.gz --space team/notes

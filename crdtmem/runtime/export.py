@@ -27,6 +27,7 @@ from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.streams.event import EventRow
 from crdtmem.crdt.streams.fields import STREAM
 from crdtmem.crdt.subjects import subjects_of
+from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ConditionFailed, NotCaughtUp
 from crdtmem.replica.frozen_views import FrozenViews
@@ -98,7 +99,7 @@ class Export:
             while history and (versions := await anext(past, None)) is not None:
                 yield versions
         notes = replica.state.find(IMPORTS_SPACE, REGISTER)
-        for stream in sorted(person.events if person else await self._streams()):
+        for stream in sorted(person.events if person else self._streams()):
             # The searches for several words list events out of order.
             async for rows in self._events(stream, person, is_listed_in_order=not words):
                 if person is not None:
@@ -108,15 +109,11 @@ class Export:
                 yield (event_record(row, notes) for row in shown)
         yield export_records(replica, views, self._now_us, self._spaces, self._among, person)
 
-    async def _streams(self) -> set[SpaceKey]:
-        """Return the streams that may have events. The state lacks those that lost their latest."""
+    def _streams(self) -> Iterator[SpaceKey]:
         state = self._replica.state
-        streams = set(await self._in_store(partial(EventTable.streams, spaces=self._spaces)))
-        for space in self._spaces or state.index.spaces(STREAM):
-            if (table := state.find(space, STREAM)) is not None:
-                streams.update([(space, name) for name in self._views.keys(table)])
-        among = self._among or bool
-        return {stream for stream in streams if among(stream[0]) and not is_unlisted(stream[0])}
+        for space in filter(self._among, self._spaces or state.index.spaces(STREAM)):
+            if not is_unlisted(space) and (table := state.find(space, STREAM)) is not None:
+                yield from [(space, name) for name in self._views.keys(table)]
 
     async def _in_store[T](self, read: Callable[[EventTable], T]) -> T:
         return await self._runtime.in_store(partial(self._runtime.store.read_events, read))
@@ -125,12 +122,10 @@ class Export:
         self, stream: SpaceKey, person: PersonFilter | None, *, is_listed_in_order: bool
     ) -> AsyncIterator[list[EventRow]]:
         """Yield the events of a stream in pages; of a person, perhaps with those of others."""
-        views = self._views
-        state = views.kept.beside()
+        views, (space, name) = self._views, stream
+        state = State(views.state.shapes)
         state.vector = views.vector
-        state.table(stream[0], STREAM).slots[stream[1]] = (
-            views.slot(stream[0], STREAM, stream[1]) or {}
-        )
+        state.table(space, STREAM).slots[name] = views.slot(space, STREAM, name) or {}
         extent = extent_of(state, *stream)
         cursor = extent.begin
         while not cursor.dominates(extent.end):

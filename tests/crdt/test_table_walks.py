@@ -24,6 +24,7 @@ from crdtmem.crdt.table import State
 from crdtmem.errors import HistoryGap
 from crdtmem.integrations.bridge.memory_pages import key_pages
 from crdtmem.integrations.bridge.target import Selection
+from crdtmem.replica.frozen_views import FrozenViews
 from crdtmem.replica.select import vectors
 from crdtmem.replica.select.newest import NewestOrders
 from crdtmem.replica.select.selection import Query, Scan, count_items, select_by_key
@@ -383,7 +384,7 @@ def test_sliced_walks_stay_right_while_tables_are_packed_and_unpacked() -> None:
 
         works: list[Callable[[], Any]] = [
             lambda: mentions(state, MentionQuery(words="499")),
-            lambda: export_records(replica, ("app", USERS[1]), now_us),
+            lambda: export_records(replica, FrozenViews(replica), now_us, [("app", USERS[1])]),
             lambda: keys(select_by_key(scan())),
             lambda: keys(NewestOrders().select(scan(newest=True))),
             lambda: count_items(scan()),

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from crdtmem import Context, HistoryGap, Memory, NotCaughtUp, connect
+from crdtmem import ConditionFailed, Context, HistoryGap, Memory, NotCaughtUp, connect
 from crdtmem.api.streams.audit import audit
 from crdtmem.api.undo import undo
 from crdtmem.crdt.version_vector import VersionVector
@@ -310,13 +310,14 @@ def test_page_of_versions_reports_a_cut_during_its_read() -> None:
     assert next(step for step in count() if not asyncio.run(run(step))) > 1
 
 
-def test_export_omits_the_entries_that_are_erased_while_it_reads_the_log() -> None:
+def test_export_fails_at_an_erasure_while_it_reads_the_log() -> None:
     async def run() -> None:
         async with _scene() as scene:
-            parts = scene.present.local_reads.export_about("ann", history=True)
-            assert {one["operation"] for one in await anext(parts)} == {"overwritten"}
+            records = scene.present.export(about="ann", history=True)
+            assert (await anext(records))["operation"] == "overwritten"
             await scene.present.erase("ann", reason="asked")
-            assert "paint" not in repr([one async for part in parts for one in part])
+            with pytest.raises(ConditionFailed, match="erasure"):
+                await anext(records)
 
     asyncio.run(run())
 

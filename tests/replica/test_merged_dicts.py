@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from crdtmem.api.transfer.export import export_records, from_json, record_transaction, to_json
 from crdtmem.crdt.version_vector import VersionVector
+from crdtmem.replica.frozen_views import FrozenViews
 from tests.replica.exchanges import change, exchange, fleet
 from tests.support.depth import examples
 from tests.support.kernel_node import NOW_US, SPACE, operation, puts
@@ -174,7 +175,8 @@ def test_export_keeps_merged_value_and_time_of_first_write() -> None:
     change(nodes[0], "a", {"a": 1, "b": 0, "c": 0})
     nodes[0].commit(operation("register", "k", "change", ["c"], {"a": 1, "b": 0}))
     exchange(nodes)
-    records = list(filter(None, export_records(nodes[0].replica, SPACE, NOW_US)))
+    replica = nodes[0].replica
+    records = list(filter(None, export_records(replica, FrozenViews(replica), NOW_US, [SPACE])))
     records = [from_json(json.loads(json.dumps(to_json(record)))) for record in records]
     (fresh,) = fleet(1)
     fresh.now_us = NOW_US + 10**9

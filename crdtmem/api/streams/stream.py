@@ -358,8 +358,8 @@ class Stream[R]:
           the consumer counts as dead, so that a handler that hangs does not block its buckets.
 
         A group can have 128 consumers, of which those beyond 32 stand by. A consumer can have
-        100,000 uncommitted events, and a group 1,000 uncommitted failed events. Exports do not
-        include groups.
+        100,000 uncommitted events, and a group 1,000 uncommitted failed events. An export has
+        only a group's position.
         """
         page_size(max_lag, "events")
         terms = Terms(consumer, lease_ms, max_attempts, max_handling_ms)

@@ -193,21 +193,14 @@ class StreamType(NestedType):
         Each item is ``(operation name, arguments, original entry, has siblings)``.
         """
         read = self.value(place, reader)
+        attributes = [
+            ("set", ATTRIBUTE, name, exported_rule(value) if name.startswith(RULE) else value)
+            for name, value in read.get("attributes", {}).items()
+        ]
+        groups = [("commit", GROUP, *group) for group in read.get("groups", {}).items()]
         return [
-            (
-                operation,
-                (
-                    name,
-                    exported_rule(value) if (prefix + name).startswith(ATTRIBUTE + RULE) else value,
-                ),
-                max(reader.live(place[prefix + name])),
-                False,
-            )
-            for operation, prefix, part in (
-                ("set", ATTRIBUTE, "attributes"),
-                ("commit", GROUP, "groups"),
-            )
-            for name, value in read.get(part, {}).items()
+            (operation, (name, value), max(reader.live(place[prefix + name])), False)
+            for operation, prefix, name, value in attributes + groups
         ]
 
     def exists(self, place: Mapping[Field, Slot] | None, reader: Reader) -> bool:

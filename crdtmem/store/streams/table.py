@@ -659,13 +659,6 @@ class EventTable:
         found = self._find(space, stream)
         return found is not None and self._value(find, (found,)) is not None
 
-    def streams(self, spaces: Sequence[SpaceName] | None) -> list[tuple[SpaceName, str]]:
-        """Return the streams of some spaces, or of all, that have ever had an event here."""
-        chosen = f"WHERE space IN ({', '.join('?' * len(spaces))})" if spaces else ""
-        find, values = f"SELECT space, name FROM stream {chosen}", [*map(pack, spaces or ())]
-        rows = self.connection.execute(find, values) if self.exists else ()
-        return [(unpack(space), name) for space, name in rows]
-
     def streams_with_key(self, space: SpaceName, key: str) -> list[str]:
         """Return the streams of a space with an event of a key, or a gap that may hide one."""
         if not self.exists:

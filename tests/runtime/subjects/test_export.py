@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from functools import partial
+from itertools import count, takewhile
 
 import pytest
 
-from crdtmem import InvalidValue
+from crdtmem import ConditionFailed, InvalidValue
 from crdtmem.api.subject_entries import entries_about
 from crdtmem.crdt.datatypes.codes import REGISTER, SET
 from crdtmem.runtime.subjects import export, logged_entries
@@ -60,8 +61,8 @@ def test_read_of_the_log_ends_at_its_limit_of_records_or_bytes(
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("options", [{}, {"about": "ann"}, {"about": "ann", "history": True}])
-def test_open_export_omits_what_is_erased_between_two_records(options):
-    async def has_more_after(taken, memory):
+def test_open_export_fails_if_a_person_is_erased_between_two_records(options):
+    async def erases_after(taken, memory):
         space = memory.session(about="ann").space("s")
         for number in range(3):
             await space.put("k", f"secret {number}")
@@ -69,16 +70,20 @@ def test_open_export_omits_what_is_erased_between_two_records(options):
             await space.stream("e").publish(f"secret {number}")
             await memory.space("s").log("l").append(f"public {number}")
         records = memory.export("s", **options)
-        before = [await anext(records, None) for _ in range(taken)]
+        if None in [await anext(records, None) for _ in range(taken)]:
+            ends.append(taken)
+            return
         await memory.erase("ann", reason="asked")
-        after = [one async for one in records]
-        assert "secret" not in repr(after)
-        assert repr(before + after).count("public") == (0 if options else 3)
-        is_at_end.append(None in before)
+        with pytest.raises(ConditionFailed, match="erasure"):
+            await anext(records)
+        again = repr([record async for record in memory.export("s")])
+        assert ("secret" in again, again.count("public")) == (False, 3)
+        assert not memory.engine.replica.frozen
 
-    is_at_end = []
-    while not any(is_at_end):
-        with_memory(fresh_url(), partial(has_more_after, len(is_at_end) + 1))
+    ends = []
+    for taken in takewhile(lambda _: not ends, count(1)):
+        with_memory(fresh_url(), partial(erases_after, taken))
+    assert ends[0] > 7
 
 
 def test_history_obeys_the_places_and_pseudonyms_of_another_erasure():
@@ -103,7 +108,7 @@ def test_export_takes_exactly_one_person():
     async def body(memory):
         for subject in "", ["ann"]:
             with pytest.raises(InvalidValue, match="one person"):
-                await anext(export.export_subject(memory.runtime, memory.slicer, subject))
+                await anext(memory.export(about=subject, history=True))
 
     with_memory(fresh_url(), body)
 

@@ -161,10 +161,10 @@ def test_export_has_each_version_and_event_of_the_person_in_the_chosen_spaces_on
             for key, value in ("a", 1), ("a", 2), ("b", 3):
                 await space.put(name + key, value)
             await space.stream("e").publish(4)
-        for chosen in {"space": ("s",)}, {"among": ("s",).__eq__}:
-            parts = memory.local_reads.export_about("ann", history=True, **chosen)
-            keys = [one["key"] async for part in parts for one in part]
-            assert keys == ["anna", "anna", "annb", "e"]
+        for space, among in (("s",), None), (None, ("s",).__eq__):
+            parts = memory.local_reads.export_among(space, "ann", (), among, history=True)
+            keys = [record["key"] async for part in parts for record in filter(None, part)]
+            assert keys == ["anna", "e", "anna", "annb"]
 
     monkeypatch.setattr(export, "_PLACES_AT_ONCE", 1)
     with_memory(fresh_url(), body)

@@ -16,7 +16,6 @@ from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.entries import SUBJECTS
 from crdtmem.crdt.pack_tables import pack_table
 from crdtmem.replica.transaction import Operation, Options, Transaction
-from crdtmem.runtime.subjects.export import export_subject
 from crdtmem.runtime.subjects.receipts import faults_of
 from tests.api.erasures import is_erasure_complete, words_left
 from tests.compatibility.released_node import unpacked
@@ -44,8 +43,7 @@ def _earlier_release(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 async def _exported(memory: Memory, user: str) -> str:
-    parts = export_subject(memory.runtime, memory.slicer, user, history=True)
-    return str([record async for part in parts for record in part])
+    return str([record async for record in memory.export(about=user, history=True)])
 
 
 def test_every_entry_of_a_fact_is_marked_with_its_user() -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import takewhile
+from functools import partial
 from typing import Any, Final
 
 from crdtmem.api.session import MemoryProtocol
@@ -79,9 +80,7 @@ class EventCopies:
         """Note the new dots of a transaction's events. One that was repeated has no results."""
         steps = [step for step in transaction.steps if step.datatype == STREAM]
         for event, step, copy in zip(events, steps, results, strict=False):
-            if event.body.get("operation") == "publish" and (
-                dot := parse_dot(event.body.get("dot"))
-            ):
+            if (dot := parse_dot(event.body.get("dot"))) and event.body["operation"] == "publish":
                 self._copies[step.space, event.body["key"]][dot] = copy
 
     async def translated(self, row: RecordRow) -> RecordRow:
@@ -111,14 +110,9 @@ class EventCopies:
         copies = [*filter(None, map(self._copies.get(stream, {}).get, dots))]
         if min(copies, default=0) < 0 and stream not in self._earlier:
             earlier, page = self._earlier.setdefault(stream, {}), None
+            history = partial(self._memory.history, stream[0], STREAM, stream[1])
             while page is None or page.cursor is not None:
-                page = await self._memory.history(
-                    stream[0],
-                    STREAM,
-                    stream[1],
-                    after=page and page.cursor,
-                    limit=_VERSIONS_PER_PAGE,
-                )
+                page = await history(after=page.cursor if page else None, limit=_VERSIONS_PER_PAGE)
                 for version in page.versions:
                     origin = version.metadata.get(ORIGIN, version.dot)
                     earlier[parse_dot(origin)] = parse_dot(version.dot)
@@ -134,15 +128,14 @@ class EventCopies:
         covered = takewhile(Context.of(former).vector.covers, self._copies.get(stream, ()))
         copies, blocked = await self._copies_of(stream, covered), set[int]()
         cursor = held or Context()
-        position, has_ended = VersionVector(cursor.vector), False
+        try:
+            await self._memory.read_events(*stream, after=cursor, limit=1)
+        except HistoryGap as gap:
+            # The memory has cut events of its own, which this group cannot read any more.
+            cursor = Context.of(gap.details["resume"])
+        position, has_ended = VersionVector(cursor.vector), not copies
         while not has_ended:
-            try:
-                page = await self._memory.read_events(*stream, after=cursor)
-            except HistoryGap as gap:
-                # The memory has cut events of its own, which this group cannot read any more.
-                cursor = Context.of(gap.details["resume"])
-                position = VersionVector(cursor.vector)
-                continue
+            page = await self._memory.read_events(*stream, after=cursor)
             for event in page.events:
                 replica, sequence = unpack_dot(dot := parse_dot(event.dot) or 0)
                 if dot in copies and replica not in blocked:

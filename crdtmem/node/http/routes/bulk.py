@@ -79,7 +79,7 @@ class SpaceQuery(QueryModel):
 
 
 class ExportQuery(SpaceQuery):
-    """What is exported; by default all live entries."""
+    """What is exported; by default all events and live entries."""
 
     about: str = Field("", description="A person: only what was written about this person.")
     history: bool = Field(False, description="Also the versions that were overwritten.")
@@ -425,7 +425,7 @@ async def _count(exchange: HttpExchange) -> web.StreamResponse:
 
 
 async def _export(exchange: HttpExchange) -> web.StreamResponse:
-    """Stream a record per live entry, as lines of JSON.
+    """Stream a record per event and live entry, as lines of JSON.
 
     An error aborts the connection, so that a partial export cannot pass for a whole one.
     """
@@ -495,7 +495,7 @@ ROUTES: Final = (
         _read_context, tag="many", answer=ContextAnswer, query=ContextQuery, **READING,
     ),
     Route(
-        "GET", "/v1/export", "export", "Stream a record per live entry.", _export,
+        "GET", "/v1/export", "export", "Stream a record per event and live entry.", _export,
         description="Each line is JSON: `space`, `type`, `key`, the `operation` and `arguments` "
         "that write the entry again, `author`, `region`, `time_us`, `dot`. After an error, the "
         "answer ends without its last chunk.",
