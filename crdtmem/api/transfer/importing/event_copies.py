@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
-from itertools import takewhile
 from functools import partial
+from itertools import takewhile
 from typing import Any, Final
 
 from crdtmem.api.session import MemoryProtocol
