@@ -1925,8 +1925,8 @@ class SyncStream[R](Shell):
           the consumer counts as dead, so that a handler that hangs does not block its buckets.
 
         A group can have 128 consumers, of which those beyond 32 stand by. A consumer can have
-        100,000 uncommitted events, and a group 1,000 uncommitted failed events. Exports do not
-        include groups.
+        100,000 uncommitted events, and a group 1,000 uncommitted failed events. An export has
+        only a group's position.
         """
 
     def work(
@@ -3156,11 +3156,12 @@ class SyncMemoryProtocol(Shell):
         history: bool = False,
         words: Iterable[str] = (),
     ) -> SyncFeed[dict[str, Any]]:
-        """Yield a dict for each live entry of one space or of all, as ``crdtmem export`` does.
+        """Yield a dict for each event and live entry of one space or of all, at one context.
 
-        With ``about``, only what was written about this person is exported, with all such events,
-        and an import keeps their times. ``history`` adds the person's versions that were
-        overwritten, and ``words`` the entries that ``mentions`` finds for each of these texts.
+        The records are those of ``crdtmem export``. Later writes are left out, and an erasure
+        meanwhile raises ``ConditionFailed``. With ``about``, only what was written about this
+        person is exported, and an import keeps its times. ``history`` adds the person's overwritten
+        versions, and ``words`` the entries that ``mentions`` finds for each of these texts.
         Without ``about``, both raise ``InvalidValue``.
         """
 

@@ -137,7 +137,7 @@ def test_join_copies_own_memories_beside_those_of_the_cluster(
     line = line_of(desk)
     refused = laptop.run("join", line, "--no-service")
     assert refused.returncode == 2
-    assert "team (5)" in refused.stderr
+    assert "team (7)" in refused.stderr
     assert "--yes" in refused.stderr
     assert laptop.store.exists()
     with (
