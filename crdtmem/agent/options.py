@@ -12,7 +12,7 @@ from crdtmem.agent.memories import Place, check_place
 from crdtmem.api.facts.reranking import Reranker, check_reranker
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.errors import InvalidValue
-from crdtmem.synchronous.reach import check_durability
+from crdtmem.replica.transaction import check_durability
 
 Zone = str | tzinfo | None
 """A time zone, or its name such as ``"Europe/Oslo"``."""

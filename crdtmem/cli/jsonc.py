@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from crdtmem.common.text_files import text_of
+from crdtmem.common.text_files import pasted_cause, text_of
 from crdtmem.errors import InvalidValue
 
 _TOKEN: Final = re.compile(
@@ -105,7 +105,7 @@ class _Reader:
 def _invalid(text: str, at: int) -> InvalidValue:
     line = text.count("\n", 0, at) + 1
     column = at - text.rfind("\n", 0, at)
-    words = f"line {line} is not JSON at column {column}"
+    words = f"line {line} is not JSON at column {column}{pasted_cause(text, at)}"
     return InvalidValue(words, hint="correct the file by hand first")
 
 
@@ -151,7 +151,7 @@ def _loaded(text: str, name: str, **options: Any) -> Any:
         return json.loads("".join(letters), **options)
     except json.JSONDecodeError as error:
         place = f"in line {error.lineno}, column {error.colno}"
-        cause = f"{error.msg.removesuffix(' at')} {place}"
+        cause = f"{error.msg.removesuffix(' at')} {place}{pasted_cause(error.doc, error.pos)}"
         raise InvalidValue(f"{name} is not JSON: {cause}", hint="correct it by hand") from error
     except (ValueError, RecursionError) as error:
         raise InvalidValue(f"{name} is not JSON: {error}", hint="correct it by hand") from error

@@ -29,6 +29,7 @@ from crdtmem.cli.jsonc import parse, with_member, without_member
 from crdtmem.cli.mcp import is_for_everybody, is_spread, memory_options
 from crdtmem.client.address import parse_address
 from crdtmem.common.store_urls import is_lasting_store
+from crdtmem.common.text_files import pasted_cause
 from crdtmem.crdt.datatypes.fact import SCOPES
 from crdtmem.errors import ConfigError, InvalidValue, UnknownName, without_passwords
 from crdtmem.recall.embedders.choice import DETERMINISTIC, ModelChoice
@@ -169,7 +170,10 @@ def _parse_toml(text: str) -> Any:
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        raise InvalidValue(f"the file is not TOML: {error}", hint="correct it by hand") from error
+        raise InvalidValue(
+            f"the file is not TOML: {error}{pasted_cause(error.doc, error.pos)}",
+            hint="correct it by hand",
+        ) from error
 
 
 def _toml_value(value: Any) -> str:

@@ -7,12 +7,18 @@ process never counts.
 from __future__ import annotations
 
 import json
+import re
+import unicodedata
 from typing import Final
 
 from crdtmem.errors import InvalidValue
 
 _MARKED: Final = ("utf-8-sig", "utf-16", "utf-32")
 """The encodings that ``json.detect_encoding`` returns for a byte-order mark."""
+
+_FENCE: Final = re.compile(r"^[ \t]*(```|~~~)", re.MULTILINE)
+_LOOKALIKES: Final = frozenset({"Zs", "Zl", "Zp", "Cf", "Pi", "Pf"})
+"""The Unicode categories of spaces, invisible marks and typographic quotes."""
 
 
 def encoding_of(start: bytes, named: str | None = None) -> str:
@@ -33,3 +39,15 @@ def text_of(content: bytes, name: object) -> str:
             hint="save it as UTF-8",
         ) from error
     return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def pasted_cause(text: str, position: int) -> str:
+    """Return a suffix for the message of a syntax error in JSON or TOML at a position.
+
+    It names what a text from a chat or a web page often has there, and is empty for other errors.
+    """
+    sign = text[position : position + 1]
+    if not sign.isascii() and unicodedata.category(sign) in _LOOKALIKES:
+        name = unicodedata.name(sign, "character").lower()
+        return f"; replace or remove the {name} (U+{ord(sign):04X}) there"
+    return "; remove the Markdown code fence (```)" if _FENCE.search(text) else ""

@@ -34,7 +34,7 @@ from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.text.written_forms import folded
-from crdtmem.errors import ConditionFailed, InvalidValue
+from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded
 
 CHANGED_AT_SOURCE: Final = "$changed_us"
 """The metadata of a transaction that copies data of another system: when it changed there.
@@ -97,7 +97,8 @@ _PSEUDONYM_BYTES: Final = 6
 _OPERATION_ID_BYTES: Final = 64
 _MOST_SUBJECTS: Final = 100
 _MOST_LISTED: Final = 1_000
-_MOST_CHARACTERS: Final = 1_000
+_NAME_CHARACTERS: Final = 4_096
+"""The longest name of a person, and so of a user or any other scope."""
 
 
 @dataclass(slots=True, unsafe_hash=True)
@@ -317,15 +318,28 @@ def is_refused_as_erased(error: BaseException) -> bool:
     return isinstance(error, ConditionFailed) and "is_erased" in error.details
 
 
+def check_name_length(named: str, name: Any) -> None:
+    """Raise ``LimitExceeded`` if the name of a person or scope is too long."""
+    if len(name) > _NAME_CHARACTERS:
+        raise LimitExceeded(
+            f"the name of the {named} has {len(name):,} characters; "
+            f"the limit is {_NAME_CHARACTERS:,}",
+            hint="pass an id, or a digest of the name",
+        )
+
+
 def subjects_of(given: Any) -> tuple[str, ...]:
-    """Return the subjects that a caller names, as one text or several. Raises ``InvalidValue``."""
+    """Return the subjects that a caller names, as one text or several.
+
+    Raises ``InvalidValue``, and ``LimitExceeded`` for a long name.
+    """
     listed = (given,) if isinstance(given, str) else given
     names = tuple(plain(name) for name in listed) if isinstance(listed, Iterable) else (None,)
-    if len(names) > _MOST_SUBJECTS or any(
-        type(name) is not str or not 0 < len(name) <= _MOST_CHARACTERS for name in names
-    ):
+    if len(names) > _MOST_SUBJECTS or not all(type(name) is str and name for name in names):
         raise InvalidValue(
-            f"the subjects of a write must be a few short names, not {given!r:.60}",
+            f"the subjects of a write must be a few names, not {given!r:.60}",
             hint=f'pass about="alice", or a list of up to {_MOST_SUBJECTS} non-empty names',
         )
+    for name in names:
+        check_name_length("person", name)
     return tuple(dict.fromkeys(names))

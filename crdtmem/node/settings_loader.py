@@ -27,7 +27,7 @@ from typing import Any, Final, NamedTuple
 from pydantic import ValidationError
 
 from crdtmem.common.addresses import shown_url
-from crdtmem.common.text_files import text_of
+from crdtmem.common.text_files import pasted_cause, text_of
 from crdtmem.errors import ConfigError, InvalidValue
 from crdtmem.node.settings import TYPES, Settings, look_up, parse_size, settings_table
 from crdtmem.store import shown_store
@@ -207,7 +207,10 @@ def _read_toml(path: Path) -> dict[str, Any]:
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        raise ConfigError(f"{path} is not TOML: {error}", hint="see https://toml.io") from error
+        raise ConfigError(
+            f"{path} is not TOML: {error}{pasted_cause(error.doc, error.pos)}",
+            hint="see https://toml.io",
+        ) from error
 
 
 def _flatten(given: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:

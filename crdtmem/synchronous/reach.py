@@ -27,8 +27,7 @@ from crdtmem.common.event_loops import is_own_loop, running_loop
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.subjects import subjects_of
 from crdtmem.errors import InvalidValue, LocalError
-from crdtmem.membership.durability import DURABILITIES
-from crdtmem.replica.transaction import WriteOptions
+from crdtmem.replica.transaction import WriteOptions, check_durability
 from crdtmem.synchronous import Shared
 from crdtmem.synchronous.handles import SyncMemoryProtocol, SyncSession
 from crdtmem.synchronous.hosted import HostedCalls
@@ -238,14 +237,6 @@ def call_for[T](
 @goes_on
 async def _serve[T](call: Callable[[Any], Awaitable[T]], memory: Any) -> T:
     return await call(memory)
-
-
-def check_durability(durability: str | None) -> None:
-    """Raise ``InvalidValue`` for an unknown durability, which would only fail at a write."""
-    if durability is not None and durability not in DURABILITIES:
-        raise InvalidValue(
-            f"there is no durability {durability!r:.40}", hint=f"use {', '.join(DURABILITIES)}"
-        )
 
 
 def _own_memory(memory: object, key: str | None) -> Shared | None:

@@ -9,7 +9,15 @@ import threading
 
 import pytest
 
-from crdtmem import AgentMemory, InvalidValue, ModelExtractor, Policy, Shared, Unreachable
+from crdtmem import (
+    AgentMemory,
+    InvalidValue,
+    LimitExceeded,
+    ModelExtractor,
+    Policy,
+    Shared,
+    Unreachable,
+)
 from tests.support.cluster import free_ports
 from tests.support.learner_sign import with_absent_learner
 from tests.support.scripted_model import homes_and_pets
@@ -227,3 +235,14 @@ def test_unreachable_memory_raises_or_is_passed_over(caplog):
 def test_conversation_without_a_user_is_refused(agent, user):
     with pytest.raises(InvalidValue, match="user"):
         agent.of(user)
+
+
+def test_user_with_the_longest_name_is_learned_about_and_erased(agent, shared):
+    user = "\N{HONEYBEE}" * 4_096
+    agent.of(user).before("I have a cat.")
+    assert agent.wait_for_learning()
+    assert "The user has a cat." in map(str, agent.of(user).find("cat"))
+    shared.run(lambda memory: memory.erase(user, reason="asked"))
+    assert not agent.of(user).find("cat")
+    with pytest.raises(LimitExceeded, match="person has 4,097 characters"):
+        shared.run(lambda memory: memory.erase(f"{user}s", reason="asked"))

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple, get_args, get_origin, get_type_hints
 from crdtmem.api.facts.search_query import RecallHit, RecallPage, RecallQuery
 from crdtmem.api.versions import KeyHistory, Version
 from crdtmem.api.wire.values import (
+    ANY_TIMEOUT,
     ARRAY,
     MAYBE_TEXT,
     NUMBER,
@@ -179,7 +180,8 @@ def decode_recall_query(body: Any) -> tuple[SpaceName, RecallQuery, int]:
     require(type(body) is tuple and len(body) in (_POSITIONAL + 2, _POSITIONAL + 3), "a question")
     padded: tuple[Any, ...] = (*body, {})
     space, *values, timeout_ms, options = padded[: _POSITIONAL + 3]
-    require(type(timeout_ms) is int and timeout_ms >= 0 and type(options) is dict, "a question")
+    require(type(options) is dict, "a question")
+    timeout_ms = ANY_TIMEOUT.decode(timeout_ms)
     declared = _fields_of(RecallQuery)
     given = dict(zip(declared, values, strict=False))
     require(given.keys().isdisjoint(options), "a question")

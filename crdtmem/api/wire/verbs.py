@@ -44,11 +44,12 @@ from typing import Any, Final, NamedTuple
 from crdtmem.api.wire.values import (
     DATATYPE,
     FLAG,
-    NUMBER,
+    LONGEST_WAIT_MS,
     PLAIN,
     SPACE,
     TEXT,
     TEXT_OR_NIL,
+    TIMEOUT,
     decode_conflict,
     decode_context,
     decode_log_page,
@@ -57,6 +58,7 @@ from crdtmem.api.wire.values import (
     encode_context,
     encode_log_page,
     encode_reading,
+    number_form,
     require,
     typed_form,
 )
@@ -66,7 +68,6 @@ from crdtmem.crdt.wire_forms import Form
 
 MOST_NAMES: Final = 100_000
 _MOST_KEYS: Final = 1_000_000
-_LONGEST_WAIT_MS: Final = 24 * 3_600_000
 
 KEYS_PER_GET: Final = 10_000
 """The most keys of one ``get``."""
@@ -165,13 +166,8 @@ class Merge(Enum):
 # ------------------------------------------------------------------ forms
 
 
-def _number(what: str, least: int, most: int) -> Form:
-    def decode(value: Any) -> int:
-        if type(value) is not int or not least <= value <= most:
-            require(False, what)
-        return int(value)
-
-    return Form(decode)
+def _or_nil(form: Form) -> Form:
+    return Form(lambda value: None if value is None else form.decode(value))
 
 
 def _space_or_all(labels: Any) -> SpaceName | None:
@@ -254,19 +250,20 @@ def _decode_fact(row: Any) -> Any:
 
 NAMES: Final = Form(_names)
 SPACE_OR_ALL: Final = Form(_space_or_all)
-NUMBER_OR_NIL: Final = typed_form("a number", int, type(None))
+NUMBER: Final = number_form("a count, limit or time")
+NUMBER_OR_NIL: Final = _or_nil(NUMBER)
 CONTEXT: Final = Form(decode_context, encode_context)
 AWAITED: Final = Form(decode_context, encode_context)
 """A context, or nil, that the node has to join before it answers."""
-TIMEOUT: Final = _number("a timeout in milliseconds", 0, _LONGEST_WAIT_MS)
-"""How long the node may wait for that, or for other nodes."""
+_PAGE: Final = number_form("the limit of a page", 1, 1_000)
+_LIMIT_OR_NIL: Final = _or_nil(number_form("the limit of keys", 1))
 PATH: Final = typed_form("a path", str)
 DOTS: Final = Form(_dots)
 ADDRESSES: Final = Form(_addresses)
-LIFETIME: Final = _number("a lifetime in milliseconds", 1_000, _LONGEST_WAIT_MS)
-REPLICA: Final = _number("a replica id", 1, (1 << 64) - 1)
-REPLICA_OR_NIL: Final = Form(lambda one: None if one is None else REPLICA.decode(one))
-SPENT: Final = typed_form("an amount", int, type(None))
+LIFETIME: Final = number_form("a lifetime in milliseconds", 1_000, LONGEST_WAIT_MS)
+REPLICA: Final = number_form("a replica id", 1, (1 << 64) - 1)
+REPLICA_OR_NIL: Final = _or_nil(REPLICA)
+SPENT: Final = _or_nil(number_form("an amount"))
 JOINED: Final = Form(_joined, encode_context)
 """The context of an answer."""
 READING: Final = Form(decode_reading, encode_reading)
@@ -403,13 +400,13 @@ _DECLARED: Final = (
          _AS_OF, _TIMEOUT, form=Form(decode_log_page, encode_log_page),
          answer="[reading of the last entries, cursor of older ones or nil]", asked_by="read_log"),
     Verb("events", Access.SPACE, Routing.SPACE, _SPACE, Arg("stream", TEXT), Arg("after", CONTEXT),
-         Arg("last", NUMBER_OR_NIL), Arg("limit", _number("the limit of a page", 1, 1_000)),
+         Arg("last", NUMBER_OR_NIL), Arg("limit", _PAGE),
          _TIMEOUT, Arg("key", TEXT, ""), Arg("order", TEXT, "arrival"), lengths=(6, 8),
          form=Form(_decode_events, _encode_events),
          answer="[[[replica, sequence, `data`], …], cursor, whether all came, whether some lack]",
          asked_by="read_events"),
     Verb("bucket_events", Access.SPACE, Routing.SPACE, _SPACE, Arg("stream", TEXT),
-         Arg("after", CONTEXT), Arg("limit", _number("the limit of a page", 1, 1_000)), _TIMEOUT,
+         Arg("after", CONTEXT), Arg("limit", _PAGE), _TIMEOUT,
          Arg("key", TEXT), Arg("order", TEXT),
          Arg("buckets", typed_form("a list of buckets", tuple)),
          form=Form(_decode_events, _encode_events), answer="as `events`, of these buckets",
@@ -444,7 +441,7 @@ _DECLARED: Final = (
          lengths=(2, 4), whole=True, answer="[value or nil, …] of registers",
          own_spaces=Merge.FIRST_VALUES, no_route="POST /v1/reads tells the same values"),
     Verb("keys", Access.SPACE, Routing.SPACE, _SPACE, Arg("datatype", DATATYPE),
-         Arg("after", TEXT, ""), Arg("limit", NUMBER_OR_NIL, None), Arg("prefix", TEXT, ""),
+         Arg("after", TEXT, ""), Arg("limit", _LIMIT_OR_NIL, None), Arg("prefix", TEXT, ""),
          Arg("reverse", FLAG, False), lengths=(2, 4, 6),
          answer="events [key, …], then their number", own_spaces=Merge.KEYS, asked_by="list_keys"),
     Verb("spaces", Access.ANY, Merge.SPACES, Arg("selection"), Arg("limit"), Arg("most"),
@@ -458,7 +455,7 @@ _DECLARED: Final = (
     Verb("count", Access.PREFIX, Merge.COUNT, *_SELECTION, whole=True, answer="[number, context]",
          asked_by="count_items"),
     Verb("tasks", Access.SPACE, Routing.SPACE, _SPACE, Arg("state", TEXT), Arg("after", TEXT),
-         Arg("limit", _number("the limit of a page", 1, 1_000)),
+         Arg("limit", _PAGE),
          answer="[[[[key, task], …], the next page's `after` or nil], context]",
          asked_by="tasks_list"),
     Verb("task_counts", Access.SPACE, Routing.SPACE, _SPACE,
@@ -483,7 +480,7 @@ _DECLARED: Final = (
          answer="a map: `rows` of what authors did, `older` with the next page's arguments or nil, "
          "`omitted` and `gap_us`; the first page has 0 for both", no_route=_CONSOLE),
     Verb("conflicts", Access.LISTING, Merge.CONFLICTS, _ALL, Arg("after", PLAIN, None),
-         Arg("limit", _number("the limit of a page", 1, 1_000), None), lengths=(1, 3),
+         Arg("limit", _PAGE, None), lengths=(1, 3),
          form=Form(decode_conflict),
          answer="events [conflict, …], then their number, or the position of the next page",
          asked_by="list_conflicts"),
@@ -497,7 +494,7 @@ _DECLARED: Final = (
          asked_by="history_register"),
     Verb("written_keys", Access.LISTING, Merge.WRITTEN_KEYS, _ALL, Arg("author", TEXT),
          Arg("since_us", NUMBER), Arg("after", JOINED),
-         Arg("limit", _number("the limit of keys", 1, _MOST_KEYS)), form=Form(_decode_key),
+         Arg("limit", number_form("the limit of keys", 1, _MOST_KEYS)), form=Form(_decode_key),
          answer="events [[space, key, datatype], …], then the context up to which they are "
          "complete, or nil if only a feed can tell", no_route="the change feed tells the same"),
     Verb("moment", Access.ANY, Merge.MOMENT, Arg("at_us", NUMBER_OR_NIL),
@@ -510,7 +507,7 @@ _DECLARED: Final = (
     Verb("wait", Access.ANY, Merge.WAIT, Arg("context", AWAITED), _TIMEOUT, form=JOINED,
          answer="context", asked_by="read_context"),
     Verb("subscribe", Access.LISTING, Merge.FEED, _ALL,
-         Arg("limit", _number("the limit of a feed", 1, 100_000)), Arg("after", CONTEXT),
+         Arg("limit", number_form("the limit of a feed", 1, 100_000)), Arg("after", CONTEXT),
          Arg("prolonged", FLAG, False), Arg("redacted", FLAG, False), Arg("map_version", NUMBER, 0),
          Arg("groups", FLAG, False), lengths=(3, 4, 5, 6, 7),
          answer="events: parts of a feed; refused if the shard was split after that version, or "
@@ -524,7 +521,7 @@ _DECLARED: Final = (
     Verb("count_facts", Access.SPACE, Routing.SPACE, *_FACTS, whole=True,
          answer="the number of all facts that match", asked_by="facts_count"),
     Verb("fact_scopes", Access.SPACE, Routing.SPACE, _SPACE,
-         Arg("most", _number("the limit of scopes", 1, _MOST_KEYS)),
+         Arg("most", number_form("the limit of scopes", 1, _MOST_KEYS)),
          answer="[[scope, value, facts, first time, last time], …]",
          no_route="only the routes of mem0 need it"),
     Verb("recall", Access.SPACE, Routing.SPACE, *_QUESTION, _AT_LEAST, _AS_OF, _TIMEOUT,

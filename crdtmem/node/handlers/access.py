@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from crdtmem.api.wire.values import require
+from crdtmem.api.wire.values import number_form, require
 from crdtmem.node.access.audit import MOST_LISTED, Audit
 from crdtmem.node.access.gate import Gate, invalid_key_error
 from crdtmem.node.access.grant import Grant
@@ -76,7 +76,7 @@ class _AccessVerbs:
         return {**records.shown(record), "descendants": list(map(records.shown, found))}
 
     def audit(self, request: VerbRequest, limit: int, action: str) -> None:
-        require(0 < limit <= MOST_LISTED, "the limit of the audit log")
+        number_form("the limit of the audit log", 1, MOST_LISTED).decode(limit)
         request.set_result(self._audit.latest(limit, action))
 
     def record(self, request: VerbRequest, action: str, details: str, result: str) -> None:

@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
-from crdtmem.api.wire.values import decode_write_options, require
+from crdtmem.api.wire.values import ANY_TIMEOUT, decode_write_options, require
 from crdtmem.api.wire.verbs import VERBS
 from crdtmem.crdt.batch import Batch
 from crdtmem.errors import Closed, CrdtmemError
@@ -183,6 +183,5 @@ def _context_timeout_ms(verb: str, body: Any) -> int | None:
     if not any(body[at] for at in VERBS[verb].awaits if at < len(body)):
         return None
     at = VERBS[verb].timeout_at
-    timeout_ms = body[at] if at is not None and at < len(body) else None
-    require(type(timeout_ms) is int and timeout_ms >= 0, "a timeout in milliseconds")
-    return int(timeout_ms or 0)
+    timeout_ms: int = ANY_TIMEOUT.decode(body[at] if at is not None and at < len(body) else None)
+    return timeout_ms

@@ -103,7 +103,6 @@ HEADERS: Final = {"Cache-Control": "no-store", "Server": "crdtmem"}
 PARTLY_WRITTEN: Final = "what the request has written until now stays"
 """The ``state_left`` of a request that fails after it may have committed a transaction."""
 
-DURABILITIES: Final = ("local", "region", "majority", "all")
 
 _LONGEST_WAIT_MS: Final = 24 * 3_600_000
 _USUAL_WAIT_MS: Final = 10_000
@@ -277,7 +276,10 @@ class HttpExchange:
             check_msgpack((data,))
             return reader.validate_python(decode_msgpack(data))
         except ValidationError as error:
-            raise _validation_error("body", error) from error
+            refusal = _validation_error("body", error)
+            if data[:_QUICKLY_READ_BYTES].lstrip().startswith(b"```"):
+                refusal.hint = "send the JSON without its Markdown code fence"
+            raise refusal from error
 
     def _require_uncompressed(self) -> None:
         """Raise ``Refusal`` if the body is compressed."""
@@ -475,16 +477,11 @@ class HttpExchange:
                     f"{name} is not supported",
                     hint="read the key, and pass the observed token of the answer as expect",
                 )
-        durability = headers.get("X-Durability", "local")
-        if durability not in DURABILITIES:
-            raise InvalidValue(
-                f"unknown durability {durability!r:.40}", hint=f"use {', '.join(DURABILITIES)}"
-            )
         trust = headers.get("X-Trust")
         options = _options_of(
             headers.get("X-Author", self.author),
             0 if trust is None else _number(trust, "X-Trust", -(1 << 31), (1 << 31) - 1),
-            durability,
+            headers.get("X-Durability", "local"),
             self.timeout_ms(),
             headers.get("X-About", ""),
         )

@@ -23,7 +23,7 @@ from typing import Any, Final, Literal
 from openapi_pydantic import OpenAPI
 from pydantic import TypeAdapter
 
-from crdtmem.node.http.exchange import DURABILITIES
+from crdtmem.membership.durability import DURABILITIES
 from crdtmem.node.http.models.responses import Problem
 from crdtmem.node.http.negotiation import FORM, JSON, MSGPACK
 from crdtmem.node.http.problems import MEDIA_TYPE

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from crdtmem.client.address import parse_address
-from crdtmem.common.text_files import text_of
+from crdtmem.common.text_files import pasted_cause, text_of
 from crdtmem.crdt.placement import Placement, shard_number
 from crdtmem.crdt.shard_map import ShardMap, Site, require_names
 from crdtmem.errors import ConfigError, InvalidValue
@@ -80,7 +80,8 @@ def read_shard_file(path: str | Path) -> ShardFile:
         raise ConfigError(words, hint="docs/scale.md shows one") from error
     except tomllib.TOMLDecodeError as error:
         raise ConfigError(
-            f"{path} is not valid TOML: {error}", hint="docs/scale.md shows one"
+            f"{path} is not valid TOML: {error}{pasted_cause(error.doc, error.pos)}",
+            hint="docs/scale.md shows one",
         ) from error
     except (ConfigError, InvalidValue) as error:
         raise ConfigError(f"{path}: {error.message}", hint=error.hint) from error

@@ -51,6 +51,7 @@ from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.facts.verdicts import may_conflict
 from crdtmem.crdt.scopes import lacks_user
 from crdtmem.crdt.slices import finish, sliced
+from crdtmem.crdt.subjects import check_name_length
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.text.spelling import composed, held_form, other_forms
 from crdtmem.crdt.text.timestamps import microseconds
@@ -141,8 +142,6 @@ def _times(value: Any, name: str) -> Any:
         return [_times(item, name) for item in value]
     return microseconds(value, name) if type(value) is str else value
 
-
-_SCOPE_CHARACTERS: Final = 4_096
 
 FOUND_AT_MOST: Final = 1_000
 """Most facts of one page."""
@@ -287,13 +286,7 @@ def check_scopes(scopes: Mapping[str, str]) -> None:
                 hint=f"name a {', '.join(SCOPES[:-1])} or {SCOPES[-1]} by a text: "
                 "pass a number or a UUID as str(id)",
             )
-        if len(value) > _SCOPE_CHARACTERS:
-            what = "conversation (session)" if name == "session" else name
-            raise LimitExceeded(
-                f"the name of the {what} has {len(value):,} characters; "
-                f"the limit is {_SCOPE_CHARACTERS:,}",
-                hint="pass an id, or a digest of the name",
-            )
+        check_name_length("conversation (session)" if name == "session" else name, value)
 
 
 @dataclass(slots=True, unsafe_hash=True)

@@ -68,7 +68,7 @@ def test_new_field_reaches_a_node_that_knows_it(monkeypatch: pytest.MonkeyPatch)
         (*RELEASED_BODY, None),
         (*RELEASED_BODY, {}, {}),
         (*RELEASED_BODY, {"count": 4}),
-        (*RELEASED_BODY[:-1], -1),
+        (*RELEASED_BODY[:-1], "500"),
         *[(*RELEASED_BODY[:at], "text", *RELEASED_BODY[at + 1 :]) for at in (0, 2, 3, 6, 7, 8, 9)],
         (*RELEASED_BODY[:3], None, *RELEASED_BODY[4:]),
     ],

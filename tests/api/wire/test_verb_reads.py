@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
-from crdtmem import Client, Memory, connect
+import pytest
+
+from crdtmem import Client, InvalidValue, Memory, connect
 from tests.support.serving import Served, run
 
 
@@ -45,5 +48,34 @@ def test_reads_by_verbs_equal_embedded_reads(tmp_path: Path) -> None:
             assert await client._member_ids(("a",)) == {memory.replica_id}
             assert await client._catch_up(("a",), 60_000) == []
             assert await client.call("is_upgraded", (("a",),)) is True
+
+    run(tmp_path, scene)
+
+
+@pytest.mark.slow
+def test_refusal_of_an_argument_names_it_and_writes_nothing(tmp_path: Path) -> None:
+    too_long_ms = 25 * 3_600_000
+
+    async def scene(served: Served) -> None:
+        async with connect(tmp_path / "node.sock") as client:
+
+            async def put(memory: Client | Memory = client, **options: Any) -> None:
+                await memory.session(**options).space("a").put("k", 1)
+
+            calls: list[tuple[str, Callable[[], Awaitable[Any]]]] = [
+                ("timeout_ms.* 0 to 86,400,000", lambda: put(timeout_ms=too_long_ms)),
+                ("timeout_ms.* cannot be 1.5", lambda: put(timeout_ms=1.5)),
+                ("timeout_ms.* cannot be -1", lambda: client.wait_for(client.seen, timeout_ms=-1)),
+                ("wait_ms", lambda: client.space("a").stream("e").read(wait_ms=too_long_ms)),
+                ("limit of keys", lambda: client.keys("a", "register", limit=-1)),
+                ("limit of the audit log", lambda: client.call("audit", (0,))),
+                ("no durability 'most'", lambda: put(durability="most")),
+                ("no durability 'most'", lambda: put(served.node.memory, durability="most")),
+            ]
+            for cause, call in calls:
+                with pytest.raises(InvalidValue, match=cause):
+                    await call()
+            assert await client.space("a").get("k") is None
+            await put(timeout_ms=24 * 3_600_000)
 
     run(tmp_path, scene)

@@ -11,6 +11,8 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NoReturn
 
+from crdtmem.common.text_files import pasted_cause
+
 _PART: Final = 1 << 20
 """Characters that are read at a time; of a longer value a quarter of its length."""
 
@@ -163,4 +165,5 @@ class JsonDocument:
 
     def _refuse_at(self, at: int, reason: str, error: Exception | None = None) -> NoReturn:
         line, column = self._position(at)
-        self._refuse(line, f"is not JSON: {reason} at column {column}", error)
+        cause = pasted_cause(self._text, at)
+        self._refuse(line, f"is not JSON: {reason} at column {column}{cause}", error)

@@ -24,7 +24,7 @@ from typing import Any, BinaryIO, Final, NamedTuple, NoReturn
 
 from crdtmem.api.transfer.importing.archives import is_download, opened_download
 from crdtmem.api.transfer.importing.json_document import JsonDocument, reject_json_constant
-from crdtmem.common.text_files import encoding_of
+from crdtmem.common.text_files import encoding_of, pasted_cause
 from crdtmem.errors import CrdtmemError, InvalidValue, LimitExceeded
 
 LINE_BYTES: Final = 16 * 1024 * 1024
@@ -475,7 +475,7 @@ class _Reader:
             name = f"has no column that states a fact; its first row is {first!r:.100}"
             hint = "name its columns in the first row: text, or subject, predicate and object"
         else:
-            name, line = "is not JSON", f":{number}"
+            name, line = f"is not JSON{pasted_cause(text.lstrip(' \t'), 0)}", f":{number}"
         raise InvalidValue(
             f"{self._path}{line} {name}", hint=hint, path=str(self._path), line=number
         )
@@ -487,7 +487,7 @@ def column_name(cell: str) -> str:
 
 
 def _json_error_reason(error: json.JSONDecodeError) -> str:
-    return f"is not JSON: {error.msg} at column {error.colno}"
+    return f"is not JSON: {error.msg} at column {error.colno}{pasted_cause(error.doc, error.pos)}"
 
 
 def _is_json(text: str) -> bool:

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from crdtmem.api.transfer.export import from_text, value_of_json
+from crdtmem.common.text_files import pasted_cause
 from crdtmem.crdt.edits import ABSENT
 from crdtmem.errors import InvalidValue
 
@@ -60,6 +61,7 @@ def _parsed(text: str, hint: str) -> Any:
         return value_of_json(json.loads(text.removeprefix("\ufeff")))
     except json.JSONDecodeError as error:
         cause = f"{error.msg}: line {error.lineno}, column {error.colno}"
+        cause += pasted_cause(error.doc, error.pos)
         raise InvalidValue(f"this is not JSON. {cause}", hint=hint) from error
     except (ValueError, RecursionError) as error:
         raise InvalidValue(f"this JSON cannot be stored: {error}", hint=hint) from error

@@ -15,7 +15,7 @@ from typing import Annotated, Any, Final
 from aiohttp import web
 from pydantic import Field, create_model
 
-from crdtmem.api.wire.values import FLAG, SPACE, TEXT
+from crdtmem.api.wire.values import FLAG, SPACE, TEXT, TIMEOUT
 from crdtmem.api.wire.verbs import (
     ADDRESSES,
     DOTS,
@@ -25,7 +25,6 @@ from crdtmem.api.wire.verbs import (
     REPLICA_OR_NIL,
     SPACE_OR_ALL,
     SPENT,
-    TIMEOUT,
     VERBS,
     Verb,
 )
