@@ -423,7 +423,7 @@ async def _ask_store[T](
 
 def given_key() -> str | None:
     """Return the API key from ``--key-file`` or the environment; ``None`` without one."""
-    from crdtmem.client.address import chosen_key
+    from crdtmem.client.api_key import chosen_key
 
     context = click.get_current_context(silent=True)
     path = None if context is None else context.meta.get(_KEY_FILE)
@@ -476,7 +476,7 @@ def _configured_url(config_path: str | None) -> str:
     """Return the control socket in the settings, or else that of the node in this folder."""
     from pathlib import Path
 
-    from crdtmem.client.address import KEY_VARIABLE
+    from crdtmem.client.api_key import KEY_VARIABLE
 
     own = {KEY_VARIABLE, NODE_VARIABLE}
     is_set = config_path is not None or any(

@@ -194,13 +194,11 @@ def bridge_command(
     from crdtmem.integrations.bridge.target import Selection
 
     url, names = _bridge_url(url), [parse_space(space) for space in spaces]
-    _check_take(take, len(names), has_options=bool(about) or durability != "local")
+    _check_take(take, len(names), has_options=any([about, where["columns"], durability != "local"]))
     _check_remove(remove=remove, verify=verify)
     _check_types(types)
     stored_as = {one: where.pop(one) for one in ("become", "plain_keys", "source_times")}
-    stored_as["columns"] = source_columns(columns := where.pop("columns"))
-    if columns and (take is None or stored_as["become"] != "facts"):
-        raise click.UsageError("--column is for what --take takes over --as facts")
+    stored_as["columns"] = source_columns(where.pop("columns"))
     printer, every_s = _Printer(as_json=as_json), verify_every_ms / 1_000
     how = {"verify_every_s": every_s, "replaces": where.pop("replace")}
 
@@ -253,7 +251,7 @@ def _check_take(take: str | None, spaces: int, *, has_options: bool) -> None:
     if take is not None and spaces != 1:
         raise click.UsageError("--take needs one --space for what it takes over")
     if take is None and has_options:
-        raise click.UsageError("--about and --durability are for what --take takes over")
+        raise click.UsageError("--about, --column and --durability are for what --take takes over")
 
 
 def _check_remove(*, remove: bool, verify: bool) -> None:

@@ -480,7 +480,7 @@ class _StartedNode:
 
         ``timeout_ms`` counts from the last moment at which the memory was arriving.
         """
-        from crdtmem.client.address import NO_KEY
+        from crdtmem.client.api_key import NO_KEY
         from crdtmem.client.client import connect
         from crdtmem.node.rpc.socket_path import control_path
 

@@ -15,7 +15,7 @@ from crdtmem.crdt.text.counted import counted
 from crdtmem.learning.counts import Learned
 from crdtmem.learning.learner import Learner
 from crdtmem.learning.model_extractor import ModelExtractor
-from crdtmem.learning.presence import serve, spaces_with_turns
+from crdtmem.learning.presence import spaces_with_turns
 
 if TYPE_CHECKING:
     from crdtmem.client.client import Client
@@ -79,7 +79,7 @@ def learn_command(space: str, url: str, model: str, as_json: bool, **given: Any)
         learner = Learner(session, labels, extractor, calls_per_hour=calls, progress=report)
         started = partial(report, learner.counts)
         find_spaces = partial(spaces_with_turns, client, labels, spread=spread)
-        await serve(learner, session, find_spaces, concurrency=concurrency, on_start=started)
+        await learner.serve(find_spaces, concurrency=concurrency, on_start=started)
 
     ask(learn, **given)
 

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final
 
+from crdtmem.client.api_key import hint_for_key
 from crdtmem.client.owner_token import is_owner_token
 from crdtmem.client.serving_process import FoundSocket
 from crdtmem.client.simulation import SCHEME, Simulation, simulation_of
@@ -24,12 +25,6 @@ from crdtmem.system.socket_paths import check_socket_path
 
 SOCKET_ROUTE: Final = "/v1/socket"
 """Where a node's HTTP port serves the WebSocket."""
-
-KEY_VARIABLE: Final = "CRDTMEM_KEY"
-"""Holds the API key of every client that is given none."""
-
-NO_KEY: Final = "(no key)"
-"""Given as ``key`` by a client that is not the program's, such as a node's: see ``chosen_key``."""
 
 _SCHEMES: Final = ("http", "https", "ws", "wss")
 _MOST_ADDRESSES: Final = 64
@@ -133,23 +128,6 @@ def _socket_url(node_url: str) -> str:
 def is_key(text: str) -> bool:
     """Return whether a text has the form of an API key."""
     return _KEY.fullmatch(text) is not None
-
-
-def chosen_key(given: str | None = None, simulation: Simulation | None = None) -> str | None:
-    """Return the API key of a client: the given one, or else that in ``CRDTMEM_KEY``.
-
-    With ``None`` the client presents its certificate, or is the owner. The variable confines a
-    program at real nodes, so simulated regions never get its key, and ``NO_KEY`` declines it.
-    """
-    if given is not None or simulation is not None:
-        return None if given == NO_KEY else given
-    # A Secret that was made from a key's file ends with its line break.
-    return os.environ.get(KEY_VARIABLE, "").rstrip("\r\n") or None
-
-
-def hint_for_key(key: str | None, hint: str) -> str:
-    """Return the hint of an error about an API key, which names the variable that holds the key."""
-    return f"{hint}; the key is that in {KEY_VARIABLE}" if key and key == chosen_key() else hint
 
 
 def check_key(key: str, addresses: Iterable[Address]) -> None:

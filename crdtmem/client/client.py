@@ -23,7 +23,8 @@ from crdtmem.api.opening import Opening
 from crdtmem.api.places import AnySpace, key_texts, space_name
 from crdtmem.api.shards.one_store import ONLY_SHARD, OTHER_SHARDS
 from crdtmem.api.wire.verbs import MOST_NAMES
-from crdtmem.client.address import NO_KEY, check_key, chosen_key, parse_addresses
+from crdtmem.client.address import check_key, parse_addresses
+from crdtmem.client.api_key import NO_KEY, chosen_key
 from crdtmem.client.cluster_client import ClusterClient, ShardClient
 from crdtmem.client.connection import AnswerParts, NodeConnection
 from crdtmem.client.failover import Nodes
@@ -129,14 +130,15 @@ class Client(ClusterClient):
     ) -> None:
         before = Context() if seen is None else Context.of(seen)
         addresses = parse_addresses(node_urls)
-        if (key := chosen_key(key, addresses[0].simulation)) is not None:
+        simulation = addresses[0].simulation
+        if (key := chosen_key(key, is_simulated=simulation is not None)) is not None:
             check_key(key, addresses)
         tls = client_tls(addresses, certificate=certificate, private_key=private_key, ca=ca)
         nodes = Nodes(addresses, timeout_ms=timeout_ms, seen=before, key=key, tls=tls)
         super().__init__(nodes, retry=retry)
         self._routed: RoutedCalls | None = None
         self._standbys = Standbys[Client](self)
-        if (simulation := addresses[0].simulation) is not None:
+        if simulation is not None:
             simulation.watch(self)
 
     async def close(self) -> None:

@@ -21,7 +21,7 @@ from urllib.parse import urlsplit
 import aiohttp
 
 from crdtmem.api.wire.framing import ANSWER_BYTES
-from crdtmem.client.address import hint_for_key
+from crdtmem.client.api_key import hint_for_key
 from crdtmem.client.connection import NodeConnection, unreachable
 from crdtmem.client.owner_token import (
     CHALLENGE_HEADER,

@@ -14,7 +14,7 @@ from typing import Any
 
 from crdtmem.api.opening import Opening
 from crdtmem.api.shards.one_store import warn_of_other_shards
-from crdtmem.client.address import NO_KEY, chosen_key, hint_for_key
+from crdtmem.client.api_key import NO_KEY, chosen_key, hint_for_key
 from crdtmem.client.client import Client, connect
 from crdtmem.client.connection import copy_error
 from crdtmem.client.failover import SILENCE_MS

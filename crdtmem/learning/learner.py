@@ -47,12 +47,12 @@ from crdtmem.learning.extractor import (
 )
 from crdtmem.learning.failed_turns import set_aside
 from crdtmem.learning.feed_lease import following_in_turn
-from crdtmem.learning.jobs import job_of
+from crdtmem.learning.jobs import job_of, tolerating
 from crdtmem.learning.old_turns import FurtherFacts, OldTurnFacts, ShareUsedUp
 from crdtmem.learning.own_turns import ClocksDiffer, FreeSlot, NotAlone
 from crdtmem.learning.own_writes import OwnWrites
 from crdtmem.learning.pacing import Pacing
-from crdtmem.learning.presence import keep_signs
+from crdtmem.learning.presence import AGAIN, LOOK_S, FindSpaces, keep_signs, renew_signs
 from crdtmem.learning.turn_comparer import TurnComparer
 from crdtmem.learning.turn_facts import AUTHOR, TurnFacts
 from crdtmem.learning.turn_worker import Outcome, Outcomes, Postponed, TurnWorker
@@ -197,6 +197,36 @@ class Learner:
         job = job_of(self._session, "learner", (groups or [self._space])[0], _log)
         job.on_failure = self._report_breakdown
         await job.run(partial(self.run, stop=stop, groups=groups))
+
+    async def serve(
+        self,
+        find_spaces: FindSpaces,
+        *,
+        concurrency: int = 4,
+        stop: StopFlag | None = None,
+        on_start: Callable[[], object] = lambda: None,
+    ) -> None:
+        """Do as ``run``, and begin again when a space has been spread.
+
+        Turns that are stored after the call of ``on_start`` get tasks.
+        """
+        while True:
+            spaces = await find_spaces()
+            await renew_signs(self._session, spaces)
+            on_start()
+            running = asyncio.create_task(
+                self.run(concurrency=concurrency, stop=stop, groups=spaces)
+            )
+            try:
+                while not (await asyncio.wait([running], timeout=LOOK_S))[0]:
+                    present = await tolerating(AGAIN, find_spaces) if len(spaces) == 1 else None
+                    if present not in (None, spaces):
+                        break
+                else:
+                    return running.result()
+            finally:
+                running.cancel()
+                await asyncio.wait([running])
 
     @contextmanager
     def free_slot(self, session: Session, space: SpaceName, user: str) -> Iterator[FreeSlot | None]:

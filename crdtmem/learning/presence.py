@@ -10,28 +10,24 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from crdtmem.api.backend import InternalBackend
 from crdtmem.api.facts.layout import find_layout, is_divided
 from crdtmem.api.session import Session
-from crdtmem.api.working import StopFlag
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.facts.turns import LEARNER_SIGN, LEARNING
 from crdtmem.crdt.facts.user_groups import groups_of
 from crdtmem.learning.jobs import tolerating
 
-if TYPE_CHECKING:
-    from crdtmem.learning.learner import Learner
-
 type FindSpaces = Callable[[], Awaitable[Sequence[SpaceName]]]
 
 _KEPT_MS: Final = 8 * 86_400_000
 _RENEW_S: Final = 86_400
-_LOOK_S: Final = 1.0
+LOOK_S: Final = 1.0
 _ANNOUNCE_S: Final = 10.0
 _MOST_LABELS: Final = 8
-_AGAIN: Final = "a learner looks after its space again in a second"
+AGAIN: Final = "a learner looks after its space again in a second"
 
 _log = logging.getLogger("crdtmem.learning")
 
@@ -61,47 +57,16 @@ async def announce(session: Session, find_spaces: FindSpaces) -> None:
         await renew_signs(session, await find_spaces())
 
     try:
-        await asyncio.wait_for(tolerating(_AGAIN, write), _ANNOUNCE_S)
+        await asyncio.wait_for(tolerating(AGAIN, write), _ANNOUNCE_S)
     except TimeoutError:
         _log.warning("the store has not committed the sign of a learner yet")
-
-
-async def serve(
-    learner: Learner,
-    session: Session,
-    find_spaces: FindSpaces,
-    *,
-    concurrency: int = 4,
-    stop: StopFlag | None = None,
-    on_start: Callable[[], object] = lambda: None,
-) -> None:
-    """Do as ``Learner.run``, and begin again when a space has been spread.
-
-    Turns that are stored after the call of ``on_start`` get tasks.
-    """
-    while True:
-        spaces = await find_spaces()
-        await renew_signs(session, spaces)
-        on_start()
-        running = asyncio.create_task(
-            learner.run(concurrency=concurrency, stop=stop, groups=spaces)
-        )
-        try:
-            while not (await asyncio.wait([running], timeout=_LOOK_S))[0]:
-                if len(spaces) == 1 and await tolerating(_AGAIN, find_spaces) not in (None, spaces):
-                    break
-            else:
-                return running.result()
-        finally:
-            running.cancel()
-            await asyncio.wait([running])
 
 
 async def keep_signs(session: Session, spaces: Sequence[SpaceName]) -> None:
     """Renew the signs of some spaces until the call is cancelled."""
     while True:
         are_kept = await renew_signs(session, spaces)
-        await asyncio.sleep(_RENEW_S / 24 if are_kept else _LOOK_S)
+        await asyncio.sleep(_RENEW_S / 24 if are_kept else LOOK_S)
 
 
 async def renew_signs(session: Session, spaces: Sequence[SpaceName]) -> bool:
@@ -119,4 +84,4 @@ async def renew_signs(session: Session, spaces: Sequence[SpaceName]) -> bool:
                 await sign.set(True, ttl_ms=_KEPT_MS)
         return True
 
-    return bool(await tolerating(_AGAIN, renew))
+    return bool(await tolerating(AGAIN, renew))

@@ -194,7 +194,6 @@ class NodeLearners(_SpaceWorkers):
         from crdtmem.learning.failed_turns import failed_summary
         from crdtmem.learning.learner import Learner
         from crdtmem.learning.model_extractor import ModelExtractor
-        from crdtmem.learning.presence import serve
 
         settings = self._settings
         learner = Learner(
@@ -213,9 +212,7 @@ class NodeLearners(_SpaceWorkers):
         )
         find_spaces = partial(self._spaces_with_turns, space)
         self._counts[space] = learner.counts
-        running = asyncio.create_task(
-            serve(learner, self._memory, find_spaces, stop=asyncio.Event())
-        )
+        running = asyncio.create_task(learner.serve(find_spaces, stop=asyncio.Event()))
         try:
             while not running.done():
                 self._set_aside[space] = await failed_summary(self._memory, await find_spaces())

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 from weakref import WeakSet, WeakValueDictionary
 
-from crdtmem.client.address import chosen_key
+from crdtmem.client.api_key import chosen_key
 from crdtmem.client.client import Client
 from crdtmem.common.ownership import in_children
 from crdtmem.errors import Closed

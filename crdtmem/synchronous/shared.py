@@ -16,7 +16,7 @@ from math import inf
 from os import PathLike
 from typing import TYPE_CHECKING, Any, Self, cast
 
-from crdtmem.client.address import chosen_key
+from crdtmem.client.api_key import chosen_key
 from crdtmem.client.client import Client
 from crdtmem.client.simulation import simulation_of
 from crdtmem.common.event_loops import refuse_on_own_loop
@@ -58,7 +58,7 @@ class Shared:
         self._opener = HostOpener(urls, options)
         # Chosen now, since the program may unset the variable before the first call.
         if not self._opener.is_volatile:
-            options["key"] = chosen_key(options.get("key"), self._simulation)
+            options["key"] = chosen_key(options.get("key"), is_simulated=bool(self._simulation))
         in_children(self)
         if self._simulation is not None:
             self._simulation.watch(self)

@@ -11,7 +11,7 @@ import pytest
 from crdtmem import AgentMemory, NewFact
 from crdtmem.crdt.facts.turns import LEARNER_SIGN, NO_TURNS
 from crdtmem.learning.learner import Learner
-from crdtmem.learning.presence import has_learner, serve, spaces_with_turns
+from crdtmem.learning.presence import has_learner, spaces_with_turns
 from crdtmem.testing import Regions
 from tests.support.waiting import eventually_answered
 
@@ -35,7 +35,7 @@ def regions():
 async def learning(memory):
     find_spaces = partial(spaces_with_turns, memory, SPACE, spread=False)
     learner = Learner(memory, SPACE, Model())
-    running = asyncio.create_task(serve(learner, memory, find_spaces, stop=asyncio.Event()))
+    running = asyncio.create_task(learner.serve(find_spaces, stop=asyncio.Event()))
     await eventually_answered(lambda: has_learner(memory, SPACE), "the sign")
     yield
     running.cancel()

@@ -21,7 +21,7 @@ from pycrdt import Doc, Text
 from crdtmem.api.session import OpenTransaction, Session
 from crdtmem.api.transfer.importing.known import Planned
 from crdtmem.cli.demo.ledger import Ledger
-from crdtmem.client.address import NO_KEY
+from crdtmem.client.api_key import NO_KEY
 from crdtmem.client.client import Client, connect
 from crdtmem.crdt.datatypes.yjs_updates import client_id
 from crdtmem.crdt.policy import Policy

@@ -23,7 +23,7 @@ from typing import Any, Final
 
 from crdtmem.cli.demo.link import Link
 from crdtmem.cli.demo.tcp_link import LinkShape
-from crdtmem.client.address import NO_KEY
+from crdtmem.client.api_key import NO_KEY
 from crdtmem.client.client import Client, connect
 from crdtmem.errors import CrdtmemError, NotCovered, Unreachable
 from crdtmem.node.peers.keyring import create_ring

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from crdtmem.api.opening import Opening
-from crdtmem.client.address import NO_KEY
+from crdtmem.client.api_key import NO_KEY
 from crdtmem.client.client import Client, connect
 from crdtmem.client.connection import AnswerParts
 from crdtmem.common.wall_clock import elapsed_us

@@ -28,7 +28,8 @@ from crdtmem.api.wire.queries import encode_mention
 from crdtmem.api.wire.selections import decode_query
 from crdtmem.api.wire.values import decode_write_options, encode_conflict, encode_context
 from crdtmem.api.wire.verbs import VERBS
-from crdtmem.client.address import NO_KEY, parse_addresses
+from crdtmem.client.address import parse_addresses
+from crdtmem.client.api_key import NO_KEY
 from crdtmem.client.client import Client
 from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.routed_calls import RoutedCalls
