@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import os
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -242,23 +242,17 @@ def ask[T](
     The URL or path of a store (``sqlite:///agents.db``) opens it, also beside other processes that
     use it.
     """
-    store_url, bound_ms = named_store(node_url), given_bound(timeout_ms)
     work = _with_call_key(work)
-    if store_url is not None:
-        return asyncio.run(_ask_store(work, store_url, bound_ms))
-    # Imported late: some commands have these options and never connect.
-    from crdtmem.client.client import connect
-
-    url, key = node_url or _configured_url(config_path), given_key()
-    files = _given_tls_files(url, config_path)
+    if (store_url := named_store(node_url)) is not None:
+        return asyncio.run(_ask_store(work, store_url, given_bound(timeout_ms)))
+    url = node_url or _configured_url(config_path)
 
     async def run() -> T:
-        async with await connect(url, timeout_ms=bound_ms, key=key, **files) as client:
+        async with connector(timeout_ms, config_path)([url]) as client:
             return await work(client)
 
-    coroutine: Coroutine[Any, Any, T] = run()
     try:
-        return asyncio.run(coroutine)
+        return asyncio.run(run())
     except Unreachable as error:
         store = None if node_url else _store_without_node(url, config_path)
         if store is None:
@@ -294,7 +288,8 @@ def given_bound(timeout_ms: int) -> int | None:
 def connector(
     timeout_ms: int, config_path: str | None
 ) -> Callable[[Sequence[str]], Opening[Client]]:
-    """Return a function that connects to other nodes with the key and certificates of a command."""
+    """Return a function that connects to nodes with the key and certificates of a command."""
+    # Imported late: some commands have these options and never connect.
     from crdtmem.client.client import connect
 
     key, bound_ms = given_key(), given_bound(timeout_ms)

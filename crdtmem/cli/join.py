@@ -194,11 +194,11 @@ def join_command(
     # The former store has this name until its memories are copied, even across several attempts.
     waiting = store.with_name(f"{store.stem}.joining{store.suffix}")
     _require_no_leftovers(store, waiting)
-    cluster, found = _inspect_store(store, settings.region)
+    cluster, found = _inspect_store(store)
     is_foreign = cluster not in (0, invitation.cluster)
     if cluster != invitation.cluster:
         if waiting.exists():
-            found = _count_uncopied_memories(waiting, found, settings.region)
+            found = _count_uncopied_memories(waiting, found)
         _confirm_copy(found, yes=yes, as_json=as_json)
     welcome = asyncio.run(redeem(invitation, key, settings.region, settings.node_name))
     if is_foreign:
@@ -334,7 +334,7 @@ def _free_port(host: str) -> int:
 # ------------------------------------------------------------------ memories of this machine
 
 
-def _inspect_store(store: Path, region: str) -> tuple[int, Counter[str]]:
+def _inspect_store(store: Path) -> tuple[int, Counter[str]]:
     """Return a store's cluster id, and the number of its memories in each space.
 
     The id is 0 if the store does not exist, or if its node has not been admitted to a cluster yet.
@@ -344,7 +344,7 @@ def _inspect_store(store: Path, region: str) -> tuple[int, Counter[str]]:
     from crdtmem.memory.memory import Memory
 
     async def look() -> tuple[int, Counter[str]]:
-        async with Memory.open(store, region=region) as memory:
+        async with Memory.open(store) as memory:
             named = [tuple(record["space"]) async for record in memory.export()]
             found = Counter(space_text(space) for space in named if space != SYSTEM_SPACE)
             return memory.engine.cluster_id, found
@@ -352,7 +352,7 @@ def _inspect_store(store: Path, region: str) -> tuple[int, Counter[str]]:
     return asyncio.run(look()) if store.exists() else (0, Counter())
 
 
-def _count_uncopied_memories(waiting: Path, found: Counter[str], region: str) -> Counter[str]:
+def _count_uncopied_memories(waiting: Path, found: Counter[str]) -> Counter[str]:
     """Count, by space, the memories that an interrupted ``join`` set aside in ``waiting``.
 
     ``found`` counts the memories in the current store. Raises ``ConfigError`` if there are any,
@@ -363,7 +363,7 @@ def _count_uncopied_memories(waiting: Path, found: Counter[str], region: str) ->
             f"the memories in {waiting} wait to be copied into another cluster",
             hint="join that one again first, or rename the file to keep it as a backup",
         )
-    return _inspect_store(waiting, region)[1]
+    return _inspect_store(waiting)[1]
 
 
 def _confirm_copy(found: Counter[str], *, yes: bool, as_json: bool) -> None:

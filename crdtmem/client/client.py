@@ -16,6 +16,7 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from crdtmem.api.backend import ChangeFeed
@@ -85,16 +86,15 @@ def connect(
     ``Unauthenticated`` for a key that is not valid, and ``ProtocolMismatch`` if the versions of
     node and client are too far apart.
     """
-    files = {"certificate": certificate, "private_key": private_key, "ca": ca}
-    options = {"timeout_ms": timeout_ms, "retry": retry, "seen": seen, "key": key, **files}
-    return Opening(_connected(node_urls, options))
+    make = partial(
+        Client, *node_urls, timeout_ms=timeout_ms, retry=retry, seen=seen, key=key,
+        certificate=certificate, private_key=private_key, ca=ca,
+    )  # fmt: skip
+    return Opening(_connected(make))
 
 
-async def _connected(
-    node_urls: Sequence[str | os.PathLike[str] | Iterable[str | os.PathLike[str]]],
-    options: dict[str, Any],
-) -> Client:
-    client = Client(*node_urls, **options)
+async def _connected(make: Callable[[], Client]) -> Client:
+    client = make()
     try:
         await client.open()
     except BaseException:

@@ -70,9 +70,7 @@ def attach(
     chosen = None if model is None else ModelChoice.of(model)
 
     async def opened() -> Client:
-        memory = await _attached(
-            urls, chosen, timeout_ms=timeout_ms, retry=retry, seen=seen, key=key
-        )
+        memory = await _attached(urls, chosen, key, timeout_ms=timeout_ms, retry=retry, seen=seen)
         await require_model(memory, chosen)
         return memory
 
@@ -85,7 +83,7 @@ def attach_to_read(url: str, *, timeout_ms: int | None, follows: bool) -> Openin
     Such a store is read at the process that has it open, or else from a temporary copy. A caller
     that ``follows`` later writes would wait for good at a copy, so it gets ``StoreReadOnly``.
     """
-    options: dict[str, Any] = {"timeout_ms": timeout_ms, "retry": True, "seen": None}
+    options: dict[str, Any] = {"timeout_ms": timeout_ms}
     wait_ms = SILENCE_MS if timeout_ms is None else timeout_ms
     store = url if is_postgres(url) else _file(url)
 
@@ -139,22 +137,18 @@ def _other_model(greeting: Mapping[str, Any], model: ModelChoice) -> ConfigError
 async def _attached(
     urls: Sequence[str | os.PathLike[str]],
     model: ModelChoice | None,
-    *,
-    timeout_ms: int | None,
-    retry: bool,
-    seen: AnyContext | None,
     key: str | None,
+    **options: Any,
 ) -> Client:
     stores = [url for url in urls if _names_store(url)]
     if not stores:
-        return await connect(*urls, timeout_ms=timeout_ms, retry=retry, seen=seen, key=key)
+        return await connect(*urls, key=key, **options)
     if (key := chosen_key(key)) is not None or len(urls) > 1:
         raise ConfigError(
             "a store is attached to alone, and without an API key",
             hint=hint_for_key(key, "name only nodes, which check keys, or one store and no key"),
         )
-    options: dict[str, Any] = {"timeout_ms": timeout_ms, "retry": retry, "seen": seen}
-    wait_ms = SILENCE_MS if timeout_ms is None else timeout_ms
+    wait_ms = SILENCE_MS if options["timeout_ms"] is None else options["timeout_ms"]
     if is_postgres(url := stores[0]):
         return await _opened(_join(str(url), timeout_ms=wait_ms, model=model), wait_ms, **options)
     file = _file(url)
@@ -284,17 +278,8 @@ def _file(url: str | os.PathLike[str]) -> Path:
 class _Attached(Client):
     """A client that belongs to a candidate."""
 
-    def __init__(
-        self,
-        candidate: Candidate,
-        copy: ReadingCopy | None,
-        *,
-        timeout_ms: int | None,
-        retry: bool,
-        seen: AnyContext | None,
-    ) -> None:
-        url = candidate.address.url
-        super().__init__(url, timeout_ms=timeout_ms, retry=retry, seen=seen, key=NO_KEY)
+    def __init__(self, candidate: Candidate, copy: ReadingCopy | None, **options: Any) -> None:
+        super().__init__(candidate.address.url, key=NO_KEY, **options)
         self.nodes.change_addresses((candidate.address,))
         self.nodes.expect_host_takeover()
         self._candidate: Candidate | None = candidate

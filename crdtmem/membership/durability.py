@@ -21,7 +21,7 @@ from typing import Any, Final
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.folds import awaited
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import CrdtmemError, DurabilityTimeout, UnknownName
+from crdtmem.errors import CrdtmemError, DurabilityTimeout
 from crdtmem.membership.members import Epoch
 from crdtmem.replica.effects import Effect, Reply
 
@@ -115,11 +115,6 @@ class DurabilityWaits:
 
         If ``limit`` callers wait already, it is answered at once.
         """
-        if isinstance(durability, str) and durability not in DURABILITIES:
-            error = UnknownName(
-                f"no durability is called {durability!r}", hint=f"use {', '.join(DURABILITIES)}"
-            )
-            return [Reply(ticket, error=error)]
         if len(self._waits) >= limit:
             # With the deadline now, the answer still names the regions reached.
             deadline_us = now_us

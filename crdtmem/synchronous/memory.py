@@ -152,9 +152,10 @@ def connect_sync(
 
     Use it as ``with connect_sync("node.sock") as memory``. Threads may share the memory.
     """
-    files = {"certificate": certificate, "private_key": private_key, "ca": ca}
-    options = {"timeout_ms": timeout_ms, "retry": retry, "seen": seen, "key": key, **files}
-    return SyncClient.connect(*node_urls, **options)
+    return SyncClient.connect(
+        *node_urls, timeout_ms=timeout_ms, retry=retry, seen=seen, key=key,
+        certificate=certificate, private_key=private_key, ca=ca,
+    )  # fmt: skip
 
 
 def attach_sync(
@@ -169,5 +170,6 @@ def attach_sync(
 
     Use it as ``with attach_sync("sqlite:///agents.db") as memory``. Threads may share the memory.
     """
-    options = {"timeout_ms": timeout_ms, "retry": retry, "seen": seen, "key": key}
-    return SyncClient.attach(*urls, model=model, **options)
+    return SyncClient.attach(
+        *urls, timeout_ms=timeout_ms, retry=retry, seen=seen, key=key, model=model
+    )

@@ -239,17 +239,17 @@ async def _serve[T](call: Callable[[Any], Awaitable[T]], memory: Any) -> T:
     return await call(memory)
 
 
-def _own_memory(memory: object, key: str | None) -> Shared | None:
+def _own_memory(memory: Any, key: str | None) -> Shared | None:
     """Return a ``Shared`` for a URL or path, and ``None`` for a memory of the program."""
-    url = fspath(memory) if isinstance(memory, str | PathLike) else None
-    if key is not None and (url is None or url.startswith("memory:")):
+    is_url = isinstance(memory, str | PathLike)
+    if is_url and not fspath(memory).startswith("memory:"):
+        return Lease(memory, key=key)
+    if key is not None:
         raise InvalidValue(
             "an adapter takes an API key only with the URL of a node",
             hint="leave the key out, or pass it where the memory is opened: Shared(url, key=…)",
         )
-    if not isinstance(memory, str | PathLike):
-        return None
-    return Shared(memory) if fspath(memory).startswith("memory:") else Lease(memory, key=key)
+    return Shared(memory) if is_url else None
 
 
 def _simulation_of(memory: object) -> Simulation | None:

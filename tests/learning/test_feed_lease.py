@@ -143,8 +143,9 @@ def test_learner_that_cannot_write_the_lease_follows_without_it(workers, monkeyp
 
 def test_lease_is_no_data_that_a_departing_node_would_lose(workers):
     workers.start()
-    (key,) = workers.regions.sync("eu").space("memories", "learning").keys()
-    assert (is_data(("memories", "learning"), key), is_data(("notes",), key)) == (False, True)
+    lease, sign = workers.regions.sync("eu").space("memories", "learning").keys()
+    for key in lease, sign:
+        assert (is_data(("memories", "learning"), key), is_data(("notes",), key)) == (False, True)
 
 
 def test_finder_reads_nothing_for_the_turns_of_its_own_process(workers, monkeypatch):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from crdtmem import Context, UnknownName
+from crdtmem import Context
 from crdtmem.membership import durability
 from crdtmem.membership.durability import (
     ACKNOWLEDGED,
@@ -53,8 +53,7 @@ def test_wait_ends_at_its_deadline_or_at_the_limit_and_names_what_was_reached():
         waits.forget("b")
     assert (waits.check(8), waits.next_deadline_us()) == ([], 9)
     assert [reply.ticket for reply in waits.check(9)] == ["a"]
-    (reply,) = waits.wait("d", WRITE, "most", 0, 9, 2)
-    assert (reply.ticket, type(reply.error), len(waits)) == ("d", UnknownName, 0)
+    assert len(waits) == 0
 
 
 @pytest.mark.parametrize(("spare_bytes", "pause_s"), [(0, 3), (1, 2), (999, 1)])

@@ -18,15 +18,16 @@ import time
 from pathlib import Path
 
 from crdtmem.api.transfer.importing.formats import read_events
-from crdtmem.api.transfer.importing.known import Planned
-from crdtmem.api.transfer.importing.writing import transactions
+from crdtmem.api.transfer.importing.known import ImportPlanner, Planned
+from crdtmem.api.transfer.importing.writing import EVENTS_PER_PART
 from crdtmem.cli.demo.agents import MEMORY
 from crdtmem.cli.demo.cluster import REGIONS, Cluster
 from crdtmem.cli.demo.picture import Picture
 from crdtmem.cli.demo.report import DemoOptions, DemoReport
 from crdtmem.cli.demo.story import Story
-from crdtmem.crdt.limits import DEFAULT_LIMITS
+from crdtmem.crdt.slices import sliced
 from crdtmem.errors import CrdtmemError, InvalidValue
+from crdtmem.memory.memory import Memory
 from crdtmem.system.process import on_signal
 
 __all__ = ["DemoOptions", "DemoReport", "run_demo"]
@@ -38,7 +39,7 @@ async def run_demo(options: DemoOptions, picture: Picture) -> DemoReport:
     Raises ``InvalidValue`` for invalid input (before any process starts), ``Unreachable`` if a node
     died, and ``NotCovered`` if an expected state was not reached in time.
     """
-    planned = None if options.input is None else _read_input(options.input)
+    planned = None if options.input is None else await _read_input(options.input)
     folder = Path(tempfile.mkdtemp(prefix="crdtmem-demo-"))
     chance = random.Random(options.seed)  # noqa: S311 - a story, not a secret
     report = DemoReport(options.seed, chance.choice(REGIONS))
@@ -60,8 +61,16 @@ async def run_demo(options: DemoOptions, picture: Picture) -> DemoReport:
     return report
 
 
-def _read_input(path: Path) -> list[Planned]:
-    planned = list(transactions(read_events(path), MEMORY, DEFAULT_LIMITS))
+async def _read_input(path: Path) -> list[Planned]:
+    """Return the transactions that would import a file into an empty memory."""
+    planned: list[Planned] = []
+    async with Memory.open("memory:", tune_gc=False) as empty:
+        planner = ImportPlanner(empty, MEMORY, redirect=False, restore=False, spread=False)
+        for events in sliced(read_events(path), EVENTS_PER_PART):
+            part = await planner.plan(events)
+            if part.refused:
+                raise part.refused[0]
+            planned += part.planned
     if not planned:
         raise InvalidValue(f"{path} holds no events", hint="give a file of JSON lines")
     return planned

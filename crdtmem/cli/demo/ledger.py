@@ -36,6 +36,7 @@ from crdtmem.crdt.codec import freeze, pack
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.yjs_updates import materialise, plain_value
 from crdtmem.crdt.entries import unpack_dot
+from crdtmem.crdt.policy import IMPORTS_SPACE
 from crdtmem.crdt.version_vector import Context
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.transaction import Committed, CountRun, Operation, PutRun, Transaction
@@ -148,6 +149,8 @@ class Ledger:
 
 def _operations(transaction: Transaction) -> Iterator[Operation]:
     for step in transaction.steps:
+        if step.space == IMPORTS_SPACE:
+            continue
         if isinstance(step, PutRun):
             for key, value in zip(step.keys, step.values, strict=True):
                 name = "increment" if isinstance(step, CountRun) else "set"

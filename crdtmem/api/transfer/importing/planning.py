@@ -35,7 +35,7 @@ from typing import Any, Final
 
 from crdtmem.api.facts.claim_input import CheckedStatement, Said
 from crdtmem.api.langgraph.item_spaces import space_of
-from crdtmem.api.transfer.export import check_record, digest_of, from_json
+from crdtmem.api.transfer.export import digest_of
 from crdtmem.api.transfer.importing.conversations import text_of
 from crdtmem.api.transfer.importing.events import ImportEvent, label, locating_errors, refuse
 from crdtmem.crdt.batch import SpaceName
@@ -54,17 +54,12 @@ _AS_ITEM: Final = Options(metadata={UNITES: True})
 def plan(
     event: ImportEvent, space: SpaceName, *, now_us: int | None = None, below: bool = False
 ) -> list[Operation]:
-    """Return the operations for an event, in ``space``.
+    """Return the operations for an event that is no exported record, in ``space``.
 
-    An exported record names its own space. An item's space is its namespace in a store, whose root
-    is the given space with ``below``. ``now_us`` is the time of facts whose event has none. Raises
-    ``InvalidValue``, with the event's position, for members of the wrong type.
+    An item's space is its namespace in a store, whose root is the given space with ``below``.
+    ``now_us`` is the time of facts whose event has none. Raises ``InvalidValue``, with the event's
+    position, for members of the wrong type.
     """
-    with locating_errors(event):
-        if event.shape == "record":
-            body = check_record(from_json(event.body))
-            named, arguments = tuple(body["space"]), body["arguments"]
-            return [_operation(named, body["type"], body["key"], body["operation"], *arguments)]
     if event.shape == "item":
         space = place_of_item(event, space, below=below)
     operations = list(_PLANNERS[event.shape](event, space, now_us))

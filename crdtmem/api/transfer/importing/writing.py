@@ -16,12 +16,11 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
-from itertools import chain, groupby
+from itertools import chain
 from typing import Any, Final
 
 from crdtmem.api.covered_spaces import without_group
 from crdtmem.api.session import MemoryProtocol
-from crdtmem.api.transfer.export import digest_of, record_transaction
 from crdtmem.api.transfer.importing.event_copies import (
     EventCopies,
     has_references,
@@ -30,17 +29,12 @@ from crdtmem.api.transfer.importing.event_copies import (
 from crdtmem.api.transfer.importing.events import (
     ImportEvent,
     located_error,
-    locating_errors,
     refuse,
 )
 from crdtmem.api.transfer.importing.known import ImportPlanner, Planned, PlannedPart, several_spaces
-from crdtmem.api.transfer.importing.old_forms import read_record
-from crdtmem.api.transfer.importing.planning import author_of, plan
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import SUBJECTS
-from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.policy import IMPORTS_SPACE, SYSTEM_SPACE, policy_space
-from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.subjects import subjects_of, with_persons
 from crdtmem.crdt.text.counted import counted
 from crdtmem.errors import CrdtmemError, InvalidValue, LimitExceeded
@@ -52,7 +46,6 @@ IN_FLIGHT: Final = 64
 EVENTS_PER_PART: Final = 100
 """Number of events that are planned together, with shared look-ups."""
 
-_RECORDS_PER_TRANSACTION: Final = 100
 _ERASURE: Final = "erasure"
 """The detail of an error that says that the memory has erased what is imported."""
 
@@ -104,54 +97,9 @@ class ImportTotals:
         return value
 
 
-# ------------------------------------------------------------------ without a memory
-
-
-def transactions(
-    events: Iterable[ImportEvent], space: SpaceName, limits: Limits
-) -> Iterator[Planned]:
-    """Yield the transactions that write ``events``, checked against ``limits``.
-
-    Events that were imported before are not left out. Each event has a transaction of its own, but
-    consecutive exported records of one author and trust share one. Raises ``InvalidValue`` or
-    ``LimitExceeded``, which name the line.
-    """
-    for (shape, *_), run in groupby(events, key=_group_of):
-        for group in sliced(run, _RECORDS_PER_TRANSACTION if shape == "record" else 1):
-            if shape == "refused":
-                raise group[0].body["error"]
-            if shape != "skipped":
-                with locating_errors(group[0]):
-                    transaction = _transaction_of(group, space, limits)
-                    transaction.finalize(limits)
-                yield Planned(transaction, group)
-
-
 def _kind_of(event: ImportEvent) -> str:
     """Return the shape under which an event is counted."""
     return "fact" if event.fact is not None else event.shape
-
-
-def _group_of(event: ImportEvent) -> tuple[Any, ...]:
-    """Return the group of an event: consecutive records of one group share a transaction."""
-    body = event.body
-    if event.shape != "record":
-        return (event.shape,)
-    # Each sibling needs a transaction of its own, or one would supersede the other.
-    alone = event.line if body.get("sibling") else 0
-    return event.shape, repr(body.get("author")), repr(body.get("trust")), alone
-
-
-def _transaction_of(events: list[ImportEvent], space: SpaceName, limits: Limits) -> Transaction:
-    """Return the transaction that writes exported records, or one other event."""
-    event = events[0]
-    if event.shape == "record":
-        return record_transaction([read_record(event.body) for event in events], limits)
-    identity = digest_of([*space], event.source, event.line, event.body)
-    transaction = Transaction(author=author_of(event), operation_id=identity.encode())
-    for operation in plan(event, space):
-        transaction.add(operation)
-    return transaction
 
 
 def require_one_space(events: Iterable[ImportEvent]) -> None:
@@ -170,9 +118,6 @@ def require_one_space(events: Iterable[ImportEvent]) -> None:
         if named and first and without_group(named) != without_group(first):
             refuse(event, *several_spaces(named, first))
         first = first or named
-
-
-# ------------------------------------------------------------------ into a memory
 
 
 async def import_events(

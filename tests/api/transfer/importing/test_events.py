@@ -17,7 +17,6 @@ from crdtmem.api.transfer.importing.events import ImportEvent
 from crdtmem.api.transfer.importing.formats import read_events
 from crdtmem.api.transfer.importing.planning import plan
 from crdtmem.api.transfer.importing.writing import ImportTotals, import_events
-from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.errors import InvalidValue, LimitExceeded
 from crdtmem.memory.memory import Memory
 from simulations.workloads.text_editing import ROOT, read_editing
@@ -145,19 +144,6 @@ def test_turn_becomes_map_log_entry_count_speaker_and_fact() -> None:
     assert {step.space for step in planned} == {SPACE}
 
 
-def test_record_becomes_its_operation() -> None:
-    body = {"space": ["a"], "type": "counter", "key": "k", "operation": "increment"}
-    (planned,) = plan(event_of({**body, "arguments": [3]}, "record"), SPACE)
-    assert (planned.space, planned.key, planned.name, planned.arguments) == (
-        ("a",),
-        "k",
-        "increment",
-        (3,),
-    )
-    with pytest.raises(InvalidValue, match=r"talk.jsonl:7: expected an exported record"):
-        plan(event_of({**body, "arguments": 3}, "record"), SPACE)
-
-
 def test_members_of_the_wrong_type_name_the_line() -> None:
     with pytest.raises(InvalidValue, match=r"talk.jsonl:7 has the speaker None"):
         plan(event_of({**TURN, "speaker": None}, "turn"), SPACE)
@@ -276,10 +262,9 @@ def test_every_recorded_conversation_can_be_planned(shared_data: Path) -> None:
     assert len(paths) == 11
     shapes: dict[str, int] = {}
     for path in paths:
-        for planned in importer.transactions(read_events(path), SPACE, DEFAULT_LIMITS):
-            assert planned.transaction.steps
-            shape = planned.events[0].shape
-            shapes[shape] = shapes.get(shape, 0) + 1
+        for event in read_events(path):
+            assert plan(event, SPACE)
+            shapes[event.shape] = shapes.get(event.shape, 0) + 1
     assert shapes == {"turn": 2_960, "object": 1_020, "message": 2_658}
 
 
