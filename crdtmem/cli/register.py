@@ -14,7 +14,6 @@ import os
 import re
 import shutil
 import sys
-import tomllib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -29,7 +28,7 @@ from crdtmem.cli.jsonc import parse, with_member, without_member
 from crdtmem.cli.mcp import is_for_everybody, is_spread, memory_options
 from crdtmem.client.address import parse_address
 from crdtmem.common.store_urls import is_lasting_store
-from crdtmem.common.text_files import pasted_cause
+from crdtmem.common.text_files import toml_of
 from crdtmem.crdt.datatypes.fact import SCOPES
 from crdtmem.errors import ConfigError, InvalidValue, UnknownName, without_passwords
 from crdtmem.recall.embedders.choice import DETERMINISTIC, ModelChoice
@@ -119,7 +118,7 @@ def _entry(agent: AgentSettings, options: list[str]) -> dict[str, Any]:
 
 
 def _parser_of(path: Path) -> Callable[[str], Any]:
-    return _parse_toml if path.suffix == ".toml" else parse
+    return toml_of if path.suffix == ".toml" else parse
 
 
 def _changed(text: str, path: Path, section: str, entry: dict[str, Any] | None) -> str:
@@ -164,16 +163,6 @@ def _with_own_settings(entry: dict[str, Any], old: Any) -> dict[str, Any]:
 def _entry_of(settings: Any, section: str) -> Any:
     servers = settings.get(section) if isinstance(settings, dict) else None
     return servers.get(_NAME) if isinstance(servers, dict) else None
-
-
-def _parse_toml(text: str) -> Any:
-    try:
-        return tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
-        raise InvalidValue(
-            f"the file is not TOML: {error}{pasted_cause(error.doc, error.pos)}",
-            hint="correct it by hand",
-        ) from error
 
 
 def _toml_value(value: Any) -> str:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import re
 import unicodedata
-from typing import Final
+from typing import Any, Final
 
 from crdtmem.errors import InvalidValue
 
@@ -39,6 +39,17 @@ def text_of(content: bytes, name: object) -> str:
             hint="save it as UTF-8",
         ) from error
     return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def toml_of(text: str, name: object = "the file") -> dict[str, Any]:
+    """Return the table in a text of TOML. Raises ``InvalidValue``, which names the place."""
+    import tomllib  # Imported late: clients that read only keys or JSON start faster.
+
+    try:
+        return tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        words = f"{name} is not TOML: {error}{pasted_cause(error.doc, error.pos)}"
+        raise InvalidValue(words, hint="correct it by hand; see https://toml.io") from error
 
 
 def pasted_cause(text: str, position: int) -> str:

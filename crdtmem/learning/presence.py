@@ -52,12 +52,9 @@ async def spaces_with_turns(session: Session, space: SpaceName, *, spread: bool)
 
 async def announce(session: Session, find_spaces: FindSpaces) -> None:
     """Write the signs of a learner that is about to start, which repeats any that fail."""
-
-    async def write() -> None:
-        await renew_signs(session, await find_spaces())
-
     try:
-        await asyncio.wait_for(tolerating(AGAIN, write), _ANNOUNCE_S)
+        async with asyncio.timeout(_ANNOUNCE_S):
+            await renew_signs(session, await tolerating(AGAIN, find_spaces) or ())
     except TimeoutError:
         _log.warning("the store has not committed the sign of a learner yet")
 

@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import difflib
 import re
-import tomllib
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -27,7 +26,7 @@ from typing import Any, Final, NamedTuple
 from pydantic import ValidationError
 
 from crdtmem.common.addresses import shown_url
-from crdtmem.common.text_files import pasted_cause, text_of
+from crdtmem.common.text_files import text_of, toml_of
 from crdtmem.errors import ConfigError, InvalidValue
 from crdtmem.node.settings import TYPES, Settings, look_up, parse_size, settings_table
 from crdtmem.store import shown_store
@@ -203,14 +202,10 @@ def settings_text(path: Path) -> str:
 
 
 def _read_toml(path: Path) -> dict[str, Any]:
-    text = settings_text(path)
     try:
-        return tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
-        raise ConfigError(
-            f"{path} is not TOML: {error}{pasted_cause(error.doc, error.pos)}",
-            hint="see https://toml.io",
-        ) from error
+        return toml_of(settings_text(path), path)
+    except InvalidValue as error:
+        raise ConfigError(error.message, hint=error.hint) from error
 
 
 def _flatten(given: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:

@@ -104,7 +104,7 @@ def test_replica_id_names_its_shard(drawn: int, shard: int) -> None:
         ('"app"', '"app//x"', "expected a prefix"),
         ('nodes = { eu = "', 'node = { eu = "', "unknown name 'node'"),
         ('["https://c:1"]', "[]", "an address in each region"),
-        ("[place]", "[place", "not valid TOML"),
+        ("[place]", "[place", "not TOML"),
     ],
 )
 def test_wrong_file_is_refused_with_its_cause(tmp_path: Path, old, new, words) -> None:

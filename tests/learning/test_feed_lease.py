@@ -141,7 +141,7 @@ def test_learner_that_cannot_write_the_lease_follows_without_it(workers, monkeyp
     assert workers.following(*agents) == [False, True]
 
 
-def test_lease_is_no_data_that_a_departing_node_would_lose(workers):
+def test_lease_and_sign_are_no_data_that_a_departing_node_would_lose(workers):
     workers.start()
     lease, sign = workers.regions.sync("eu").space("memories", "learning").keys()
     for key in lease, sign:

@@ -111,10 +111,11 @@ class Sink:
         passed = {name: row.body.pop(name) for name in _ARGUMENTS if name in row.body}
         said = self.columns.fields_in(row)
         if "text" not in said and "predicate" not in said:
-            parts = {"subject", "object"}
-            rest = {n: v for n, v in row.body.items() if self.columns.meaning(n) in parts}
-            said = {name: one for name, one in said.items() if name not in parts}
-            metadata = said["metadata"] = said.get("metadata", {}) | rest
+            metadata = said.setdefault("metadata", {})
+            for name, cell in row.body.items():
+                if (meaning := self.columns.meaning(name)) in ("subject", "object"):
+                    metadata[name] = cell
+                    said.pop(meaning, None)
             texts = [f"{n}: {v}" for n, v in row.body.items() if type(v) is str and n in metadata]
             said["text"] = "; ".join(texts) or str(dict(value))
         return said | passed

@@ -6,13 +6,12 @@ its own nodes use that map; all other nodes and clients keep the present one.
 
 from __future__ import annotations
 
-import tomllib
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from crdtmem.client.address import parse_address
-from crdtmem.common.text_files import pasted_cause, text_of
+from crdtmem.common.text_files import text_of, toml_of
 from crdtmem.crdt.placement import Placement, shard_number
 from crdtmem.crdt.shard_map import ShardMap, Site, require_names
 from crdtmem.errors import ConfigError, InvalidValue
@@ -70,7 +69,7 @@ class ShardFile(NamedTuple):
 def read_shard_file(path: str | Path) -> ShardFile:
     """Read a file of shards. Raises ``ConfigError``, which names the file."""
     try:
-        value = tomllib.loads(text_of(Path(path).read_bytes(), str(path)))
+        value = toml_of(text_of(Path(path).read_bytes(), str(path)))
         split = value.pop("split", None)
         found = ShardMap.from_value(value)
         content = ShardFile(found, None if split is None else _split_of(found, split))
@@ -78,11 +77,6 @@ def read_shard_file(path: str | Path) -> ShardFile:
     except OSError as error:
         words = f"cannot read the file of shards {path}: {error.strerror or error}"
         raise ConfigError(words, hint="docs/scale.md shows one") from error
-    except tomllib.TOMLDecodeError as error:
-        raise ConfigError(
-            f"{path} is not valid TOML: {error}{pasted_cause(error.doc, error.pos)}",
-            hint="docs/scale.md shows one",
-        ) from error
     except (ConfigError, InvalidValue) as error:
         raise ConfigError(f"{path}: {error.message}", hint=error.hint) from error
     return content

@@ -243,19 +243,14 @@ class _Reader:
             yield from self._rows(number, line)
             return
         try:
-            self._check(number, text)
-            found = json.loads(text, parse_constant=reject_json_constant)
-        except LimitExceeded:
+            value = self._line(number, text.encode())
+        except CrdtmemError:
+            if start[0] != "{":
+                raise
+            # The object may go on in later lines; if it is malformed, the document says where.
             yield from self._object_document(number, line)
             return
-        except json.JSONDecodeError as error:
-            if error.pos < len(text):
-                self._refuse(number, _json_error_reason(error), error)
-            yield from self._object_document(number, line)
-            return
-        except (ValueError, RecursionError) as error:
-            self._refuse(number, f"is not JSON: {error}", error)
-        yield Value(number, self._object(number, found))
+        yield value
         for number, line in lines:
             yield self._line(number, line)
 
@@ -301,7 +296,8 @@ class _Reader:
         try:
             found = json.loads(text, parse_constant=reject_json_constant)
         except json.JSONDecodeError as error:
-            self._refuse(number, _json_error_reason(error), error)
+            cause = f"{error.msg} at column {error.colno}{pasted_cause(text, error.pos)}"
+            self._refuse(number, f"is not JSON: {cause}", error)
         except (ValueError, RecursionError) as error:
             self._refuse(number, f"is not JSON: {error}", error)
         return Value(number, self._object(number, found))
@@ -484,10 +480,6 @@ class _Reader:
 def column_name(cell: str) -> str:
     """Return the normalised name of a column: ``Valid at`` becomes ``valid_at``."""
     return re.sub(r"[\s-]+", "_", cell.strip().strip("\ufeff").lower())
-
-
-def _json_error_reason(error: json.JSONDecodeError) -> str:
-    return f"is not JSON: {error.msg} at column {error.colno}{pasted_cause(error.doc, error.pos)}"
 
 
 def _is_json(text: str) -> bool:
