@@ -30,6 +30,7 @@ from cachetools import FIFOCache
 
 from crdtmem.api.covered_spaces import without_group
 from crdtmem.api.facts.placing import place_statement
+from crdtmem.api.langgraph.item_spaces import space_of
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning, placement_of, tenant_of
 from crdtmem.api.transfer.export import (
@@ -71,7 +72,6 @@ from crdtmem.api.transfer.importing.planning import (
     author_of,
     content_of,
     identity_of,
-    place_of_item,
     plan,
 )
 from crdtmem.api.transfer.importing.records import (
@@ -98,6 +98,7 @@ from crdtmem.crdt.policy_choices import with_named_schema
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, Forbidden, NotCovered
+from crdtmem.replica.subjects.store_items import ROOT
 from crdtmem.replica.transaction import Operation, Options, Transaction, check_space
 
 _RECORDS_PER_TRANSACTION: Final = 100
@@ -641,7 +642,7 @@ class ImportPlanner:
                 continue
             is_present = before is None and await self._unmarked.compare(event) == "same"
             try:
-                operations = plan(event, self._base_of(event), now_us=now_us, below=self._redirect)
+                operations = plan(event, self._place_of(event), now_us=now_us)
                 if is_present:
                     operations = missing_operations(operations)
                 elif before is not None:
@@ -738,7 +739,8 @@ class ImportPlanner:
             if group := self._group_like(named):
                 return group
         if event.shape == "item":
-            return place_of_item(event, self._space, below=self._redirect)
+            *above, root = self._space if self._redirect else (ROOT,)
+            return *above, *space_of(root, tuple(event.body["namespace"]))
         return self._base_of(event)
 
     def _group_like(self, exported: SpaceName) -> SpaceName | None:

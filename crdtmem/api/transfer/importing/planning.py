@@ -34,7 +34,6 @@ from dataclasses import replace
 from typing import Any, Final
 
 from crdtmem.api.facts.claim_input import CheckedStatement, Said
-from crdtmem.api.langgraph.item_spaces import space_of
 from crdtmem.api.transfer.export import digest_of
 from crdtmem.api.transfer.importing.conversations import text_of
 from crdtmem.api.transfer.importing.events import ImportEvent, label, locating_errors, refuse
@@ -42,7 +41,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
 from crdtmem.crdt.edits import UNITES
-from crdtmem.replica.subjects.store_items import ROOT, owner_of
+from crdtmem.replica.subjects.store_items import owner_of
 from crdtmem.replica.transaction import Operation, Options, with_added_subjects
 
 APPENDED: Final = frozenset(DATATYPES[name].code for name in ("log", "counter"))
@@ -51,17 +50,12 @@ APPENDED: Final = frozenset(DATATYPES[name].code for name in ("log", "counter"))
 _AS_ITEM: Final = Options(metadata={UNITES: True})
 
 
-def plan(
-    event: ImportEvent, space: SpaceName, *, now_us: int | None = None, below: bool = False
-) -> list[Operation]:
+def plan(event: ImportEvent, space: SpaceName, *, now_us: int | None = None) -> list[Operation]:
     """Return the operations for an event that is no exported record, in ``space``.
 
-    An item's space is its namespace in a store, whose root is the given space with ``below``.
     ``now_us`` is the time of facts whose event has none. Raises ``InvalidValue``, with the event's
     position, for members of the wrong type.
     """
-    if event.shape == "item":
-        space = place_of_item(event, space, below=below)
     operations = list(_PLANNERS[event.shape](event, space, now_us))
     if event.user is None:
         return operations
@@ -104,12 +98,6 @@ def content_of(event: ImportEvent) -> str:
     """Return a digest of an event's content, to detect edits and other meanings of columns."""
     mapped = event.fact and event.fact["mapped"]
     return digest_of(event.body, mapped) if mapped else digest_of(event.body)
-
-
-def place_of_item(event: ImportEvent, space: SpaceName, *, below: bool) -> SpaceName:
-    """Return the space of a store's item."""
-    *above, root = space if below else (ROOT,)
-    return *above, *space_of(root, tuple(event.body["namespace"]))
 
 
 # ------------------------------------------------------------------ operations
