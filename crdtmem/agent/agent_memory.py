@@ -257,7 +257,9 @@ class AgentMemory:
 
     async def _spaces(self, memory: Any) -> list[SpaceName]:
         """Return the spaces that have turns now."""
-        await self.parts.layout.look(self._memory.writer(memory))
+        await self.parts.layout.look(
+            self._memory.writer(memory).space(self.parts.options.space).facts
+        )
         self._work.learn_in(spaces := self.parts.layout.spaces)
         return spaces
 

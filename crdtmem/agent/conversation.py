@@ -6,7 +6,7 @@ conversation has to find it again: see ``_open_turn``.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from contextvars import ContextVar
 from functools import partial
 from typing import Any, Protocol
@@ -29,8 +29,7 @@ from crdtmem.api.session import Session
 from crdtmem.common.html_tables import Results
 from crdtmem.errors import InvalidValue
 from crdtmem.learning.forgetting import forget
-from crdtmem.learning.remembering import remember
-from crdtmem.learning.twins import cut_answers, stating, with_twins
+from crdtmem.learning.remembering import places_stating, remember
 from crdtmem.synchronous.reach import sync_method
 
 _last_begun: ContextVar[tuple[object, OpenTurn | None]] = ContextVar(
@@ -230,10 +229,10 @@ class Conversation:
         if text and not kept:
             return
         write = partial(remember, text=kept, kind=kind, conversation=speaker.conversation)
+        marked = "" if kind is None else kept
 
         async def store(session: Session) -> None:
-            places = speaker.all_facts(session)
-            for facts in places[:1] if kind is None else await stating(places, kept):
+            for facts in await places_stating(speaker.all_facts(session), marked):
                 await speaker.change_facts(session, write, facts._space)
 
         await speaker.ask(store, None, Look.FRESH)
@@ -245,22 +244,13 @@ class Conversation:
         """
         speaker = self._speaker
 
-        async def delete(name: str, facts: Facts) -> Sequence[Fact]:
-            if (fact := await facts.get(name)) is None:
-                return []
-            if not (done := await forget(facts, fact)).choices:
-                return done.gone
-            await facts.delete(fact.id)
-            return [fact, *done.choices]
-
-        async def delete_everywhere(session: Session) -> None:
-            for place, name in await with_twins(speaker.all_facts(session), memory_id.strip()):
-                gone = await speaker.change_facts(session, partial(delete, name), place)
-                for other in [one for one in speaker.places if one != place]:
-                    await speaker.change_facts(session, partial(cut_answers, forgotten=gone), other)
+        async def delete(facts: Facts) -> None:
+            fact = await facts.get(memory_id.strip())
+            if fact is not None and (await forget(facts, fact)).choices:
+                await facts.delete(fact.id)
 
         if speaker.user and isinstance(memory_id, str) and memory_id.strip():
-            await speaker.ask(delete_everywhere, None, Look.FRESH)
+            await speaker.ask(partial(speaker.change_all_facts, change=delete), None, Look.FRESH)
 
     async def ashare(
         self, text: str, *, topic: str = "", evidence: Iterable[str] = (), ttl_ms: int | None = None

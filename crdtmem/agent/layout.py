@@ -8,14 +8,14 @@ confirm, such as the groups on other shards, is looked up again after a minute.
 from __future__ import annotations
 
 from enum import Enum
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from crdtmem.api.facts.layout import (
+    KEPT_US,
+    KnownPlaces,
     Layout,
-    common_place,
-    find_layout,
     is_divided,
-    places_of_user,
+    is_recent,
     unless_away,
 )
 from crdtmem.api.facts.turn_step import Assumed
@@ -23,10 +23,6 @@ from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.facts.user_groups import group_of, groups_of
 from crdtmem.learning.presence import has_learner
-from crdtmem.recall.shared_cache import SharedCache
-
-_KEPT_US: Final = 60_000_000
-_USERS_KEPT: Final = 10_000
 
 
 class Look(Enum):
@@ -54,16 +50,13 @@ class _Sign(NamedTuple):
     at_us: int
 
 
-class KnownLayout:
+class KnownLayout(KnownPlaces):
     """The knowledge of one ``AgentMemory``. With ``learns``, every turn gets a task."""
 
     def __init__(self, space: SpaceName, *, spread: bool, learns: bool) -> None:
-        self._space, self._spread, self._learns = space, spread, learns
-        self._layout = Layout(has_own=not spread)
-        self._looked_us: int | None = None
+        super().__init__(space, spread=spread)
+        self._learns = learns
         self._signs: dict[SpaceName, _Sign] = {}
-        # By a hash, so that no user's name stays here after an erasure.
-        self._places = SharedCache[int, list[SpaceName]](_USERS_KEPT)
 
     @property
     def spaces(self) -> list[SpaceName]:
@@ -89,11 +82,6 @@ class KnownLayout:
             return group_of(place, user) if self._layout.has_groups else None
         return self._space if is_thorough or self._layout.has_own else None
 
-    def _known_spaces(self, user: str) -> list[SpaceName] | None:
-        if space := common_place(self._space, user, self._layout, spread=self._spread):
-            return [space]
-        return self._places.get(hash((user,)))
-
     async def place(self, session: Session, user: str, look: Look) -> Placed:
         """Return the place of a user, with as few requests as ``look`` allows."""
         backend, layout = session._backend, self._layout
@@ -103,29 +91,16 @@ class KnownLayout:
             guessed = self.likely(user)
             learner = None if self._learns else guessed.learns
             return guessed._replace(assumed=Assumed(True, learner))
-        is_old = not _is_recent(self._looked_us, now_us)
-        if is_old or (look is Look.FRESH and not layout.has_groups):
-            await self.look(session)
-        if (places := self._known_spaces(user)) is None:
-            facts = session.space(self._space).facts
-            places = await places_of_user(facts, user, spread=self._spread, layout=self._layout)
-            self._places[hash((user,))] = places
-        space, *others = places
+        kept_us = 0 if look is Look.FRESH and not layout.has_groups else KEPT_US
+        space, *others = await self.places(session.space(self._space)._facts(), user, kept_us)
         if self._learns:
             return Placed(space, True, None, *others)
         sign = self._signs.get(space)
         is_doubted = sign is not None and look is Look.FRESH and not sign.has_learner
-        if sign is None or is_doubted or not _is_recent(sign.at_us, now_us):
+        if sign is None or is_doubted or not is_recent(sign.at_us, now_us):
             sign = self._signs[space] = await self._sign(session, space)
         assumed = Assumed(False, sign.has_learner) if sign.is_own else None
         return Placed(space, sign.has_learner, assumed, *others)
-
-    async def look(self, session: Session) -> None:
-        """Ask the space for its layout."""
-        layout = await find_layout(session.space(self._space).facts, spread=self._spread)
-        # Any user may have got facts in the other place since the last look.
-        self._places = SharedCache[int, list[SpaceName]](_USERS_KEPT)
-        self._layout, self._looked_us = layout, session._backend.now_us()
 
     async def learns_in(self, session: Session, space: SpaceName) -> bool:
         """Ask whether a space has a learner now."""
@@ -153,7 +128,3 @@ class KnownLayout:
         """Let the next call look, since an assumption was out of date."""
         self._looked_us = None
         self._signs.clear()
-
-
-def _is_recent(at_us: int | None, now_us: int) -> bool:
-    return at_us is not None and abs(now_us - at_us) < _KEPT_US

@@ -19,6 +19,7 @@ from crdtmem.agent.team_state import TeamState
 from crdtmem.api.facts import Facts
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message, dated
 from crdtmem.api.facts.prompts.dialogue import as_question
+from crdtmem.api.facts.two_places import facts_in
 from crdtmem.api.session import Session
 from crdtmem.common.callbacks import call_off_memory_loop
 from crdtmem.crdt.batch import SpaceName
@@ -110,16 +111,16 @@ class Participant:
 
     def facts(self, session: Session, place: SpaceName | None = None) -> Facts:
         """Return the user's facts, from all conversations, in ``space`` or another place."""
-        facts = session.space(place or self.space).facts
+        facts = session.space(place or self.space)._facts()
         return facts.of(user=self.user, agent=self.scopes.get("agent"))
 
-    def all_facts(self, session: Session) -> list[Facts]:
-        """Return the user's facts in each of ``places``."""
-        return [self.facts(session, place) for place in self.places]
+    def all_facts(self, session: Session) -> Facts:
+        """Return the user's facts in all ``places``."""
+        return facts_in(self.facts(session), self.places)
 
     def own_facts(self, session: Session, place: SpaceName | None = None) -> Facts:
         """Return the turns and facts of this conversation."""
-        return session.space(place or self.space).facts.of(**self.scopes)
+        return session.space(place or self.space)._facts().of(**self.scopes)
 
     def requests(self, session: Session) -> ForgetRequests:
         """Return this conversation's requests to forget."""
@@ -133,6 +134,12 @@ class Participant:
     ) -> T:
         """Call a function with the user's facts, which it changes as this agent."""
         return await self.author.write(session, lambda writer: change(self.facts(writer, place)))
+
+    async def change_all_facts[T](
+        self, session: Session, change: Callable[[Facts], Awaitable[T]]
+    ) -> T:
+        """Do as ``change_facts``, with the facts of all ``places``."""
+        return await self.author.write(session, lambda writer: change(self.all_facts(writer)))
 
     def fenced(self, session: Session, began: Context | None) -> Session:
         """Return a session whose writes fail if the user was erased after a turn ``began``."""
@@ -197,7 +204,7 @@ class Participant:
             return kept
         for space in self.spaces:
             # Asked each time, since a node may have been restarted with a service.
-            facts = session.space(space).facts.of(user=self.user or _ANY_WORD)
+            facts = session.space(space)._facts().of(user=self.user or _ANY_WORD)
             if f"@{REMOTE}" in (await facts.recall(_ANY_WORD, count=1)).model:
                 return ""
         return as_question(question)

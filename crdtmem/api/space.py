@@ -135,6 +135,12 @@ class Space[R]:
     def facts(self) -> Facts:
         """The facts that agents remember in this space; ``facts.of(user=…)`` selects a user's."""
         # Imported here, so that programs without facts start faster.
+        from crdtmem.api.facts.user_facts import UserFacts
+
+        return self._facts(UserFacts)
+
+    def _facts(self, kind: type[Facts] | None = None) -> Facts:
+        """Return the facts of exactly this space, for code that has already found its place."""
         from crdtmem.api.facts.facts import Facts
         from crdtmem.api.facts.instructions import Instructions
 
@@ -142,7 +148,7 @@ class Space[R]:
         instructions = Instructions(self)
         if self._calls is not None:
             self._calls.register(instructions, "write")
-        return Facts(
+        return (kind or Facts)(
             self._backend,
             self.name,
             write,
@@ -159,7 +165,7 @@ class Space[R]:
         """Facts whose users are divided among spaces below this one, and so among shards."""
         from crdtmem.api.facts.spread import SpreadFacts
 
-        return SpreadFacts(self.facts)
+        return SpreadFacts(self._facts())
 
     @property
     def files(self) -> Files:

@@ -7,12 +7,12 @@ scope the node refuses to list facts, unless ``--everybody`` is given.
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
 import click
 
-from crdtmem.api.facts import Fact, Facts, Found, Remembered
+from crdtmem.api.facts import Fact, Facts, Found
 from crdtmem.api.facts.fact import began_us, until
 from crdtmem.api.transfer.export import value_of_json
 from crdtmem.cli.base import ask, find_space, limit_option, node_options
@@ -24,7 +24,7 @@ from crdtmem.client.client import Client
 from crdtmem.crdt.datatypes.fact import SCOPES
 from crdtmem.crdt.space_names import parse_space
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import ConditionFailed, InvalidValue, UnknownName
+from crdtmem.errors import InvalidValue
 from crdtmem.replica.facts.index import FOUND_AT_MOST
 from crdtmem.replica.facts.views import Position
 
@@ -132,92 +132,18 @@ def filter_of(text: str | None) -> dict[str, Any]:
 # ------------------------------------------------------------------ asking
 
 
-type _Moment = Callable[[Facts], Awaitable[dict[str, Context]]]
-"""Returns the argument ``as_of`` for a place, or no argument for a command about the present."""
-
-
-def newest_first(lists: Iterable[Sequence[Fact]]) -> list[Fact]:
-    """Return the facts of several places in the order of ``Facts.get_all``."""
-    from crdtmem.api.facts.reader import place_of
-
-    return sorted([fact for some in lists for fact in some], key=place_of, reverse=True)
-
-
 def ask_facts[T](
     space: str,
     given: dict[str, Any],
     work: Callable[..., Awaitable[T]],
     *,
     as_of: str | None = None,
-    merge: Callable[[list[T]], T] | None = None,
-    about: tuple[str | None, str | None] | None = None,
 ) -> T:
     """Return the result of ``work``, called with the facts of a space.
 
     ``given`` are the command's options, with the scopes and the node. If ``as_of`` is a moment,
     ``work`` gets its context as the argument ``as_of``.
-
-    A user of a spread space may have facts in two places. With the id or the key of a fact as
-    ``about``, only those count that have this fact. ``work`` is called with the first place, or
-    with each if ``merge`` combines its results.
     """
-
-    async def in_places(places: Sequence[Facts], moment: _Moment) -> T:
-        from crdtmem.api.facts.both_places import holding
-
-        places = places if about is None else await holding(places, *about)
-        results = [await work(one, **await moment(one)) for one in places[: None if merge else 1]]
-        return merge(results) if merge and len(results) > 1 else results[0]
-
-    return ask_places(space, given, in_places, as_of=as_of)
-
-
-type _Change = Callable[[Facts], Awaitable[Remembered]]
-
-
-def change_fact(
-    space: str,
-    given: dict[str, Any],
-    about: tuple[str | None, str | None],
-    change: _Change,
-    follow: Callable[[Facts, Facts], Awaitable[Remembered]] | None = None,
-) -> Remembered:
-    """Change the fact with an id or key in each place that has it, and return the first outcome.
-
-    A change that names claims fits only one place. Then ``follow`` is called with each other place,
-    and with the one that has accepted the change.
-    """
-
-    async def in_places(places: Sequence[Facts], _: _Moment) -> Remembered:
-        from crdtmem.api.facts.both_places import holding
-
-        places = await holding(places, *about)
-        if follow is None:
-            outcomes = [await change(one) for one in places]
-            return next((one for one in outcomes if one.action != "noop"), outcomes[0])
-        refusals = []
-        for changed in places:
-            try:
-                done = await change(changed)
-            except (ConditionFailed, UnknownName) as error:
-                refusals.append(error)
-                continue
-            for other in [one for one in places if one is not changed]:
-                await follow(other, changed)
-            return done
-        raise refusals[0]
-
-    return ask_places(space, given, in_places)
-
-
-def ask_places[T](
-    space: str,
-    given: dict[str, Any],
-    work: Callable[[Sequence[Facts], _Moment], Awaitable[T]],
-    *,
-    as_of: str | None = None,
-) -> T:
-    """Return the result of ``work``, called with the facts of each place that the user has."""
     named = {name: given.pop(name) for name in SCOPES if name in given}
     named = {name: scope for name, scope in named.items() if scope is not None}
     if (spread := given.pop("spread", False)) and "user" not in named:
@@ -228,23 +154,18 @@ def ask_places[T](
 
     async def open_and_work(client: Client) -> T:
         from crdtmem.api.facts.layout import places_of_user
+        from crdtmem.api.facts.two_places import facts_in
 
         session = client.session(**writer, timeout_ms=given["timeout_ms"])
-        to_read = not writer and as_of is None
-        labels = parse_space(space)
-        spaces = [labels]
-        if "user" in named:
-            spaces = await places_of_user(session.space(labels).facts, named["user"], spread=spread)
-        if spaces == [labels]:
-            await find_space(client, space, to_read=to_read)
-
-        async def moment(facts: Facts) -> dict[str, Context]:
-            return (
-                {} if as_of is None else {"as_of": await find_moment(client, facts._space, as_of)}
-            )
-
-        places = [session.space(one).facts for one in spaces]
-        return await work([one.of(**named) if named else one for one in places], moment)
+        facts = session.space(labels := parse_space(space)).facts
+        facts = facts.of(**named) if named else facts
+        if spread:
+            facts = facts_in(facts, await places_of_user(facts, named["user"], spread=True))
+        if (spaces := (await facts._found())._spaces) == (labels,):
+            await find_space(client, space, to_read=not writer and as_of is None)
+        if as_of is None:
+            return await work(facts)
+        return await work(facts, as_of=await find_moment(client, spaces[0], as_of, *spaces[1:]))
 
     return ask(open_and_work, **given)
 
@@ -265,7 +186,7 @@ def list_facts(space: str, given: dict[str, Any], look: Callable[..., Awaitable[
                 break
         return gathered
 
-    show_facts(ask_facts(space, given, gather, merge=newest_first), limit, as_json=as_json)
+    show_facts(ask_facts(space, given, gather), limit, as_json=as_json)
 
 
 # ------------------------------------------------------------------ showing

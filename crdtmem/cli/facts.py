@@ -6,7 +6,7 @@ Every command passes its options to ``space.facts`` at the node, which has all t
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import asdict
 from typing import Any, Final
 
@@ -31,13 +31,10 @@ from crdtmem.cli.durations import ttl_options
 from crdtmem.cli.exit_codes import json_text, print_json, print_result
 from crdtmem.cli.fact_options import (
     ask_facts,
-    ask_places,
-    change_fact,
     everybody_option,
     filter_of,
     list_facts,
     list_options,
-    newest_first,
     past_option,
     scopes,
     show_facts,
@@ -296,14 +293,7 @@ def _add(
             return await facts.set(*stated, **named)
         return await facts.add(key=key, nearest=nearest, **named)
 
-    async def add_in(places: Sequence[Facts], _: object) -> Remembered:
-        done = await add(places[0])
-        for other in places[1:] if only or key is not None else ():
-            if await other.get(done.id) is not None:
-                await add(other)
-        return done
-
-    _print_outcome(ask_places(space, given, add_in), as_json=as_json)
+    _print_outcome(ask_facts(space, given, add), as_json=as_json)
 
 
 @facts_command.command("get")
@@ -329,7 +319,7 @@ def _get(
             raise missing(fact_id or key)
         return fact
 
-    fact = ask_facts(space, given, get, as_of=as_of, about=(fact_id, key))
+    fact = ask_facts(space, given, get, as_of=as_of)
     if as_json:
         print_json({**fact.as_value(), **moment_field()})
     else:
@@ -356,12 +346,7 @@ def _list_all(space: str, where: str | None, **given: Any) -> None:
 def _count(space: str, where: str | None, everybody: bool, as_json: bool, **given: Any) -> None:
     """Print the number of facts in SPACE. Name a scope, or give --everybody."""
     wanted = filter_of(where)
-    count: int = ask_facts(
-        space,
-        given,
-        lambda facts: facts.count(where=wanted, everybody=everybody),
-        merge=lambda counts: sum(counts),
-    )
+    count = ask_facts(space, given, lambda facts: facts.count(where=wanted, everybody=everybody))
     print_result({"count": count}, str(count), as_json=as_json)
 
 
@@ -427,12 +412,11 @@ def _update(
     said: dict[str, Any] = {**taken, **_take_claim(given)}
     observed = None if expect is None else Observed.parse(expect)
 
-    async def update(facts: Facts, seen: Observed | None = observed) -> Remembered:
+    async def update(facts: Facts) -> Remembered:
         named = said if said.get("instruction") is None else await _named_instruction(facts, said)
-        return await facts.update(fact_id, expect=seen, **named)
+        return await facts.update(fact_id, expect=observed, **named)
 
-    follow = None if observed is None else lambda facts, _: update(facts, None)
-    _print_outcome(change_fact(space, given, (fact_id, None), update, follow), as_json=as_json)
+    _print_outcome(ask_facts(space, given, update), as_json=as_json)
 
 
 @facts_command.command("delete")
@@ -465,11 +449,10 @@ def _delete(
     _require_one(fact_id, key)
     observed = None if expect is None else Observed.parse(expect)
 
-    async def delete(facts: Facts, seen: Observed | None = observed) -> Remembered:
-        return await facts.delete(fact_id, key=key, expect=seen, linked=linked)
+    async def delete(facts: Facts) -> Remembered:
+        return await facts.delete(fact_id, key=key, expect=observed, linked=linked)
 
-    follow = None if observed is None else lambda facts, _: delete(facts, None)
-    _print_outcome(change_fact(space, given, (fact_id, key), delete, follow), as_json=as_json)
+    _print_outcome(ask_facts(space, given, delete), as_json=as_json)
 
 
 @facts_command.command("delete-all")
@@ -502,7 +485,7 @@ def _delete_all(
                 return total
             click.echo(f"{total.deleted} deleted so far", err=True)
 
-    done = ask_facts(space, given, delete, merge=total_of)
+    done = ask_facts(space, given, delete)
     if as_json:
         print_json(done.as_value())
         return
@@ -556,15 +539,7 @@ def _resolve(
         named = await _named_instruction(facts, said)
         return await facts.resolve(fact_id, dot=claim, expect=seen, **named)
 
-    async def adopt(facts: Facts, resolved: Facts) -> Remembered:
-        if claim is None:
-            return await facts.resolve(fact_id, **await _named_instruction(facts, said))
-        kept = await resolved._require(fact_id)
-        stated = {name: getattr(kept, name) for name in ("text", "subject", "predicate", "object")}
-        return await facts.resolve(fact_id, **{k: v for k, v in stated.items() if v is not None})
-
-    follow = None if claim is None and seen is None else adopt
-    _print_outcome(change_fact(space, given, (fact_id, None), resolve, follow), as_json=as_json)
+    _print_outcome(ask_facts(space, given, resolve), as_json=as_json)
 
 
 @facts_command.command("relate")
@@ -587,14 +562,8 @@ def _relate(
     crdtmem facts relate team/notes NEW replaces OLD --author ada
     crdtmem facts relate team/notes ONE compatible OTHER --trust 1
     """
-
-    async def relate(places: Sequence[Facts], _: object) -> list[Remembered]:
-        from crdtmem.api.facts.both_places import holding_both
-
-        holders = await holding_both(places, fact_id, other_id)
-        return [await one.relate(fact_id, relation, other_id) for one in holders]
-
-    _print_outcome(ask_places(space, given, relate)[0], as_json=as_json)
+    done = ask_facts(space, given, lambda facts: facts.relate(fact_id, relation, other_id))
+    _print_outcome(done, as_json=as_json)
 
 
 # ------------------------------------------------------------------ the past
@@ -617,7 +586,7 @@ def _history(
         page = await facts.history(fact_id, after=after, limit=limit)
         return page, await note_on_gaps(facts, page)
 
-    history, note = ask_facts(space, given, read, about=(fact_id, None))
+    history, note = ask_facts(space, given, read)
     if as_json:
         print_json(history.as_value())
     else:
@@ -663,11 +632,7 @@ def _as_of(
     async def read(facts: Facts, as_of: Context) -> tuple[list[Fact], Context]:
         return await facts.as_of(as_of, where=wanted, everybody=everybody), as_of
 
-    def merge(pasts: list[tuple[list[Fact], Context]]) -> tuple[list[Fact], Context]:
-        (first, at), (second, also_at) = pasts
-        return newest_first([first, second]), at.merge(also_at)
-
-    found, context = ask_facts(space, given, read, as_of=moment, merge=merge)
+    found, context = ask_facts(space, given, read, as_of=moment)
     show_facts(found, limit, as_json=as_json, as_of=context)
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
 from typing import Any
 
 import click
@@ -15,12 +14,10 @@ from crdtmem.api.facts.fact import began_us
 from crdtmem.api.facts.prompt import FILTER, HITS_FOR_PROMPTS, REASONS, assembled, places_in
 from crdtmem.api.facts.reranking import RERANK_EXPLAINED
 from crdtmem.api.facts.search_query import HITS_AT_MOST, PARTS_EXPLAINED, WEIGHTS
-from crdtmem.api.facts.turn_step import PromptRequest
 from crdtmem.cli.base import ask, find_space, limit_option, node_options
 from crdtmem.cli.exit_codes import EXIT_FOUND, print_json
 from crdtmem.cli.fact_options import (
     ask_facts,
-    ask_places,
     authors_of,
     competing_authors,
     everybody_option,
@@ -136,12 +133,7 @@ def recall_command(
     async def recall(facts: Facts, as_of: Context | None = None) -> Recalled:
         return await facts.recall(question, as_of=as_of, **asked)
 
-    def merge(answers: list[Recalled]) -> Recalled:
-        from crdtmem.api.facts.spread import best_hits
-
-        return best_hits(answers, asked["count"])
-
-    found = ask_facts(space, given, recall, as_of=as_of, merge=merge)
+    found = ask_facts(space, given, recall, as_of=as_of)
     prompt = assembled(found, budget or sys.maxsize)
     if as_json:
         with_prompt = {"prompt": prompt.as_value()} if budget or explain else {}
@@ -191,15 +183,12 @@ def prompt_command(
     """
     if given["user"] is None:
         raise click.UsageError("a prompt is made for one user: pass --user")
-
-    async def build(places: Sequence[Facts], _: object) -> Assembled:
-        from crdtmem.api.facts.both_places import prompt_of_places
-
-        return await prompt_of_places(
-            places, PromptRequest.of(messages, conversation, budget, rerank)
-        )
-
-    prompt = ask_places(space, given, build)
+    asked: dict[str, Any] = {
+        "conversation": conversation,
+        "budget_tokens": budget,
+        "rerank": rerank,
+    }
+    prompt = ask_facts(space, given, lambda facts: facts.prompt(messages, **asked))
     if as_json:
         print_json(prompt.as_value())
         return

@@ -31,7 +31,9 @@ def _show_understood(text: str, time_us: int) -> None:
         click.echo(f"{text} is {local_time(time_us)}", err=True)
 
 
-async def find_moment(client: Client, space: SpaceName, text: str) -> Context:
+async def find_moment(
+    client: Client, space: SpaceName, text: str, *further: tuple[str, ...]
+) -> Context:
     """Return the context at which to read a space, for a token, ``TIME[@REGION]`` or a dot."""
     try:
         asked = parse_as_of(text, client.now_us())
@@ -43,7 +45,7 @@ async def find_moment(client: Client, space: SpaceName, text: str) -> Context:
     if asked.at_us is not None:
         _show_understood(text.partition("@")[0], asked.at_us)
         click.get_current_context().meta[_AS_OF] = as_text(asked.at_us)
-    with concerning([space]):
+    with concerning([space, *further]):
         return await client.moment(**asked._asdict())
 
 

@@ -137,6 +137,7 @@ class Client(ClusterClient):
         nodes = Nodes(addresses, timeout_ms=timeout_ms, seen=before, key=key, tls=tls)
         super().__init__(nodes, retry=retry)
         self._routed: RoutedCalls | None = None
+        self._known_places = {}
         self._standbys = Standbys[Client](self)
         if simulation is not None:
             simulation.watch(self)

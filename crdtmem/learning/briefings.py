@@ -54,7 +54,7 @@ async def erasures_in(facts: Facts) -> int:
 
 async def read_briefing(session: Session, space: SpaceName, wanted: BriefingRequest) -> Briefing:
     """Return a turn that is yet to be learned, with the turns around it and the known facts."""
-    whole = session.space(space).facts
+    whole = session.space(space)._facts()
     facts, erasures = whole.of(**wanted.owner), await erasures_in(whole)
     if wanted.claim and not await _is_alone(session.space(*space, LEARNING).tasks, wanted):
         return Briefing(erasures, is_alone=False)
@@ -90,7 +90,7 @@ async def without_holds(
 
 async def read_review(session: Session, space: SpaceName, wanted: ReviewRequest) -> Review:
     """Return the facts that are close to some new ones, and some turns and facts as they are."""
-    facts = session.space(space).facts.of(**wanted.owner)
+    facts = session.space(space)._facts().of(**wanted.owner)
     search, near = FactSearch(facts, wanted.user, wanted.at_least), list[Fact]()
     for texts in sliced(wanted.texts, SEARCHED_FACTS):
         near += chain(*await _each(facts, partial(search.nearest, count=CLOSE_FACTS), texts))

@@ -74,7 +74,7 @@ class ConcurrentFacts:
         self.unsaved_reads = 0
         """The work since the cursor was saved; a report counts as enough for a save."""
         self._backend = session._backend
-        self._facts = session.space(space).facts
+        self._facts = session.space(space)._facts()
         self._lessons = lessons
         self._report = report
         self._job = job

@@ -14,7 +14,8 @@ from crdtmem.api.facts import Facts
 from crdtmem.api.facts.holes import digests_of, holes_of
 from crdtmem.api.facts.messages import USER, Message
 from crdtmem.crdt.facts.turns import text_digest
-from crdtmem.learning.turns import mark_of, parts_of
+from crdtmem.learning.edits import was_blocked_once_stored
+from crdtmem.learning.turns import mark_of, parts_of, was_stored
 
 _CLOCKS_APART_US: Final = 600_000_000
 
@@ -41,3 +42,26 @@ async def deleted_among(facts: Facts, said: Sequence[Message]) -> set[int]:
         if is_gone:
             found.add(at)
     return found
+
+
+async def deleted_in(facts: Facts, said: Sequence[Message]) -> set[int]:
+    """Return the result of ``deleted_among``, with the messages that only a marker knows.
+
+    A write checks the markers of its own space, so only a user's second place needs this.
+    """
+    found, is_gone = await deleted_among(facts, said), False
+    for at, message in enumerate(said):
+        is_gone = is_gone and message.role != USER
+        if is_gone or at in found or await _is_marked(facts, message):
+            found.add(at)
+            is_gone |= message.role == USER
+    return found
+
+
+async def _is_marked(facts: Facts, message: Message) -> bool:
+    for key, _ in parts_of(message) if message.id else ():
+        if await facts.get(key=key) is None:
+            return await was_stored(facts, key) and not await was_blocked_once_stored(
+                facts, message
+            )
+    return False

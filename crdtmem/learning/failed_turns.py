@@ -38,7 +38,7 @@ class FailedTurn:
 async def _unlearned(session: Session, space: SpaceName, value: Any) -> Fact | None:
     """Return the turn that a task's value or a record names, unless it is learned or gone."""
     named = QueuedTurn.of(value)
-    turn = await session.space(space).facts.of(**named.owner).get(named.id) if named.id else None
+    turn = await session.space(space)._facts().of(**named.owner).get(named.id) if named.id else None
     return None if turn is None or (LEARNED in turn.metadata and not named.is_again) else turn
 
 

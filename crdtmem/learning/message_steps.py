@@ -71,7 +71,7 @@ class MessageSteps:
             if done is not None and done.repeated and self._step.begins:
                 # The turn's first context was lost with an answer. If the message has gone since,
                 # the empty context lets an erasure apply to the rest of the turn.
-                if await session.space(space).facts.of(**scopes).get(key=parts[0][0]) is None:
+                if await session.space(space)._facts().of(**scopes).get(key=parts[0][0]) is None:
                     self.began = Context()
             return done
 

@@ -46,7 +46,7 @@ async def spaces_with_turns(session: Session, space: SpaceName, *, spread: bool)
     """
     if await is_divided(session._backend, space):
         return groups_of(space)
-    is_spread = spread or (await find_layout(session.space(space).facts)).is_spread
+    is_spread = spread or (await find_layout(session.space(space)._facts())).is_spread
     return [*groups_of(space), space] if is_spread else [space]
 
 

@@ -55,7 +55,7 @@ async def relearn(
                 count += 1
         queued = {QueuedTurn.of(task.value).id async for task in open_tasks(tasks)}
         if all_turns:
-            turns = await _turns_of(session.space(space).facts, user)
+            turns = await _turns_of(session.space(space)._facts(), user)
         else:
             turns = [failed.turn async for failed in failed_in(session, space)]
         # An import writes turns in the order of their ids, so the time of writing comes second.
@@ -69,7 +69,7 @@ async def relearn(
 
 async def queue_turn(session: Session, space: SpaceName, turn_id: str) -> Task | None:
     """Give a task to a turn that was stored without one, unless it has gone or is learned."""
-    turn = await session.space(space).facts.get(turn_id)
+    turn = await session.space(space)._facts().get(turn_id)
     if turn is None or LEARNED in turn.metadata:
         return None
     return await _queue(session, space, turn, FAILED_TURNS)
@@ -84,7 +84,7 @@ async def _queue(session: Session, space: SpaceName, listed: Fact, asked: str) -
     """Replace the record of a turn's failure by a new task, unless the turn is left alone."""
     # A verdict shows only in a scope with both facts, which may be of two conversations.
     owner = QueuedTurn(listed.id, listed.scopes).owner
-    facts, task = session.space(space).facts.of(**owner), None
+    facts, task = session.space(space)._facts().of(**owner), None
     if (turn := await facts.get(listed.id)) is None:
         return None
     is_intact = await intact_facts(facts, turn) is not None

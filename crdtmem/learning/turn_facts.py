@@ -13,15 +13,18 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
-from itertools import chain
+from itertools import chain, zip_longest
 from typing import Final, NamedTuple
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.briefing import BriefingRequest, Known, Review, ReviewRequest
 from crdtmem.api.facts.fact import distinct
+from crdtmem.api.facts.holds import about_to_go
 from crdtmem.api.facts.linked import of_user
 from crdtmem.api.facts.model_calls import CallBudget
 from crdtmem.api.facts.prompts.dialogue import as_question
+from crdtmem.api.facts.two_places import facts_in
+from crdtmem.api.facts.user_facts import with_other_place
 from crdtmem.api.session import Session
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.facts.turns import EXTRACTOR, LEARNED, text_digest
@@ -40,7 +43,7 @@ from crdtmem.learning.extractor import (
     extract_many_of,
     lent_to,
 )
-from crdtmem.learning.known_facts import SEARCHED_FACTS
+from crdtmem.learning.known_facts import SEARCHED_FACTS, FactSearch
 from crdtmem.learning.own_turns import FreeSlot
 from crdtmem.learning.own_writes import OwnLesson, OwnWrites
 from crdtmem.learning.read_fence import ReadFence, RemovedSinceRead
@@ -86,7 +89,8 @@ class TurnFacts:
         self._extractor = extractor
         self._budget = budget
         self._author = author
-        self._all = session.space(space).facts
+        self._elsewhere: dict[str, Fact] = {}
+        self._all = session.space(space)._facts()
 
     async def learn(
         self, turn_id: str, owner: Mapping[str, str], later_ids: Sequence[str] = (), /
@@ -120,8 +124,24 @@ class TurnFacts:
         if self._budget.wait_s():
             return await self._learn(facts, turn_id, later_ids)
         self._fence = ReadFence(facts, erasures)
+        known = await self._with_other_place(facts, said[0], known)
         answers, shown, review = await self._extract(facts, said, before, known)
-        return await self._store(facts, of_user(said), answers, [*known.ended, *shown], review)
+        ids = await self._store(facts, of_user(said), answers, [*known.ended, *shown], review)
+        # The commit has only listed the verdicts on facts of the other place.
+        for name in ids if self._elsewhere else ():
+            await self._finish(facts, name)
+        return ids
+
+    async def _with_other_place(self, facts: Facts, turn: Fact, known: Known) -> Known:
+        """Add the facts of the user's second place to the known ones, so that they can end too."""
+        both = await with_other_place(facts)
+        self._elsewhere, own_ids = {}, {fact.id for fact in known.facts}
+        for place in [other for other in both._places() if other._space != self._space]:
+            found = (await FactSearch(place, turn.user, None).known(turn)).facts
+            left = (await about_to_go(place)).left_of(found)
+            self._elsewhere = {fact.id: fact for fact in left if fact.id not in own_ids}
+        mixed = filter(None, chain(*zip_longest(known.facts, self._elsewhere.values())))
+        return known._replace(facts=[*mixed])
 
     async def _extract(
         self, facts: Facts, said: Sequence[Fact], before: Sequence[Fact], known: Known
@@ -175,7 +195,7 @@ class TurnFacts:
         self, said: Sequence[Fact], before: Sequence[Fact], known: Sequence[Fact]
     ) -> Answers:
         self._count_call()
-        self._fence.note_shown(said, (*before, *known))
+        self._fence.note_shown(said, [f for f in (*before, *known) if f.id not in self._elsewhere])
         known = lent_to(self._extractor, known, said[0])
         if len(said) == 1 or (extract_many := extract_many_of(self._extractor)) is None:
             return [await self._extractor.extract(said[0], before, known)]
@@ -196,7 +216,7 @@ class TurnFacts:
         return derived_from(self._session.session(trust=trust), turn)
 
     def _as_written_by(self, writer: Session, facts: Facts) -> Facts:
-        return writer.space(self._space).facts.of(**facts.scopes)
+        return writer.space(self._space)._facts().of(**facts.scopes)
 
     async def _change(
         self, facts: Facts, turn: Fact, change: Callable[[Facts], Awaitable[object]]
@@ -285,17 +305,19 @@ class TurnFacts:
     async def _relate(self, facts: Facts, turn: Fact, verdict: ListedVerdict) -> None:
         """Store a verdict, unless the pair has one, or the known fact has changed since."""
         fact_id, relation, other_id, dot = verdict
-        by = self._extractor
-        fact, other = await facts.get(fact_id), await facts.get(other_id)
+        by, both = self._extractor, await with_other_place(facts)
+        fact, other = await both.get(fact_id), await both.get(other_id)
         if not (fact and other) or dot not in (other.dot, text_digest(str(other))):
             return
-        if await facts.verdict(fact_id, other_id):
+        if await both.verdict(fact_id, other_id):
             return
         try:
             await self._change(
                 facts,
                 turn,
-                lambda own: own.relate(fact, relation, other, judge=by.name, version=by.version),
+                lambda own: facts_in(own, both._spaces).relate(
+                    fact, relation, other, judge=by.name, version=by.version
+                ),
             )
         except (ConditionFailed, UnknownName, LimitExceeded) as error:
             _log.warning("a verdict is not stored, so both facts hold: %s", error)

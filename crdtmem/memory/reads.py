@@ -220,7 +220,7 @@ class LocalReads:
 
         if not query.scopes or "user" not in query.scopes:
             return query
-        facts = Session(self._memory, WriteOptions()).space(space).facts
+        facts = Session(self._memory, WriteOptions()).space(space)._facts()
         holds = await hidden_by_holds(facts.of(user=query.scopes["user"]))
         if not (held := [memory.id for hold in holds for memory in hold.memories]):
             return query

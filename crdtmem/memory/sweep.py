@@ -38,7 +38,7 @@ class Sweep:
         self._notes = marker_notes(self._facts, memory_id)
 
     def _as(self, trust: int) -> Facts:
-        return self._session.session(author=SWEEPER, trust=trust).space(self._space).facts
+        return self._session.session(author=SWEEPER, trust=trust).space(self._space)._facts()
 
     async def run(self, place_of: Callable[[], Place]) -> None:
         """Delete the orphans of an absent memory, or else settle its markers and cuts."""

@@ -130,7 +130,7 @@ class NodeJudges(_SpaceWorkers):
         def note(counts: Judged) -> None:
             self._failures[space] = counts.failure
 
-        facts = self._memory.session(author=AUTHOR, trust=settings.trust).space(space).facts
+        facts = self._memory.session(author=AUTHOR, trust=settings.trust).space(space)._facts()
         judge = ModelJudge(
             settings.url,
             settings.model,

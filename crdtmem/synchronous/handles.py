@@ -981,8 +981,9 @@ class SyncFacts(SyncFactsRead):
         """Return the facts of a scope: reads find only these, and new facts belong to it.
 
         Without a ``user``, they are the facts that have none, also for calls by id. Calls can be
-        chained to add to a scope. Raises ``InvalidValue`` without any argument, or for one that
-        contradicts the present scope.
+        chained to add to a scope. In a spread space, a user's facts are found wherever they lie: in
+        the space, in the user's group, or in both. Raises ``InvalidValue`` without any argument, or
+        for one that contradicts the present scope.
         """
 
     def decided_by(self, policy: DecisionPolicy) -> SyncFacts:
@@ -1008,8 +1009,7 @@ class SyncFacts(SyncFactsRead):
           one user message, the earlier turns are read from that session.
         - ``rerank`` is that of ``recall``, for the search among both facts and turns.
 
-        If the text is empty and the user has facts in the other layout (see ``SpreadFacts``),
-        ``degraded`` says so. Raises ``InvalidValue`` without a scope, and for a budget below 1.
+        Raises ``InvalidValue`` without a scope, and for a budget below 1.
 
         The budget is filled in this order:
 
@@ -1301,8 +1301,8 @@ class SyncFacts(SyncFactsRead):
 class SyncSpreadFacts(Shell):
     """The facts of a space whose users are spread over shards; ``space.spread_facts`` returns it.
 
-    Each user's facts lie in one of 64 spaces below the named one, its *group*. They are other facts
-    than ``space.facts``, which reads no group.
+    Each user's facts lie in one of 64 spaces below the named one, its *group*. This class names
+    the groups exactly, whereas ``space.facts.of(user=…)`` finds a user in the space or in a group.
 
     ```python
     app = memory.space("app").spread_facts
@@ -1318,9 +1318,7 @@ class SyncSpreadFacts(Shell):
     handles one turn per group at a time, and makes one small write per group every minute when
     idle.
 
-    Its first fact makes the space a spread one for ``AgentMemory``, MCP, mem0 and the commands. If
-    a user's ``Facts.prompt``, or a search of HTTP, is empty although the user has facts in the
-    other layout, the answer says so. That check is one extra read of at most half a second.
+    Its first fact makes the space a spread one, whose new users get groups through every interface.
 
     mem0's ids begin with the group, as in ``users-17.ID``, and its memories without a user share
     one group. HAProxy sends ``/mem0-spread`` to the first shard, which forwards it; point clients

@@ -12,6 +12,7 @@ from crdtmem.crdt.facts.user_spaces import user_space
 from crdtmem.testing import Regions
 from tests.support import inside
 from tests.support.keyed import make_key
+from tests.support.user_places import own_facts
 
 SPACE = ("memories",)
 BEES = "I keep bees."
@@ -30,7 +31,7 @@ def agent(regions, **options):
 def counts(regions, user):
     """Return the numbers of a user's facts in the space itself, and in the user's group."""
     space = regions.sync("eu").space(*SPACE)
-    return space.facts.of(user=user).count(), space.spread_facts.of(user=user).count()
+    return own_facts(space).of(user=user).count(), space.spread_facts.of(user=user).count()
 
 
 def has_table(memory, user):
@@ -67,7 +68,7 @@ def test_user_stays_in_the_space_itself_after_it_is_spread(regions):
 @pytest.mark.parametrize("is_more_in_group", [False, True])
 def test_stray_fact_in_the_other_place_hides_no_user(regions, is_more_in_group):
     space = regions.sync("eu").space(*SPACE)
-    stray, usual = (space.facts, space.spread_facts)[:: 1 if is_more_in_group else -1]
+    stray, usual = (own_facts(space), space.spread_facts)[:: 1 if is_more_in_group else -1]
     stray.of(user="alice").add("I like tea.")
     for text in (BEES, "I like rain."):
         usual.of(user="alice").add(text)

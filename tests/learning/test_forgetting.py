@@ -95,7 +95,7 @@ def forget(memory, name):
 
 
 def forget_by_mcp(memory, name):
-    return KnowledgeGraph(memory, SPACE, {"user": "alice"}, asyncio.Lock()).forget(name)
+    return KnowledgeGraph(memory, [SPACE], {"user": "alice"}, asyncio.Lock()).forget(name)
 
 
 VERBS = {

@@ -33,8 +33,8 @@ The model knows neither, since neither may change an answer.
   Every second run begins with it.
 - After ``move_facts``, all facts and their histories are equal in every field to those before, and
   each node holds each fact in its user's space only.
-- After a fact is added to ``spread_facts``: every door finds it in its user's group, and the calls
-  across users find the facts of all groups.
+- After a fact is added to ``spread_facts``: every door finds it with the user's other facts, in
+  the space or the group, and the calls across users find the facts of all groups.
 
 What stays
 ----------

@@ -11,9 +11,12 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
+from copy import copy
 from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any, NamedTuple
+
+from crdtmem.crdt.facts.user_groups import group_of, groups_of
 
 Space = tuple[str, ...]
 
@@ -176,18 +179,44 @@ class Model:
         return {name: values for name, values in found.items() if values}
 
     def facts(self, space: Space, user: str) -> dict[str, list[str]]:
-        """Return the live claims of each fact of a user, by its id."""
+        """Return the live claims of each fact of a user in a space or its group, by its id."""
+        return self.stored_facts(space, user) | self.stored_facts(group_of(space, user), user)
+
+    def stored_facts(self, space: Space, user: str) -> dict[str, list[str]]:
+        """Return those of the ``facts`` that lie in the space itself."""
         own = [one for one in self.places if (*one[:2], one.field) == (space, "fact", user)]
         return {one.key: self.live(one) for one in own if self.live(one)}
 
+    def only(self, space: Space) -> Model:
+        """Return the model without the places of other spaces, for a call that reads no group."""
+        part = copy(self)
+        part.places = {place: held for place, held in self.places.items() if place.space == space}
+        return part
+
+    def home(self, space: Space, user: str) -> Space:
+        """Return the space that gets a user's new facts: the one with more of them."""
+        group = group_of(space, user)
+        own, grouped = (len(self.stored_facts(name, user)) for name in (space, group))
+        facts = [place for place in self.places if place.datatype == "fact" and self.live(place)]
+        is_spread = any(place.space == group_of(space, place.field) for place in facts)
+        return group if is_spread and grouped >= own else space
+
+    def located(self, place: Place) -> Place:
+        """Return a fact's place in its user's group if it lies there, or has lain there last."""
+        grouped = place._replace(space=group_of(place.space, place.field))
+        return grouped if grouped in self.places and not self.live(place) else place
+
     def current(self, place: Place) -> list[Any]:
         """Return the live values that have begun, or else the upcoming ones."""
+        place = self.located(place)
         upcoming = [one.value for one in self.places.get(place, []) if one.is_upcoming]
         return [value for value in self.live(place) if value not in upcoming] or self.live(place)
 
     def relate(self, space: Space, user: str, first: str, second: str, write: Write) -> None:
         """Add a verdict, whose relation is the value of ``write``, on the present claims."""
-        sides = [self.places[Place(space, "fact", key, user)] for key in (first, second)]
+        sides = [
+            self.places[self.located(Place(space, "fact", key, user))] for key in (first, second)
+        ]
         place = Place(space, "verdict", f"{first} {second}", user)
         self.judged[place] = [writes[-1] for writes in sides]
         self.stated[place] = write.value
@@ -204,8 +233,8 @@ class Model:
             if (place.space, place.field) != (space, user):
                 continue
             pair = tuple(place.key.split())
-            shown = [self.live(Place(space, "fact", key, user)) for key in pair]
-            later = self.places[Place(space, "fact", pair[0], user)]
+            shown = [self.live(self.located(Place(space, "fact", key, user))) for key in pair]
+            later = self.places[self.located(Place(space, "fact", pair[0], user))]
             was_deleted = any(one.value == REMOVED and claims[0] in one.hides for one in later)
             if was_deleted and self.stated[place] == "replaces" and shown[1] == [claims[1].value]:
                 possible[pair[::-1]] = "replaced_by"
@@ -253,7 +282,7 @@ class Model:
         earlier value returns beside a sibling that another author has written since.
         """
         for place, writes in list(self.places.items()):
-            if space not in (None, place.space):
+            if space is not None and place.space not in (space, *groups_of(space)):
                 continue
             own = [one for one in writes if one.author == author and one.at_us >= since_us]
             kept = [one for one in writes if one not in own]

@@ -136,7 +136,13 @@ class Step:
         return self.model.tag(self.person if person is None else person, origin)
 
     def place(self, datatype: str, key: str, field: Any = None) -> Place:
-        return Place(self.labels, datatype, key, field)
+        """Return a place in the step's space; for a user's fact, wherever it lies or would go."""
+        place = Place(self.labels, datatype, key, field)
+        if datatype != "fact":
+            return place
+        if self.model.live(held := self.model.located(place)):
+            return held
+        return place._replace(space=self.model.home(self.labels, field))
 
     def written(self, value: Any, person: str | None = None, trust: int = 0) -> Write:
         """Return the model of a write of this step."""

@@ -224,6 +224,15 @@ def test_agent_of_a_user_in_a_group_claims_tasks_of_the_served_space() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_all_doors_agree_on_a_user_with_two_places() -> None:
+    names = ["add_fact_with_details", *["spread_users"] * 2, "look_back", "tell_a_change"]
+    names += ["disagree", *["update_or_delete_fact"] * 2, "list_facts", "look_back"]
+    names += ["read_console", "list_everybody", "export_and_import", "undo", "erase"]
+    play(Record(), names, labels=SHOP, key=None, user="kezia", turns=Counter())
+
+
+@pytest.mark.slow
 def test_worker_of_a_group_handles_what_is_left_through_an_erasure() -> None:
     names = ["run_group_worker", "publish", "erase", "run_group_worker", "cut_stream"]
     play(Record([Socket, Synchronous]), names, labels=SHOP, key=None)

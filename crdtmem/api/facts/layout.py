@@ -3,7 +3,7 @@
 Nothing records that a space is spread but its groups, so every store, export and backup shows it.
 Invariant: a user who has facts stays where they are. A new user gets a group if the space is
 spread, or if the caller asks for that. A user can still get facts in both places, for example on
-the two sides of a partition. Readers then ask both: see ``both_places``.
+the two sides of a partition. Readers then ask both: see ``two_places``.
 
 Where a placement divides a space among shards, a user who has facts needs only their own shard.
 While the other shard is away, any facts that they also have there are not read.
@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 from crdtmem.api.backend import InternalBackend
@@ -24,9 +25,14 @@ from crdtmem.api.shards.tenants import placement_of, tenant_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.facts.user_groups import group_of
 from crdtmem.errors import CrdtmemError, Forbidden
+from crdtmem.recall.shared_cache import SharedCache
 
 _SAMPLED_GROUPS: Final = 3
 _OTHER_SHARD_S: Final = 0.5
+_USERS_KEPT: Final = 10_000
+
+KEPT_US: Final = 60_000_000
+"""How long a client or an agent relies on what it knows of a space."""
 
 _log = logging.getLogger("crdtmem.facts")
 
@@ -103,11 +109,6 @@ def common_place(
     return group_of(space, user) if is_all_spread else None
 
 
-async def place_of_user(facts: Facts, user: str | None) -> SpaceName:
-    """Return the space for a user's new facts: see ``places_of_user``."""
-    return (await places_of_user(facts, user))[0]
-
-
 async def places_of_user(
     facts: Facts, user: str | None, *, spread: bool = False, layout: Layout | None = None
 ) -> list[SpaceName]:
@@ -122,9 +123,7 @@ async def places_of_user(
         return [place]
     group, is_apart = group_of(space, user), await is_divided(backend, space)
 
-    def count(place: SpaceName) -> Awaitable[int]:
-        return _count(facts._with(place, scopes={}), user)
-
+    count = partial(count_in, facts, user)
     in_group = None
     if spread or is_apart:
         in_group = await (count(group) if spread else unless_away(count(group)))
@@ -146,10 +145,55 @@ async def places_of_user(
     return [group if not in_own and (in_group or spread or layout.is_spread) else space]
 
 
-async def _count(facts: Facts, user: str | None) -> int:
+async def count_in(facts: Facts, user: str | None, space: SpaceName) -> int:
+    """Return the number of a user's facts in exactly one space."""
+    facts = facts._with(space, scopes={})
     try:
         if user is None:
             return await facts.count(where={"user": None}, everybody=True)
         return await facts.of(user=user).count()
     except Forbidden:
         return 0  # The API key covers only the other place.
+
+
+def is_recent(at_us: int | None, now_us: int, kept_us: int = KEPT_US) -> bool:
+    """Return whether something that was looked up at a time may still be relied on."""
+    return at_us is not None and abs(now_us - at_us) < kept_us
+
+
+class KnownPlaces:
+    """The layout of a space and the places of its last users, as a client or agent keeps them."""
+
+    def __init__(self, space: SpaceName, *, spread: bool, kept_us: int = KEPT_US) -> None:
+        self._space, self._spread, self._kept_us = space, spread, kept_us
+        self._layout = Layout(has_own=not spread)
+        self._looked_us: int | None = None
+        # By a hash, so that no user's name stays here after an erasure.
+        self._places = SharedCache[int, list[SpaceName]](_USERS_KEPT)
+
+    def _known_spaces(self, user: str) -> list[SpaceName] | None:
+        if space := common_place(self._space, user, self._layout, spread=self._spread):
+            return [space]
+        return self._places.get(hash((user,)))
+
+    async def places(self, facts: Facts, user: str, kept_us: int = KEPT_US) -> list[SpaceName]:
+        """Return the result of ``places_of_user``, as known within the last ``kept_us``."""
+        if not is_recent(self._looked_us, facts._backend.now_us(), min(kept_us, self._kept_us)):
+            await self.look(facts)
+        if (places := self._known_spaces(user)) is None:
+            places = await places_of_user(facts, user, spread=self._spread, layout=self._layout)
+            self._places[hash((user,))] = places
+        return places
+
+    async def look(self, facts: Facts) -> None:
+        """Ask the space of some facts for its layout."""
+        layout = await find_layout(facts, spread=self._spread)
+        # Any user may have got facts in the other place since the last look.
+        self._places = SharedCache[int, list[SpaceName]](_USERS_KEPT)
+        self._layout, self._looked_us = layout, facts._backend.now_us()
+
+
+async def is_foreign(facts: Facts, space: SpaceName) -> bool:
+    """Return whether a space is a program's own, and only has the name of a group."""
+    newest = () if space == facts._space else await _newest(facts, space)
+    return any(group_of(facts._space, fact.user) != space for fact in newest)

@@ -17,6 +17,7 @@ from typing import Any, Final
 from crdtmem.api.facts.deletion import DeletedFacts, total_of
 from crdtmem.api.facts.facts import Facts
 from crdtmem.api.facts.hits import Recalled, Recollection, merged_context
+from crdtmem.api.facts.layout import KnownPlaces
 from crdtmem.api.facts.reader import Found, place_of
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import plain, plain_recursively
@@ -35,8 +36,8 @@ _AT_ONCE: Final = 8
 class SpreadFacts:
     """The facts of a space whose users are spread over shards; ``space.spread_facts`` returns it.
 
-    Each user's facts lie in one of 64 spaces below the named one, its *group*. They are other facts
-    than ``space.facts``, which reads no group.
+    Each user's facts lie in one of 64 spaces below the named one, its *group*. This class names
+    the groups exactly, whereas ``space.facts.of(user=…)`` finds a user in the space or in a group.
 
     ```python
     app = memory.space("app").spread_facts
@@ -52,9 +53,7 @@ class SpreadFacts:
     handles one turn per group at a time, and makes one small write per group every minute when
     idle.
 
-    Its first fact makes the space a spread one for ``AgentMemory``, MCP, mem0 and the commands. If
-    a user's ``Facts.prompt``, or a search of HTTP, is empty although the user has facts in the
-    other layout, the answer says so. That check is one extra read of at most half a second.
+    Its first fact makes the space a spread one, whose new users get groups through every interface.
 
     mem0's ids begin with the group, as in ``users-17.ID``, and its memories without a user share
     one group. HAProxy sends ``/mem0-spread`` to the first shard, which forwards it; point clients
@@ -65,6 +64,9 @@ class SpreadFacts:
         self._facts = facts
         self._also: list[SpaceName] = []
         check_space(group_of(facts._space, None), facts._backend.limits)
+        if (kept := facts._backend._known_places) is not None:
+            # This client may now give any user a second place, and has to read its own writes.
+            kept[facts._space] = KnownPlaces(facts._space, spread=False, kept_us=0)
 
     def __repr__(self) -> str:
         return repr(self._facts).replace("<", "<spread ", 1)
@@ -125,7 +127,7 @@ class SpreadFacts:
 
         merged = Found([], None)
         async for pages in self._answers(where, page_of):
-            merged = _first_page([merged, *pages], limit)
+            merged = first_page([merged, *pages], limit)
         return merged
 
     async def count(
@@ -178,7 +180,7 @@ class SpreadFacts:
         return total_of([one async for some in answers for one in some])
 
 
-def _first_page(pages: list[Found], limit: int) -> Found:
+def first_page(pages: list[Found], limit: int) -> Found:
     """Return the newest facts of pages that began at one position.
 
     It ends no later than any page that has a successor, whose facts may be newer than the others'.

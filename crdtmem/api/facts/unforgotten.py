@@ -213,14 +213,15 @@ class UnforgottenPast:
 
     async def _history(self, fact_id: str) -> tuple[list[Version], bool]:
         """Return all versions of a fact, and whether some may be missing."""
-        facts, versions, after = self._facts, list[Version](), None
-        while True:
-            page = await facts._backend.history(
-                facts._space, FACT, fact_id, after=after, limit=_PAGE
-            )
+        versions, has_gaps, history = list[Version](), False, self._facts._backend.history
+        for space in self._facts._spaces:
+            page = await history(space, FACT, fact_id, limit=_PAGE)
             versions += page.versions
-            if (after := page.cursor) is None:
-                return versions, bool(page.missing)
+            while page.cursor is not None:
+                page = await history(space, FACT, fact_id, after=page.cursor, limit=_PAGE)
+                versions += page.versions
+            has_gaps |= bool(page.missing)
+        return versions, has_gaps
 
 
 def _present_claims(fact: Fact | None) -> Sequence[Claim]:

@@ -228,7 +228,7 @@ class ItemWriter:
         if item.value is not None:
             # The fact mirrors its record, also if a correction has given that an earlier date.
             statement = CheckedStatement(cast("Said", said), {})
-            await space.facts._stating(statement)._propose(statement, key, revises=True)
+            await space._facts()._stating(statement)._propose(statement, key, revises=True)
         if scopes != former:
             noted = transaction.space(self._scopes.name, about=self._sink.known_persons(item))
             if scopes:
@@ -296,7 +296,7 @@ def _without_nulls(row: Any) -> Any:
 
 
 def _facts(space: Space[Any], scopes: Mapping[str, Any] | None) -> Facts:
-    return space.facts.of(**scopes) if scopes else space.facts
+    return space._facts().of(**scopes) if scopes else space._facts()
 
 
 def _scopes_of(said: Mapping[str, Any]) -> dict[str, Any]:

@@ -15,6 +15,7 @@ import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from itertools import product
 from typing import Any, Final, TypedDict
 
 from crdtmem.api.facts import Fact, Facts, Remembered
@@ -27,6 +28,7 @@ from crdtmem.api.facts.graph_keys import (
     relation_key,
 )
 from crdtmem.api.facts.linked import highest_trust, is_learned
+from crdtmem.api.facts.two_places import facts_in
 from crdtmem.api.facts.unforgotten import CONTINUED
 from crdtmem.api.session import OpenTransaction, Session
 from crdtmem.crdt.batch import SpaceName
@@ -66,7 +68,7 @@ class Graph(TypedDict):
 
 
 class KnowledgeGraph:
-    """The graph in one space, for one author.
+    """The graph in a space, or in the two places of a user, for one author.
 
     ``turns`` makes the operations of one server follow each other in the order of the calls.
     Without a user among the ``scopes`` it has the facts without a user, or those of ``everybody``.
@@ -75,21 +77,21 @@ class KnowledgeGraph:
     def __init__(
         self,
         session: Session,
-        space: SpaceName,
+        spaces: Sequence[SpaceName],
         scopes: Mapping[str, str],
         turns: asyncio.Lock,
         *,
         everybody: bool = False,
     ) -> None:
         self._session = session
-        self._space = space
+        self._spaces = spaces
         self._scopes = dict(scopes)
         self._turns = turns
         self._everybody = everybody
 
     def facts(self, opened: Session | OpenTransaction | None = None) -> Facts:
         """Return all facts that the graph's author may read and change."""
-        facts = (opened or self._session).space(self._space).facts
+        facts = facts_in((opened or self._session).space(self._spaces[0]).facts, self._spaces)
         scoped = facts.of(**self._scopes) if self._scopes else facts
         return scoped._reaching(everybody=self._everybody)
 
@@ -218,13 +220,15 @@ class KnowledgeGraph:
         """Put an observation in the place of another; its key, and so its id, follow its text."""
         if text == fact.object:
             return Remembered(fact.id, "noop", "it is already so")
-        async with self._session.transaction() as transaction:
-            facts = transaction.space(self._space).facts
-            own = facts.of(**fact.scopes) if fact.scopes else facts
-            added = await _add_observation(own, fact.subject or "", text)
-            if added.id != fact.id:
-                record = {"action": "delete", CONTINUED: added.id}
-                await facts._apply(facts._operation(fact.id, "delete", record, options=Options()))
+        for place in await self.facts()._places_with(fact.id):
+            async with self._session.transaction() as transaction:
+                facts = transaction.space(place._space)._facts()
+                own = facts.of(**fact.scopes) if fact.scopes else facts
+                added = await _add_observation(own, fact.subject or "", text)
+                if added.id != fact.id:
+                    record = {"action": "delete", CONTINUED: added.id}
+                    removal = facts._operation(fact.id, "delete", record, options=Options())
+                    await facts._apply(removal)
         return Remembered(added.id, "update")
 
     async def forget(self, fact_id: str) -> Remembered:
@@ -261,9 +265,10 @@ class KnowledgeGraph:
 
         Over 5,000 facts take several transactions.
         """
-        for part in sliced([*dict.fromkeys(ids)][::-1], _WRITTEN_AT_MOST):
+        parts = sliced([*dict.fromkeys(ids)][::-1], _WRITTEN_AT_MOST)
+        for part, space in product(parts, self._spaces):
             async with self._session.transaction() as transaction:
-                facts = self.facts(transaction)
+                facts = self.facts(transaction)._with(space)
                 for fact_id in part:
                     # Another process may have deleted it since it was found.
                     with suppress(UnknownName):

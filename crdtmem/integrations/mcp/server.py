@@ -40,7 +40,6 @@ from crdtmem.api.session import MemoryProtocol, Session
 from crdtmem.api.transfer.export import to_json
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.errors import CrdtmemError
-from crdtmem.integrations.mcp.both_places import run_in_places
 from crdtmem.integrations.mcp.graph import KnowledgeGraph
 from crdtmem.integrations.mcp.tasks import AgentTasks
 from crdtmem.integrations.mcp.team import ServedTeam
@@ -205,17 +204,15 @@ class MemoryServer:
         scopes = [_pseudonym(one) if name == "user" else one for name, one in served.scopes.items()]
         reach = "all" if served.everybody else served.tasks
         tasks = AgentTasks(memory, own, served.space, served.scopes.get("user"), reach)
-        callers = []
-        for place in await served.memories(session):
-            graph = KnowledgeGraph(
-                session, place, served.scopes, self._turns, everybody=served.everybody
-            )
-            stream = session.space(place).stream("/".join(["events", *scopes]))
-            values = ValueConflicts(
-                session.space(place), served.scopes.get("user"), served.everybody
-            )
-            callers.append(ToolContext(memory, graph, graph.facts(), stream, tasks, values))
-        return to_json(await run_in_places(spec, callers, given))
+        places = await served.memories(session)
+        graph = KnowledgeGraph(
+            session, places, served.scopes, self._turns, everybody=served.everybody
+        )
+        spaces = [*map(session.space, places)]
+        streams = [space.stream("/".join(["events", *scopes])) for space in spaces]
+        values = ValueConflicts(spaces, served.scopes.get("user"), served.everybody)
+        caller = ToolContext(memory, graph, graph.facts(), streams, tasks, values)
+        return to_json(await spec.run(caller, given))
 
     # ------------------------------------------------------------------ resources
 

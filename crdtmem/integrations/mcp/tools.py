@@ -13,20 +13,20 @@ import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from heapq import merge
+from operator import attrgetter
 from typing import Any, Final, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from crdtmem.api.choices import Choice
 from crdtmem.api.facts import Claim, Fact, Facts, Remembered
-from crdtmem.api.facts.both_places import prompt_of_places
 from crdtmem.api.facts.fact import began_us, is_ahead, later_claims
 from crdtmem.api.facts.graph_keys import OBSERVATION
 from crdtmem.api.facts.hits import Recalled
 from crdtmem.api.facts.outdated_turns import changes_of, with_changes
 from crdtmem.api.facts.reader import note_on_gaps
 from crdtmem.api.facts.tokens import about_tokens
-from crdtmem.api.facts.turn_step import PromptRequest
 from crdtmem.api.facts.unforgotten import UnforgottenPast
 from crdtmem.api.moments import parse_as_of, parse_moment
 from crdtmem.api.session import MemoryProtocol
@@ -67,7 +67,7 @@ class ToolContext:
     memory: MemoryProtocol
     graph: KnowledgeGraph
     facts: Facts
-    events: Stream[Any]
+    streams: Sequence[Stream[Any]]
     tasks: AgentTasks
     values: ValueConflicts
 
@@ -418,7 +418,9 @@ def _outcome(done: Remembered) -> dict[str, Any]:
 async def _recall(caller: ToolContext, given: Any) -> Any:
     if given.question is None:
         newest = await caller.facts.get_all(limit=given.count)
-        facts = await caller.facts._stored().ruled(partial(with_changes, newest.facts))
+        facts = newest.facts
+        for place in caller.facts._places():
+            facts = await place._stored().ruled(partial(with_changes, facts))
         return _within_tokens([*map(_shown, facts)], more=newest.after is not None)
     found = await caller.facts.recall(given.question, count=given.count)
     marks: list[dict[str, Any]] = [{"weak": True} if hit.weak else {} for hit in found.hits]
@@ -427,16 +429,14 @@ async def _recall(caller: ToolContext, given: Any) -> Any:
     return {**_within_tokens(marked), **_degradation(found)}
 
 
-async def prompt_tool(caller: ToolContext, given: Any, *others: ToolContext) -> Any:
-    """Carry out the tool ``prompt``; ``others`` are the user's further places."""
+async def _prompt(caller: ToolContext, given: Any) -> Any:
     if "user" not in caller.facts.scopes:
         raise InvalidValue(
             "a prompt is made for one user, and this server has none",
             hint="use recall, or start the server with --user",
         )
-    made = await prompt_of_places(
-        [one.facts for one in (caller, *others)],
-        PromptRequest.of(given.messages, given.conversation, given.budget_tokens),
+    made = await caller.facts.prompt(
+        given.messages, conversation=given.conversation, budget_tokens=given.budget_tokens
     )
     notes = {"standing_left_out": made.standing_left_out, "degraded": made.degraded}
     return {"text": made.text, **{name: note for name, note in notes.items() if note}}
@@ -491,7 +491,7 @@ async def _as_of(caller: ToolContext, given: Any) -> Any:
     asked = parse_as_of(given.moment, caller.memory.now_us())
     moment = asked
     if not isinstance(moment, Context):
-        with concerning([caller.facts._space]):
+        with concerning(caller.facts._spaces):
             moment = await caller.memory.moment(**asked._asdict())  # type: ignore[union-attr]
     past = UnforgottenPast(caller.facts)
     if given.question is not None:
@@ -506,12 +506,13 @@ async def _as_of(caller: ToolContext, given: Any) -> Any:
 
 async def _log_event(caller: ToolContext, given: Any) -> Any:
     named = {"kind": given.kind, "key": given.about, "answers": given.answers}
-    return {"id": (await caller.events.publish(given.text, **named)).dot}
+    return {"id": (await caller.streams[0].publish(given.text, **named)).dot}
 
 
 async def _events(caller: ToolContext, given: Any) -> Any:
     last = 10 * _MOST_LISTED if given.kind or given.since else given.count
-    read = await caller.events.read(last=last, key=given.about)
+    pages = [await stream.read(last=last, key=given.about) for stream in caller.streams]
+    events = merge(*[page.events for page in pages], key=attrgetter("at_us"))
     since_us = parse_moment(given.since, caller.memory.now_us()) if given.since else 0
     found = [
         {
@@ -523,7 +524,7 @@ async def _events(caller: ToolContext, given: Any) -> Any:
             **({"about": event.key} if event.key else {}),
             **({"answers": event.answers} if event.answers else {}),
         }
-        for event in read.events
+        for event in events
         if event.at_us >= since_us and given.kind in ("", event.kind)
     ]
     # The newest keep their texts whole.
@@ -636,7 +637,7 @@ TOOLS: Final[Mapping[str, ToolSpec]] = {
             "prompt",
             "Get one text with what you should know about the user for a conversation: the facts "
             "that always matter, and the memories that fit its last messages. Nothing is stored",
-            _Prompt, prompt_tool, reads=True,
+            _Prompt, _prompt, reads=True,
         ),
         ToolSpec(
             "relate",

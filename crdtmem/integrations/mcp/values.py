@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -17,14 +18,14 @@ from crdtmem.replica.read_results import Conflict
 
 @dataclass(frozen=True, slots=True)
 class ValueConflicts:
-    """The conflicts in a space that are only about ``user``, or about nobody if there is none."""
+    """The conflicts in some spaces that are only about ``user``; without a user, about nobody."""
 
-    space: Space[Any]
+    spaces: Sequence[Space[Any]]
     user: str | None
     everybody: bool
 
     async def _reachable(self) -> list[Conflict]:
-        conflicts = await conflicts_to_settle(self.space)
+        conflicts = [item for space in self.spaces for item in await conflicts_to_settle(space)]
         if self.everybody and self.user is None:
             return conflicts
         wanted = set() if self.user is None else {self.user}
@@ -49,9 +50,11 @@ class ValueConflicts:
         """Settle the conflict that has these siblings."""
         conflicts = await self._reachable()
         if not any(key in (conflict.key, conflict.file) for conflict in conflicts):
-            # The tool then tries the user's other space.
             raise UnknownName(f"{key!r:.80} has no conflict", hint="call conflicts again")
-        await settle_by_choice(self.space, select_conflict(conflicts, key, dots=dots), choice)
+        conflict = select_conflict(conflicts, key, dots=dots)
+        # Of two spaces, one is a group of the other, and so has a longer name.
+        (space,) = [space for space in self.spaces if len(space.name) == len(conflict.space)]
+        await settle_by_choice(space, conflict, choice)
 
 
 def _persons(conflict: Conflict) -> set[str]:

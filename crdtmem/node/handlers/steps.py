@@ -43,7 +43,7 @@ async def answer_step(
     memory: Memory, request: ConnectedRequest, space: SpaceName, step: Step, commit: Any
 ) -> tuple[Any, ...]:
     """Return the answer to ``turn``; ``commit`` is the body of that verb, or ``None``."""
-    facts = Space(memory, space, memory._commit_operation, memory._commit_put).facts
+    facts = Space(memory, space, memory._commit_operation, memory._commit_put)._facts()
     write = None if commit is None else partial(_commit, request, commit)
     outcome = await run_step(facts, step, write)
     committed = None if outcome.committed is None else encode_committed(outcome.committed)

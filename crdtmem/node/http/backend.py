@@ -74,6 +74,9 @@ class RequestBackend(VerbReads):
     def _placement(self) -> Placement | None:
         return self._memory._placement
 
+    def _lacks_groups(self, space: SpaceName) -> bool:
+        return self._memory._lacks_groups(space)
+
     async def _one_shard(self) -> Mapping[str, Any]:
         return await self._memory._one_shard()
 

@@ -25,9 +25,11 @@ from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.entries import Slot, as_siblings, as_slot
 from crdtmem.crdt.facts.moves import MOVING
+from crdtmem.crdt.facts.user_groups import group_labels
 from crdtmem.crdt.facts.user_spaces import is_user_space, main_space_of, user_space
 from crdtmem.crdt.scopes import lacks_user
 from crdtmem.crdt.table import State, Table
+from crdtmem.crdt.text.spelling import composed
 from crdtmem.replica.facts.locator import Locator, checksums_of
 from crdtmem.replica.filters import named_users
 
@@ -86,6 +88,7 @@ class UserSpaces:
         self._examined = 0
         self._main_spaces: dict[SpaceName, list[SpaceName]] = {}
         self._spaces: list[SpaceName] = []
+        self._spread: set[SpaceName] = set()
         self._numbers: dict[SpaceName, int] = {}
         # The names that callers see, in order; made by ``order_spaces`` or the first listing.
         self._shown: Any = None
@@ -119,6 +122,12 @@ class UserSpaces:
             self._discover()
         return space in self._main_spaces or space in self._numbers
 
+    def has_groups(self, space: SpaceName) -> bool:
+        """Return whether a space has ever had a subspace with the name of a group."""
+        if self._examined != len(self._state.in_space):
+            self._discover()
+        return bool(self._spread) and composed(space) in self._spread
+
     def main_spaces(self) -> list[SpaceName]:
         """Return the spaces that have users' spaces."""
         self._discover()
@@ -128,6 +137,10 @@ class UserSpaces:
         in_space = self._state.in_space
         new = list(islice(reversed(in_space), len(in_space) - self._examined))
         self._examined = len(in_space)
+        named = map(main_space_of, new)
+        self._spread.update(
+            [composed(name[:-1]) for name in named if name and name[-1] in group_labels()]
+        )
         for space in filter(is_user_space, reversed(new)):
             main_space = main_space_of(space)
             self._numbers[space] = len(self._spaces)

@@ -50,7 +50,7 @@ class KernelMemory:
 
     def facts(self, author: str, trust: int = 0) -> Facts:
         """Return the facts of the tests' only space, for one author."""
-        return Session(self, WriteOptions(author=author, trust=trust)).space(*SPACE).facts
+        return Session(self, WriteOptions(author=author, trust=trust)).space(*SPACE)._facts()
 
     def hear(self, other: KernelMemory) -> None:
         """Join all batches of another region."""

@@ -21,7 +21,7 @@ from tests.support.regions import Regions, in_regions
 
 def graph_of(memory: Memory, author: str = "ada", **scopes: str) -> KnowledgeGraph:
     session = memory.session(author=author)
-    return KnowledgeGraph(session, ("memory",), scopes, asyncio.Lock())
+    return KnowledgeGraph(session, [("memory",)], scopes, asyncio.Lock())
 
 
 def entity(name: str, *observations: str, kind: str = "person") -> Entity:

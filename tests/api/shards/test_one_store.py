@@ -13,7 +13,6 @@ import aiohttp
 import pytest
 
 from crdtmem import Memory, Policy, SyncMemory, attach, attach_sync
-from crdtmem.api.facts.layout import place_of_user
 from crdtmem.crdt.facts.user_groups import group_of
 from crdtmem.errors import ConditionFailed, WrongShard
 from crdtmem.memory.one_shard import READS
@@ -121,7 +120,7 @@ def test_each_method_that_reads_a_space_is_guarded() -> None:
     check_themselves = {"export", "mentions"}
     use_others = {"undo", "_register_value"}
     write = {"_commit_put", "_commit_puts", "_commit_register_values"}
-    tell_of_the_replica = {"_catch_up", "_founding", "_member_ids", "_node_time"}
+    tell_of_the_replica = {"_catch_up", "_founding", "_lacks_groups", "_member_ids", "_node_time"}
     are_for_nodes = {
         "_read_thread", "_send_briefing", "_send_review", "_send_step", "_shard_clients",
     }  # fmt: skip
@@ -166,11 +165,9 @@ def test_user_of_another_shard_does_not_seem_unknown_in_a_spread_space(opening: 
             async with opening(fleet.folder / "eu-0" / "store.db") as memory:
                 facts = memory.space("app").facts
                 assert await memory.space("app").spread_facts.of(user=users[0]).count() == 1
-                assert await place_of_user(facts, users[0]) == group_of(("app",), users[0])
+                assert await facts.of(user=users[0]).count() == 1
                 with pytest.raises(WrongShard):
-                    await (
-                        facts._with(await place_of_user(facts, users[1])).of(user=users[1]).count()
-                    )
+                    await facts.of(user=users[1]).count()
                 with pytest.raises(WrongShard):
                     await memory.space("app").spread_facts.count(everybody=True)
                 with pytest.raises(ConditionFailed, match="lies on several shards"):
@@ -189,7 +186,7 @@ def test_store_without_groups_does_not_deny_those_of_another_shard(opening: Any)
             await fleet.stop(0)
             async with opening(fleet.folder / "eu-0" / "store.db") as memory:
                 with pytest.raises(WrongShard):
-                    await place_of_user(memory.space("app").facts, user)
+                    await memory.space("app").facts.of(user=user).count()
 
     run(play)
 

@@ -691,6 +691,9 @@ class HttpMemory(MemoryBase):
     async def _catch_up(self, space: SpaceName, timeout_ms: int) -> NoReturn:
         raise AssertionError("only a saver asks, which needs a client")
 
+    def _lacks_groups(self, space: SpaceName) -> bool:
+        return True  # The routes find a user's places.
+
     async def _held_spaces(self, names: Sequence[SpaceName]) -> NoReturn:
         raise AssertionError("only a turn asks, which needs a client")
 

@@ -6,13 +6,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, ClassVar, NamedTuple
 
-from crdtmem import connect
-from crdtmem.api.facts.layout import places_of_user
 from crdtmem.crdt.space_names import space_text
 from crdtmem.errors import CrdtmemError
 from tests.product_model.answers import as_json
 from tests.product_model.calls import Call, NotOffered, Refusal, links_of, plain, require_offered
-from tests.product_model.cluster import PATIENCE_MS, Cluster
+from tests.product_model.cluster import Cluster
 
 HANDLES = {
     "register", "multi_value", "flag", "counter", "bounded_counter", "set", "map", "log",
@@ -52,15 +50,10 @@ class Door:
     def answer(self, call: Call) -> Answer:
         raise NotOffered
 
-    def require_named_space(self, space: tuple[str, ...], user: str | None) -> None:
-        """Raise ``NotOffered`` if a door that looks for a user's places would leave ``space``."""
-
-        async def find_places() -> list[tuple[str, ...]]:
-            async with await connect(self.socket, timeout_ms=PATIENCE_MS) as memory:
-                return [*await places_of_user(memory.space(*space).facts, user)]
-
-        if self.cluster.has_groups and self.cluster.run(find_places) != [tuple(space)]:
-            raise NotOffered
+    def forget_layouts(self, memory: Any) -> None:
+        """Let a minute pass for a client, after which it notices a user's second place."""
+        if self.cluster.has_groups and memory._known_places:
+            memory._known_places.clear()
 
     def close(self) -> None:
         """Close the connections of the door."""

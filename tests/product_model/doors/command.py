@@ -98,8 +98,6 @@ class Command(Door):
         command = ["facts", verb] if verb not in ("recall", "prompt", "drift") else [verb]
         writes = verb in ("add", "update", "delete", "delete-all", "resolve", "relate")
         by = parts.by if writes else {}
-        if "user" in parts.scopes:
-            self.require_named_space(parts.space, parts.scopes["user"])
         return self.run(*command, parts.space_text, *words, **by, **parts.scopes, **options)
 
 

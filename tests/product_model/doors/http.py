@@ -182,26 +182,18 @@ def _history(door, parts, fact_id):
     return in_json(door.send(parts, "GET", f"facts/{fact_id}/history", **parts.scopes))
 
 
-def _without_note(answer):
-    """Check and remove the note on the other layout, which HTTP adds to an empty answer."""
-    if "note" in answer:
-        assert not any(map(answer.get, ["hits", "facts"])), answer
-        assert answer.pop("note").startswith("the user has facts in")
-    return answer
-
-
 @ROUTES.of("facts.recall", "facts.assemble")
 def _recall(door, parts, question, **asked):
     if "events" in asked or "rerank" in asked:
         raise NotOffered
     body = {"question": question, **_said(asked), **parts.scopes}
-    return in_json(_without_note(door.send(parts, "POST", f"facts/{parts.method}", body)))
+    return in_json(door.send(parts, "POST", f"facts/{parts.method}", body))
 
 
 @ROUTES.of("facts.prompt")
 def _prompt(door, parts, messages, **asked):
     body = {"messages": messages, **asked, **parts.scopes}
-    return in_json(_without_note(door.send(parts, "POST", "facts/prompt", body)))
+    return in_json(door.send(parts, "POST", "facts/prompt", body))
 
 
 @ROUTES.of("move_facts")

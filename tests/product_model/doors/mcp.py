@@ -10,8 +10,8 @@ from typing import Any
 
 from mcp import Client
 
-from crdtmem import connect
-from crdtmem.api.facts.unforgotten import UnforgottenPast
+from crdtmem import Claim, connect
+from crdtmem.crdt.facts.turns import SPEAKERS
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.integrations.mcp.server import MemoryServer, ServedSpace
 from tests.product_model.calls import Call, NotOffered, Refusal
@@ -41,9 +41,6 @@ class Mcp(Door):
         if parts.by.get("trust"):
             raise NotOffered
         scopes = parts.scopes or ({"user": parts.by["about"]} if parts.by.get("about") else {})
-        if not parts.name.startswith("tasks."):
-            # Tasks stay in the served space, also if the user's memories are in a group.
-            self.require_named_space(parts.space, scopes.get("user"))
         # Like a program without a scope, such a server reaches all users' memories and tasks.
         served = ServedSpace(
             space=parts.space,
@@ -109,7 +106,7 @@ def _recall(door, parts, question, count=10, as_of=None):
     if as_of is None:
         found = door.call(parts, "recall", question=question, count=count)["memories"]
         return in_json(found, lambda hits: [_memory(hit.fact, weak=hit.weak) for hit in hits])
-    if count != 10 or _has_forgotten(door, parts, as_of):
+    if count != 10 or _forgotten_at(door, parts, as_of):
         raise NotOffered
     found = door.call(parts, "as_of", question=question, moment=str(as_of))["memories"]
     return in_json(found, lambda hits: [_memory(hit.fact) for hit in hits])
@@ -132,31 +129,63 @@ def _conflicts(door, parts):
 
 @TOOLS.of("facts.as_of")
 def _as_of(door, parts, moment):
-    async def unforgotten(past, facts):
-        return filter(None, [await past.shown(fact) for fact in facts])
-
+    gone = _forgotten_at(door, parts, moment)
     found = door.call(parts, "as_of", moment=str(moment))["memories"]
-    return in_json(found, lambda facts: _memories(_in_past(door, parts, unforgotten, facts)))
+    return in_json(found, lambda facts: _memories([fact for fact in facts if fact.id not in gone]))
 
 
-def _in_past(door, parts, read, *arguments):
-    """Return the result of a function of the past that a model may read."""
+def _as_program(door, parts, read):
+    """Return the result of a function of the facts, whose whole past a program may read."""
 
     async def called():
         async with await connect(door.socket, timeout_ms=PATIENCE_MS) as memory:
-            facts = memory.space(*parts.space).facts._reaching(everybody=True)
-            return await read(UnforgottenPast(facts), *arguments)
+            facts = memory.space(*parts.space).facts
+            return await read(facts.of(**parts.scopes) if parts.scopes else facts)
 
     return door.cluster.run(called)
 
 
-def _has_forgotten(door, parts, moment) -> bool:
-    """Return whether a search of a moment may have other hits for a model than for a program."""
+async def _forgotten_texts(facts, fact_id) -> set[str]:
+    """Return the texts that a fact had before it was deleted, and has not had since.
 
-    async def differs(past):
-        return any([await past.shown(fact) != fact for fact in await past._facts.as_of(moment)])
+    Raises ``NotOffered`` for a turn, an expiry, or a deletion of only some claims.
+    """
+    history, standing, texts, forgotten = await facts.history(fact_id), {}, set(), set()
+    if history.missing or history.cursor:
+        raise NotOffered
+    for version in [version for version in history.versions if version.field == "claim"]:
+        ended = [standing.pop(dot) for dot in version.superseded or () if dot in standing]
+        if not version.removed:
+            claim = standing[version.dot] = Claim.of(version.value)
+            texts.add(str(claim))
+            forgotten.discard(str(claim))
+            if claim.source in SPEAKERS:
+                raise NotOffered
+        elif not standing:
+            forgotten |= texts
+        elif not ended or {*map(str, ended)} - {*map(str, standing.values())}:
+            raise NotOffered
+    if standing and await facts.get(fact_id) is None:
+        raise NotOffered
+    return forgotten
 
-    return _in_past(door, parts, differs)
+
+def _forgotten_at(door, parts, moment) -> set[str]:
+    """Return the ids of the facts of a moment that a model may no longer read."""
+
+    async def read(facts):
+        gone = set()
+        for fact in (past := await facts.as_of(moment, everybody=True)):
+            texts = {str(claim) for claim in fact.claims or [fact]}
+            if forgotten := texts & await _forgotten_texts(facts, fact.id):
+                gone.add(fact.id)
+            if forgotten and forgotten != texts:
+                raise NotOffered
+        if any(gone & fact.rivals.keys() for fact in past):
+            raise NotOffered
+        return gone
+
+    return _as_program(door, parts, read)
 
 
 def _memories(facts: Any) -> list[dict[str, Any]]:
@@ -165,13 +194,16 @@ def _memories(facts: Any) -> list[dict[str, Any]]:
 
 @TOOLS.of("facts.history")
 def _history(door, parts, fact_id):
+    forgotten = _as_program(door, parts, lambda facts: _forgotten_texts(facts, fact_id))
+
     def shown(history):
-        kept = {one.dot for one in _in_past(door, parts, UnforgottenPast.versions, fact_id)}
-        claims = [version for version in history.versions if version.dot in kept]
-        return [(version.removed, as_text(version.physical_us)) for version in claims]
+        claims = [version for version in history.versions if version.field == "claim"]
+        texts = [None if version.removed else str(Claim.of(version.value)) for version in claims]
+        times = [as_text(version.physical_us) for version in claims]
+        return [pair for pair in zip(texts, times, strict=True) if pair[0] not in forgotten]
 
     versions = door.call(parts, "history", id=fact_id)["versions"]
-    return in_json([[one["text"] is None, one["at"]] for one in versions], shown)
+    return in_json([[one["text"], one["at"]] for one in versions], shown)
 
 
 @TOOLS.of("stream.publish")

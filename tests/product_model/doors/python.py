@@ -33,6 +33,7 @@ class AsyncDoor(Door):
         """Return the answer as the API gives it; ``target`` is an earlier one to call instead."""
         if self.memory is None:
             self.memory = self.cluster.run(self.open)
+        self.forget_layouts(self.memory)
         if target is None and not hasattr(self.memory, links_of(call)[0].name):
             raise NotOffered
         return self.cluster.run(lambda: perform(call, target or self.memory, _note))
@@ -88,6 +89,7 @@ class Synchronous(Door):
     def perform(self, call: Call, target: Any = None) -> Any:
         if self.memory is None:
             self.memory = connect_sync(self.socket, key=self.key, timeout_ms=PATIENCE_MS)
+        self.forget_layouts(self.memory._inner)
         return perform_sync(call, target or self.memory)
 
     def answer(self, call: Call) -> Answer:

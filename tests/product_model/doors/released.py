@@ -20,7 +20,7 @@ from crdtmem.crdt.file_keys import file_of
 from crdtmem.version import PREVIOUS_RELEASE
 from tests.compatibility.released_node import unpacked
 from tests.product_model.calls import CLASS, Call, NotOffered, Refusal, links_of, plain
-from tests.product_model.doors.base import Answer, Door
+from tests.product_model.doors.base import Answer, Door, parts_of
 from tests.support.capabilities import ROOT
 
 
@@ -70,6 +70,8 @@ class Released(Door):
     client: ClassVar[ReleasedClient]
 
     def answer(self, call: Call) -> Answer:
+        if self.cluster.has_groups and "user" in parts_of(call).scopes:
+            raise NotOffered  # The release reads only the named space, as the changelog says.
         answer = self.client.ask(self.socket, call)
         if isinstance(answer, Refusal):
             return Answer(answer)

@@ -8,6 +8,7 @@ from typing import Any
 
 from crdtmem import LastEvents
 from crdtmem.api.shards.answers import is_complete_in_shard
+from crdtmem.crdt.facts.user_groups import groups_of
 from tests.product_model.answers import outline
 from tests.product_model.calls import MEMORY, Refusal, items
 from tests.product_model.doors.command import Command
@@ -232,9 +233,9 @@ def export_and_import(step: Step) -> None:
     if step.labels in copied.policies:
         copied.policies[target] = copied.policies[step.labels]
     copied.places = {
-        place._replace(space=target): writes
+        place._replace(space=target + place.space[len(step.labels) :]): writes
         for place, writes in copied.places.items()
-        if place.space == step.labels
+        if place.space in (step.labels, *groups_of(step.labels))
     }
     there = MEMORY.space(*target)
     for place in dict.fromkeys(one._replace(field=None) for one in copied.places):

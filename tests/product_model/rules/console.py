@@ -62,10 +62,9 @@ def read_console(step: Step) -> None:
     # The facts of the model are in English, with names and tags; all nodes are alike.
     assert "Note:" not in summary + overview.text
     counted = step.read(step.space.facts.count(everybody=True))
+    own = [len(stored)] if (stored := step.model.stored_facts(space, step.user)) else []
     scopes = step.read(MEMORY.call("fact_scopes", (space, 1_000)))
-    assert [row[2] for row in scopes if tuple(row[:2]) == ("user", step.user)] >= [len(held)], (
-        scopes
-    )
+    assert [row[2] for row in scopes if tuple(row[:2]) == ("user", step.user)] >= own, scopes
     unforked = step.read(MEMORY.call("stream_attributes", (space, STREAM, ("fork",), True)))
     assert not any(unforked[:2]), unforked
     # The labels of a deleted fact keep its key until they are collected, which the page must hide.

@@ -75,7 +75,7 @@ def _compare_rows(step: Step) -> None:
     facts = _rows(step, f"SELECT space, user_id, id, {said}, metadata FROM {{}}.crdtmem_facts")
     for space, user in {(one.space, one.field) for one in model.places if one.datatype == "fact"}:
         texts = {row[2]: row[3] for row in facts if row[:2] == ("/".join(space), user)}
-        claims = model.facts(space, user)
+        claims = model.stored_facts(space, user)
         step.expect(sorted(texts), sorted(claims))
         assert all(text in claims[name] for name, text in texts.items()), (texts, claims)
     columns = "space, stream, dot, value, kind, key, headers"

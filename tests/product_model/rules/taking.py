@@ -72,7 +72,7 @@ def _place(step: Step, become: str, key: str) -> Place:
     if become == "values":
         return step.place("register", key)
     fact = step.product.embedded(step.space.facts.of(user=_KEYS[key]).get(key=key))
-    return step.place("fact", "" if fact is None else fact.id, _KEYS[key])
+    return Place(step.labels, "fact", "" if fact is None else fact.id, _KEYS[key])
 
 
 def _note(step: Step, become: str, key: str, row: dict[str, Any], kind: str) -> None:

@@ -43,7 +43,9 @@ def keep_facts_per_user(step: Step) -> None:
     step.write(step.space.set_policy(Policy(facts_per_user=True, below=False)))
     _note_per_user(step, below=False)
     fact_id = add_fact(step, "collects stamps.")
-    assert fact_id in _ids_in(step, user_space(step.labels, step.user)) - _ids_in(step, step.labels)
+    if step.place("fact", fact_id, step.user).space == step.labels:
+        own_table = _ids_in(step, user_space(step.labels, step.user))
+        assert fact_id in own_table - _ids_in(step, step.labels)
     assert step.labels in step.read(MEMORY.spaces())
     assert user_space(step.labels, step.user) not in step.read(MEMORY.spaces())
     check_facts(step, step.labels, step.user)
@@ -56,7 +58,7 @@ def list_everybody(step: Step) -> None:
     found = step.read(items(facts.every(everybody=True)))
     for user in PERSONS:
         own = [fact for fact in found if fact.user == user]
-        compare_facts(step, own, step.model, step.labels, user)
+        compare_facts(step, own, step.model.only(step.labels), step.labels, user)
     step.expect(step.read(facts.count(everybody=True)), len(found))
     first = step.read(facts.get_all(everybody=True, limit=2))
     step.expect([fact.id for fact in first], [fact.id for fact in found[:2]])
@@ -85,7 +87,7 @@ def move_facts(step: Step) -> None:
     """Move all facts of the space into their users' spaces; the move waits for every member."""
     bring_back(step)
     add_fact(step, "keeps bees.")
-    held = {user: step.model.facts(step.labels, user).keys() for user in PERSONS}
+    held = {user: step.model.stored_facts(step.labels, user).keys() for user in PERSONS}
     in_main = _ids_in(step, step.labels) & {name for names in held.values() for name in names}
     before, had_policy = _answers(step), step.model.policy(step.labels).get("facts_per_user")
     planned = step.read(MEMORY.move_facts(step.labels, dry_run=True), role="operator")
@@ -104,7 +106,7 @@ def move_facts(step: Step) -> None:
 
 @rule
 def spread_users(step: Step) -> None:
-    """Add a fact in its user's group, where every door and all later rules find it."""
+    """Add a fact in its user's group, which may be a second place for all later rules."""
     spread, authored, main = step.space.spread_facts, step.authored.spread_facts, step.labels
     text = f"grows tomatoes. {step.text('fact', step.user)}"
     added = step.write(authored.of(user=step.user).add(text))
@@ -123,6 +125,7 @@ def spread_users(step: Step) -> None:
     hits = step.read(spread.recall(text, where=own, count=100, everybody=True)).hits
     assert added["id"] in [hit.fact.id for hit in hits]
     check_facts(step, main, step.user)
+    assert added["id"] in step.model.facts(main, step.user)
     if step.one_of(False, True):
         gone = authored.delete_all(where={"id": added["id"]}, everybody=True)
         step.expect(step.write(gone)["deleted"], 1)

@@ -12,16 +12,15 @@ from aiohttp import web
 from pydantic import Field
 
 from crdtmem.api.facts import Assembled
-from crdtmem.api.facts.layout import place_of_user
 from crdtmem.api.facts.messages import day_of
 from crdtmem.api.facts.prompt import BUDGET, REASONS, places_in
 from crdtmem.api.facts.prompts.paragraph import user_paragraph
 from crdtmem.api.facts.search_query import PARTS_EXPLAINED
 from crdtmem.api.session import Session
+from crdtmem.api.shards.tenants import concerning
 from crdtmem.crdt.facts.findings import is_team_space
 from crdtmem.node.http.pages.facts import AskingQuery, in_scope
-from crdtmem.node.http.pages.parts import path_to
-from crdtmem.node.http.pages.visit import Visit, page, redirect
+from crdtmem.node.http.pages.visit import Visit, page
 from crdtmem.replica.transaction import WriteOptions
 from crdtmem.teams.findings import Findings
 from crdtmem.teams.paragraph import paragraph_of
@@ -66,20 +65,20 @@ async def _ask(visit: Visit) -> web.StreamResponse:
     query: RecallPageQuery = visit.query()
     # Without a question no verb is called, so the visitor's rights are checked here.
     visit.exchange.require("keys", (visit.space,))
-    if query.user and query.words.strip() and not is_team_space(visit.space):
-        # In a spread space, an agent reads the user's group.
-        place = await place_of_user(visit.opened().facts, query.user)
-        if place != visit.space:
-            return redirect(f"{path_to('recall', place)}?{visit.exchange.target.query}")
+    facts = await in_scope(visit, query)
     found = given = as_of = None
     if query.words.strip():
-        as_of = await visit.moment(query.as_of)
+        with concerning(facts._spaces):
+            as_of = await visit.moment(query.as_of)
         asked: dict[str, Any] = {"where": query.where(), "as_of": as_of, "everybody": True}
-        found = await in_scope(visit, query).recall(query.words, count=_HITS, **asked)
+        found = await facts.recall(query.words, count=_HITS, **asked)
         given = await _given(visit, query) if as_of is None else None
     hits = [] if found is None else found.hits
+    left_out = given.prompt.left_out if given else ()
+    ids = [hit.fact.id for hit in hits] + [name for o in left_out for name in (o.id, o.other_id)]
     return await visit.reply(
         "recall", tab="recall", query=query, found=found, hits=hits, given=given,
+        spaces=await facts._spaces_of(filter(None, ids)),
         is_past=as_of is not None, notes=await visit.language_notes(visit.space),
         parts=PARTS_EXPLAINED, reasons=_REASONS, places=given and places_in(given.prompt),
         longest=max([sum(max(one, 0) for one in hit.parts.values()) for hit in hits], default=0),

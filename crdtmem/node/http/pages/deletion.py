@@ -17,6 +17,7 @@ from pydantic import Field
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.linked import highest_trust
+from crdtmem.api.facts.user_facts import with_other_place
 from crdtmem.crdt.facts.verdicts import REPLACES
 from crdtmem.learning.forgetting import Forgotten, carry_out, plan_forgetting
 from crdtmem.node.http.models.requests import QueryModel
@@ -57,17 +58,17 @@ def _losses(plan: Forgotten) -> set[str]:
     return {sha256(one.encode()).hexdigest()[:_TOKEN_LETTERS] for one in named}
 
 
-def _of_owner(visit: Visit, fact: Fact, options: WriteOptions) -> Facts:
+async def _of_owner(visit: Visit, fact: Fact, options: WriteOptions) -> Facts:
     """Return the facts of a memory's user, so that no link leads to those of another one."""
-    facts = visit.opened(options).facts
-    return facts.of(user=fact.user) if fact.user else facts
+    facts = visit.opened(options)._facts()
+    return await with_other_place(facts.of(user=fact.user) if fact.user else facts)
 
 
 async def _plan(visit: Visit, options: WriteOptions, *, text_only: bool) -> Forgotten | None:
     """Return the plan for the memory in the path; ``None`` if that is gone."""
     if (fact := await visit.opened().facts.get(visit.key)) is None:
         return None
-    return await plan_forgetting(_of_owner(visit, fact, options), fact, text_only=text_only)
+    return await plan_forgetting(await _of_owner(visit, fact, options), fact, text_only=text_only)
 
 
 async def _preview(visit: Visit) -> web.StreamResponse:
@@ -114,7 +115,7 @@ async def _delete(visit: Visit) -> web.StreamResponse:
             return redirect(path + again)
         else:
             with visit.exchange.reporting_partial_writes():
-                await carry_out(_of_owner(visit, plan.named, options), plan)
+                await carry_out(await _of_owner(visit, plan.named, options), plan)
     return redirect(path)
 
 

@@ -11,6 +11,7 @@ from pydantic import Field
 from crdtmem.api.facts import Facts, Said, Verdict
 from crdtmem.api.facts.kinds import of_kind, without_kind
 from crdtmem.api.facts.reader import IN_CONFLICT
+from crdtmem.api.facts.user_facts import with_owners_places
 from crdtmem.api.session import Session
 from crdtmem.api.transfer.export import from_text
 from crdtmem.crdt.datatypes.fact import SCOPES
@@ -87,16 +88,21 @@ class Settle(SettlingForm):
     mark: str = Field("", description="The new kind of the fact: always, wish or none.")
 
 
-def in_scope(visit: Visit, query: AskingQuery) -> Facts:
+async def in_scope(visit: Visit, query: AskingQuery) -> Facts:
     """Return the facts within the scopes of the form; without scopes, those of all users."""
     facts, scopes = visit.opened().facts, query.scopes()
-    return facts.of(**scopes) if scopes else facts
+    return await (facts.of(**scopes) if scopes else facts)._found()
+
+
+async def to_change(visit: Visit, options: WriteOptions) -> Facts:
+    """Return the facts through which a form changes the fact in the path."""
+    return await with_owners_places(visit.opened(options).facts, visit.key)
 
 
 async def _facts(visit: Visit) -> web.StreamResponse:
     """Return a page of a space's facts."""
     query: FactsPageQuery = visit.query()
-    facts, after = in_scope(visit, query), position_after(query.cursor or None)
+    facts, after = await in_scope(visit, query), position_after(query.cursor or None)
     asked: dict[str, Any] = {"where": query.where(), "after": after, "limit": ROWS}
     if query.words.strip():
         found = await facts.search(query.words, everybody=True, **asked)
@@ -105,6 +111,7 @@ async def _facts(visit: Visit) -> web.StreamResponse:
     cursor = cursor_after(found)
     return await visit.reply(
         "facts", tab="facts", query=query, facts=found.facts,
+        spaces=await facts._spaces_of([fact.id for fact in found]),
         more=cursor and visit.path_with(cursor=cursor),
     )  # fmt: skip
 
@@ -207,7 +214,7 @@ async def _settle(visit: Visit, sent: Settle) -> None:
         raise Overtaken
     # A standing rule stays a rule, whichever text a person chooses for it.
     if topic is None or any(one.rules for one in topic.claimed):
-        await visit.opened(options).facts.resolve(visit.key, dot=dot, expect=seen, **said)
+        await (await to_change(visit, options)).resolve(visit.key, dot=dot, expect=seen, **said)
     else:
         findings = Findings(Session(visit.memory, options), visit.space[-1])
         await findings.resolve(topic, dot, seen, cast("Said", said))
@@ -229,13 +236,13 @@ async def _is_overtaken(visit: Visit, topic: Topic | None, seen: Observed) -> bo
 async def _mark(visit: Visit, sent: Settle) -> None:
     """Store the kind of the form, unless the fact's claims have changed since the page."""
     options, kind = sent.options(visit), "" if sent.mark == "none" else sent.mark
-    await visit.opened(options).facts.update(visit.key, expect=sent.observed, kind=kind)
+    await (await to_change(visit, options)).update(visit.key, expect=sent.observed, kind=kind)
 
 
 async def _overrule(visit: Visit, sent: Settle) -> None:
     """Store the verdict of the form, unless one of its claims has changed since the page."""
     options, seen = sent.options(visit), Observed.parse(sent.observed).dots
-    facts = visit.opened(options).facts
+    facts = await to_change(visit, options)
     pair = [await facts.get(name) for name in (visit.key, sent.other)]
     shown = [fact for fact in pair if fact is not None and parse_dot(fact.dot) in seen]
     if len(shown) < len(pair):

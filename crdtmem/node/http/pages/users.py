@@ -79,7 +79,7 @@ async def _entries(visit: Visit, name: str) -> list[Mention]:
 
 
 async def _in_space(visit: Visit, name: str, space: SpaceName) -> _InSpace:
-    facts = Session(visit.memory, WriteOptions()).space(space).facts.of(user=name)
+    facts = Session(visit.memory, WriteOptions()).space(space)._facts().of(user=name)
     known, latest, contested = await asyncio.gather(
         facts.get_all(where=NO_TURNS, limit=_LISTED),
         facts.get_all(limit=SEARCHED),

@@ -21,6 +21,7 @@ from crdtmem.api.facts import Fact, Facts, Found, Remembered, containing, missin
 from crdtmem.api.facts.claim_input import CheckedStatement
 from crdtmem.api.facts.reader import IN_CONFLICT
 from crdtmem.api.session import Session
+from crdtmem.api.shards.tenants import concerning
 from crdtmem.api.transfer.export import value_of_json
 from crdtmem.api.wire.queries import decode_position, encode_position
 from crdtmem.crdt.entries import SEQUENCE_MASK, unpack_dot
@@ -86,6 +87,22 @@ def facts_of(
     return facts.of(**scopes) if scopes else facts
 
 
+async def joined_facts(
+    exchange: HttpExchange, asked: Any, options: WriteOptions | None = None
+) -> Facts:
+    """Return ``facts_of``, once the shards of their user have joined ``X-Context``."""
+    facts = facts_of(exchange, asked, options)
+    with concerning((await facts._found())._spaces if exchange.at_least() else ()):
+        await exchange.join_context()
+    return facts
+
+
+async def moment_of(exchange: HttpExchange, asked: Any, text: str | None) -> Context | None:
+    """Return the context of ``as_of`` at the shards of the user that a query or body names."""
+    with concerning((await facts_of(exchange, asked)._found())._spaces if text else ()):
+        return await exchange.moment(text)
+
+
 def position_after(cursor: str | None) -> Position | None:
     """Return the position of a cursor of facts; raises ``InvalidToken``."""
     try:
@@ -109,15 +126,13 @@ async def _find(exchange: HttpExchange, asked: Any, where: dict[str, Any]) -> we
     after = position_after(asked.cursor)
     words = getattr(asked, "query", None)
     wanted = where if words is None else containing(words, where)
-    facts = facts_of(exchange, asked)
-    moment = await exchange.moment(getattr(asked, "as_of", None))
+    moment = await moment_of(exchange, asked, getattr(asked, "as_of", None))
     ended = getattr(asked, "ended", False)
     if moment is not None:
         if ended:
             raise InvalidValue("both as_of and ended are given", hint="give one of them")
         return await _find_past(exchange, asked, wanted, moment)
-    await exchange.join_context()
-    found = await facts.get_all(
+    found = await (await joined_facts(exchange, asked)).get_all(
         where=wanted, after=after, limit=asked.limit, everybody=asked.everybody, ended=ended
     )
     shown = [_value_of(fact, wanted) for fact in found.facts]
@@ -129,8 +144,8 @@ async def _find_past(
 ) -> web.StreamResponse:
     """Return a page of the facts of a moment, which are computed anew for each page."""
     after = position_after(asked.cursor)
-    await exchange.join_context()
-    past = await facts_of(exchange, asked).as_of(moment, where=wanted, everybody=asked.everybody)
+    facts = await joined_facts(exchange, asked)
+    past = await facts.as_of(moment, where=wanted, everybody=asked.everybody)
     rest = [fact for fact in past if after is None or place_of(fact) < after]
     shown = rest[: asked.limit]
     found = Found(shown, place_of(shown[-1]) if len(shown) < len(rest) else None)
@@ -178,8 +193,8 @@ def _value_of(fact: Fact, where: dict[str, Any]) -> dict[str, Any]:
 async def _nearest(exchange: HttpExchange) -> web.StreamResponse:
     """Return the facts that the fact in the path may repeat, replace or contradict."""
     query: NearestQuery = exchange.query()
-    await exchange.join_context()
-    found = await facts_of(exchange, query).nearest(exchange.key, count=query.count)
+    facts = await joined_facts(exchange, query)
+    found = await facts.nearest(exchange.key, count=query.count)
     answer = {"facts": [fact.as_value() for fact in found], "cursor": None}
     return exchange.reply(answer)
 
@@ -187,8 +202,8 @@ async def _nearest(exchange: HttpExchange) -> web.StreamResponse:
 async def _verdict(exchange: HttpExchange) -> web.StreamResponse:
     """Return the verdict that holds between the fact in the path and another one."""
     query: PairQuery = exchange.query()
-    await exchange.join_context()
-    found = await facts_of(exchange, query).verdict(exchange.key, query.other)
+    facts = await joined_facts(exchange, query)
+    found = await facts.verdict(exchange.key, query.other)
     return exchange.reply({"verdict": found and found.as_value()})
 
 
@@ -202,8 +217,8 @@ async def _drift(exchange: HttpExchange) -> web.StreamResponse:
 async def _count(exchange: HttpExchange) -> web.StreamResponse:
     """Return the number of facts that match a filter."""
     query: CountFactsQuery = exchange.query()
-    await exchange.join_context()
-    count = await facts_of(exchange, query).count(
+    facts = await joined_facts(exchange, query)
+    count = await facts.count(
         where=_filter_of(query.where), everybody=query.everybody, ended=query.ended
     )
     return exchange.reply({"count": count})
@@ -225,7 +240,7 @@ async def _read(exchange: HttpExchange, **named: str) -> web.StreamResponse:
     fact = await facts_of(exchange, query).get(
         **named,
         at_least=exchange.at_least(),
-        as_of=await exchange.moment(query.as_of),
+        as_of=await moment_of(exchange, query, query.as_of),
         timeout_ms=exchange.timeout_ms(),
     )
     if fact is None:
@@ -262,8 +277,7 @@ async def _add(exchange: HttpExchange) -> web.StreamResponse:
     query: ScopesQuery = exchange.query()
     body: AddFact = await exchange.body()
     options = exchange.write_options()
-    await exchange.join_context()
-    facts, said = facts_of(exchange, query, options), body.said(exchange.plain)
+    facts, said = await joined_facts(exchange, query, options), body.said(exchange.plain)
     if not body.only:
         added = await facts.add(key=body.key, nearest=body.nearest, **said)
         return await _outcome_response(exchange, added)
@@ -289,8 +303,7 @@ async def _update(exchange: HttpExchange) -> web.StreamResponse:
     body: UpdateFact = await exchange.body()
     options, identity = exchange.write_options(), exchange.key
     expect = None if body.expect is None else Observed.parse(body.expect)
-    await exchange.join_context()
-    facts = facts_of(exchange, query, options)
+    facts = await joined_facts(exchange, query, options)
     work = facts.update(identity, expect=expect, **body.said(exchange.plain))
     return await _outcome_response(exchange, await work)
 
@@ -314,9 +327,8 @@ async def _delete_by_key(exchange: HttpExchange) -> web.StreamResponse:
 async def _delete_one(exchange: HttpExchange, **named: str) -> web.StreamResponse:
     """Delete one fact, named by ``fact_id`` or ``key``. That may take several commits."""
     query: DeleteFactQuery = exchange.query()
-    facts = facts_of(exchange, query, exchange.write_options())
     expect = None if query.expect is None else Observed.parse(query.expect)
-    await exchange.join_context()
+    facts = await joined_facts(exchange, query, exchange.write_options())
     work = facts.delete(**named, expect=expect, linked=query.linked)
     return await _outcome_response(exchange, await work)
 
@@ -333,9 +345,9 @@ async def _delete_all(exchange: HttpExchange) -> web.StreamResponse:
     """Delete the facts of a scope, up to a limit per request."""
     query: DeleteFactsQuery = exchange.query()
     options = exchange.write_options()
-    await exchange.join_context()
+    facts = await joined_facts(exchange, query, options)
     with exchange.reporting_partial_writes():
-        done = await facts_of(exchange, query, options).delete_all(
+        done = await facts.delete_all(
             where=_filter_of(query.where),
             everybody=query.everybody,
             after=position_after(query.cursor),
@@ -364,8 +376,7 @@ async def _resolve(exchange: HttpExchange) -> web.StreamResponse:
     body: ResolveFact = await exchange.body()
     options, identity = exchange.write_options(), exchange.key
     observed = None if body.observed is None else Observed.parse(body.observed)
-    await exchange.join_context()
-    facts = facts_of(exchange, query, options)
+    facts = await joined_facts(exchange, query, options)
     work = facts.resolve(identity, dot=body.dot, expect=observed, **body.said(exchange.plain))
     return await _outcome_response(exchange, await work)
 
@@ -375,10 +386,8 @@ async def _relate(exchange: HttpExchange) -> web.StreamResponse:
     query: ScopesQuery = exchange.query()
     body: RelateFacts = await exchange.body()
     options, identity = exchange.write_options(), exchange.key
-    await exchange.join_context()
-    work = facts_of(exchange, query, options).relate(
-        identity, body.relation, body.other, judge=body.judge, version=body.version
-    )
+    facts = await joined_facts(exchange, query, options)
+    work = facts.relate(identity, body.relation, body.other, judge=body.judge, version=body.version)
     return await _outcome_response(exchange, await work)
 
 
@@ -388,8 +397,7 @@ async def _relate(exchange: HttpExchange) -> web.StreamResponse:
 async def _history(exchange: HttpExchange) -> web.StreamResponse:
     """Return a page of a fact's versions."""
     query: FactHistoryQuery = exchange.query()
-    await exchange.join_context()
-    facts = facts_of(exchange, query)
+    facts = await joined_facts(exchange, query)
     page = await facts.history(exchange.key, after=query.cursor, limit=query.limit)
     return exchange.reply(page.as_value())
 

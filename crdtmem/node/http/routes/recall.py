@@ -7,7 +7,6 @@ from typing import Annotated, Any, Final, Literal
 from aiohttp import web
 from pydantic import Field
 
-from crdtmem.api.facts.other_layout import note_on_other_layout
 from crdtmem.api.facts.prompt import HITS_FOR_PROMPTS
 from crdtmem.api.facts.search_query import HITS_AT_MOST
 from crdtmem.api.facts.turn_step import PromptRequest
@@ -17,7 +16,7 @@ from crdtmem.node.http.exchange import HttpExchange
 from crdtmem.node.http.models.facts import AsOf, Everybody, FactAnswer, Text
 from crdtmem.node.http.models.requests import Body, Value
 from crdtmem.node.http.models.responses import AnswerModel, ContextToken, DotText
-from crdtmem.node.http.routes.facts import facts_of
+from crdtmem.node.http.routes.facts import facts_of, joined_facts, moment_of
 from crdtmem.node.http.routes.streams import EventAnswer
 from crdtmem.node.http.routes.values import PAST_REFUSALS, READ_HEADERS
 from crdtmem.node.http.routing import Route
@@ -28,9 +27,6 @@ ScorePart = Literal[
     "lexical", "semantic", "speaker", "recency", "trust", "confidence", "manner", "update", "date"
 ]
 Count = Annotated[int, Field(ge=1, le=HITS_AT_MOST, description="The most facts to return.")]
-LayoutNote = Annotated[
-    str, Field(description="Only in an empty answer: the user has facts with another `spread`.")
-]
 FoldTurns = Annotated[
     bool, Field(description="Return a turn within the fact that was learned from it.")
 ]
@@ -73,7 +69,7 @@ class RecallFacts(Body):
             "weights": dict(self.weights),
             "include_drifted": self.include_drifted,
             "fold_turns": self.fold_turns,
-            "as_of": await exchange.moment(self.as_of),
+            "as_of": await moment_of(exchange, self, self.as_of),
             "at_least": exchange.at_least(),
         }
 
@@ -156,7 +152,6 @@ class RecalledAnswer(AnswerModel):
     behind: int = Field(description="The number of changed facts that the index lacks.")
     model: str = Field(description="The embedding model.")
     degraded: str = Field("", description="Why answers may be missing; empty as a rule.")
-    note: LayoutNote = ""
     filtered: list[str] = Field(
         [], description="The ids of facts that replace or contradict a hit, but fail the filter."
     )
@@ -187,7 +182,6 @@ class AssembledAnswer(AnswerModel):
     quoted: list[FactAnswer] = Field([], description="The facts in the line of another fact.")
     left_out: list[LeftOutAnswer] = Field([], description="The hits that the text lacks.")
     degraded: str = Field("", description="Why answers may be missing; empty as a rule.")
-    note: LayoutNote = ""
     standing_left_out: int = Field(
         description="The number of facts of the kind `always` that a conversation's prompt lacks."
     )
@@ -226,17 +220,11 @@ class IndexesAnswer(AnswerModel):
     indexes: list[IndexAnswer]
 
 
-async def _layout_note(exchange: HttpExchange, body: Body) -> dict[str, str]:
-    """Return the ``note`` of an empty answer, if the user has facts in the other layout."""
-    note = await note_on_other_layout(facts_of(exchange, body), "the user's group in the path")
-    return {"note": note} if note else {}
-
-
 async def _recall(exchange: HttpExchange) -> web.StreamResponse:
     """Return the facts that answer a question best."""
     body: RecallFacts = await exchange.body()
     found = await facts_of(exchange, body).recall(body.question, **await body.arguments(exchange))
-    answer = found.as_value() | ({} if found.hits else await _layout_note(exchange, body))
+    answer = found.as_value()
     return exchange.reply(answer, context=answer["context"])
 
 
@@ -255,7 +243,7 @@ async def _assemble(exchange: HttpExchange) -> web.StreamResponse:
     made = await facts_of(exchange, body).assemble(
         body.question, budget_tokens=body.budget_tokens, **arguments
     )
-    answer = made.as_value() | ({} if made.facts else await _layout_note(exchange, body))
+    answer = made.as_value()
     # The context of the index need not cover the events.
     return exchange.reply(answer, context=None if made.events else answer["context"])
 
@@ -263,12 +251,10 @@ async def _assemble(exchange: HttpExchange) -> web.StreamResponse:
 async def _prompt(exchange: HttpExchange) -> web.StreamResponse:
     """Return the memories for a conversation as one text."""
     body: PromptFacts = await exchange.body()
-    await exchange.join_context()
-    made = await facts_of(exchange, body)._prompt(
+    made = await (await joined_facts(exchange, body))._prompt(
         PromptRequest.of(exchange.plain(body.messages), body.conversation, body.budget_tokens)
     )
-    note = {} if made.text else await _layout_note(exchange, body)
-    return exchange.reply(made.as_value() | note)
+    return exchange.reply(made.as_value())
 
 
 async def _indexes(exchange: HttpExchange) -> web.StreamResponse:

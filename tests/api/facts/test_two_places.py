@@ -8,7 +8,7 @@ import json
 import pytest
 from mcp import Client
 
-from crdtmem import AgentMemory, Shared, attach, attach_sync
+from crdtmem import AgentMemory, ConditionFailed, NewFact, Shared, attach, attach_sync
 from crdtmem.api.facts.tokens import about_tokens
 from crdtmem.crdt.entries import dot_text
 from crdtmem.crdt.facts.user_groups import group_of
@@ -18,7 +18,9 @@ from tests.integrations.mcp import serving as mcp
 from tests.support import inside
 from tests.support.owner import owner_session
 from tests.support.processes import crdtmem
+from tests.support.serving import run as serving
 from tests.support.shard_fleet import fleet_of
+from tests.support.user_places import places
 
 BEES, GOATS, RAIN = "I keep bees.", "I keep goats.", "I like rain."
 BOTH = "Bees or goats?"
@@ -30,10 +32,12 @@ def regions():
         yield started
 
 
-def places(memory, space="memories", user="alice"):
-    return [
-        one.of(user=user) for one in (memory.space(space).facts, memory.space(space).spread_facts)
-    ]
+def found(regions, region="eu"):
+    return regions.sync(region).space("memories").facts.of(user="alice")
+
+
+def texts(facts):
+    return sorted(map(str, facts))
 
 
 def stored(regions):
@@ -82,18 +86,20 @@ def test_two_places_share_one_budget(regions):
 @pytest.mark.sampled
 @pytest.mark.parametrize("named", [0, 1])
 @pytest.mark.parametrize("by_tool", [False, True])
-def test_forget_takes_a_sentence_from_both_places_and_nothing_else(regions, named, by_tool):
+def test_forget_takes_both_copies_and_only_reports_an_equal_sentence(regions, named, by_tool):
     both = places(regions.sync("eu"))
-    ids = [facts.of(session=f"talk {at}").add(BEES).id for at, facts in enumerate(both)]
+    (bees,) = {facts.add(BEES).id for facts in both}
+    other = both[named].of(session="may").add(BEES).id
     both[0].add(GOATS)
     both[1].add(RAIN)
     alice = AgentMemory(regions.shared("eu")).of("alice")
     if by_tool:
         with alice.turn("Hello.") as turn:
-            assert turn.call_tool("forget", ids[named]) == "Forgotten."
+            assert f"should go too:\n{other}" in turn.call_tool("forget", bees)
     else:
-        alice.forget(ids[named])
-    assert [one for one in stored(regions) if one != "Hello."] == [GOATS, RAIN]
+        alice.forget(bees)
+    assert [facts.get(bees) for facts in both] == [None, None]
+    assert [one for one in stored(regions) if one != "Hello."] == [BEES, GOATS, RAIN]
 
 
 def test_forget_leaves_the_same_text_under_a_key_of_the_other_place(regions):
@@ -110,23 +116,30 @@ def test_rejected_turn_forgets_nothing_in_either_place(regions):
         turn.call_tool("forget", ids[0])
         assert not alice.find("Bees?")
         turn.reject()
-    assert [str(one) for one in alice.find("Bees?")] == [BEES, BEES]
+    assert [str(one) for one in alice.find("Bees?")] == [BEES]
+    assert stored(regions).count(BEES) == 2
 
 
-def test_forget_cuts_an_answer_in_the_other_place(regions):
+@pytest.mark.sampled
+@pytest.mark.parametrize("way", ["forget", "tool", "delete"])
+def test_forget_cuts_an_answer_in_the_other_place(regions, way):
     own, grouped = places(regions.sync("eu"))
     secret = own.add("The user keeps eleven beehives in Porto.").id
     grouped.add(RAIN)
     alice = AgentMemory(regions.shared("eu"), spread=True).of("alice", "may")
     alice.before("How many beehives?")
     alice.after("You keep eleven beehives in Porto. Have a fine day.")
-    alice.forget(secret)
+    if way == "tool":
+        with alice.turn("Hello.") as turn:
+            turn.call_tool("forget", secret)
+    else:
+        (alice.forget if way == "forget" else found(regions).delete)(secret)
     assert "Have a fine day." in stored(regions)
     assert "Porto" not in repr(stored(regions))
 
 
 @pytest.mark.slow
-def test_agent_and_mem0_read_places_on_two_shards():
+def test_agent_client_http_and_mem0_read_places_on_two_shards():
     def prompt(url, user):
         with Shared(url) as shared, AgentMemory(shared, timeout_ms=60_000) as agent:
             return agent.of(user).before(BOTH, store=False).text
@@ -135,9 +148,8 @@ def test_agent_and_mem0_read_places_on_two_shards():
         async with fleet_of({"": [0], "memories": [0, 1]}, http__listen="127.0.0.1:0") as fleet:
             owner = fleet.map.placement.owner
             user = next(one for one in "abcdefgh" if owner(group_of(("memories",), one)) == 1)
-            for facts, text in zip(
-                places(await fleet.client(), user=user), (BEES, GOATS), strict=True
-            ):
+            client = await fleet.client()
+            for facts, text in zip(places(client, user=user), (BEES, GOATS), strict=True):
                 await facts.add(text)
             text = await asyncio.to_thread(prompt, fleet.url(0), user)
             assert BEES in text
@@ -145,6 +157,17 @@ def test_agent_and_mem0_read_places_on_two_shards():
             async with owner_session(base_url=fleet.nodes[1, "eu"].readiness()["http"]) as http:
                 body = {"filters": {"user_id": user}}
                 listed = await (await http.post("/mem0/memories/v3/memories/", json=body)).json()
+                path, alice = (
+                    "/v1/spaces/memories/facts",
+                    client.space("memories").facts.of(user=user),
+                )
+                asked = {"user": user, "as_of": "now"}
+                past = await (await http.get(path, params=asked)).json()
+                assert sorted(fact["text"] for fact in past["facts"]) == [BEES, GOATS]
+            goats, bees = await alice.get_all()
+            await alice.relate(goats, "replaces", bees)
+            assert [*(await alice.get(bees.id)).replaced_by] == [goats.id]
+            assert (await alice.delete_all()).deleted == 2
             assert sorted(one["memory"] for one in listed["results"]) == [BEES, GOATS]
 
     inside.run(scene)
@@ -292,7 +315,7 @@ def test_commands_change_a_fact_in_both_places(tmp_path):
         def run(command, *words):
             return crdtmem("facts", command, "app", *words, "--user", "alice", "--node", store)
 
-        def texts():
+        def pets():
             return [str(facts.get(pet)) for facts in both]
 
         def token():
@@ -307,13 +330,13 @@ def test_commands_change_a_fact_in_both_places(tmp_path):
             ("resolve", pet, "--text", "Hens."),
         ):
             run(*words)
-            assert texts() == [words[-1]] * 2
+            assert pets() == [words[-1]] * 2
         run("update", pet, "--text", GOATS, "--expect", token())
-        assert texts() == [GOATS] * 2
+        assert pets() == [GOATS] * 2
         both[1].update(pet, text=BEES)
         (dot,) = both[1].get(pet).observed.dots
         run("resolve", pet, "--claim", dot_text(dot))
-        assert texts() == [BEES] * 2
+        assert pets() == [BEES] * 2
         run("relate", pet, "replaces", rain)
         assert all(pet in facts.get(rain).replaced_by for facts in both)
         run("delete", pet, "--expect", token())
@@ -342,3 +365,173 @@ def test_mcp_corrects_and_relates_in_both_places(tmp_path):
             await server.close()
 
     mcp.run(body)
+
+
+def test_pages_counts_and_searches_cover_both_places_and_show_a_copy_once(regions):
+    own, grouped = places(regions.sync("eu"))
+    for facts, text in (own, BEES), (grouped, GOATS), (own, RAIN), (grouped, RAIN):
+        facts.add(text)
+    alice, then = found(regions), regions.sync("eu").joined()
+    first = alice.get_all(limit=2)
+    assert [*map(str, [*first, *alice.get_all(after=first.after)])] == [RAIN, GOATS, BEES]
+    assert (alice.count(), texts(alice.search("keep"))) == (3, [BEES, GOATS])
+    assert texts(hit.fact for hit in alice.recall("Bees, goats or rain?")) == [BEES, GOATS, RAIN]
+    assert alice.prompt("Bees, goats or rain?").text.count(RAIN) == 1
+    assert texts(alice.nearest(alice.add("I keep hens.").id, count=5)) == [BEES, GOATS, RAIN]
+    alice.delete(first[1].id)
+    assert texts(alice.as_of(then)) == [BEES, GOATS, RAIN]
+    assert alice.history(first[1].id).versions
+
+
+@pytest.mark.parametrize("later", [0, 1])
+def test_value_that_was_replaced_in_one_place_is_not_current_in_the_other(regions, later):
+    both, alice = places(regions.sync("eu")), found(regions)
+    both[1 - later].add(BEES, key="pet")
+    regions.advance(1_000)
+    both[later].add(GOATS, key="pet")
+    assert str(alice.get(key="pet")) == GOATS
+    assert texts(alice.get_all()) == texts(hit.fact for hit in alice.recall(BOTH)) == [GOATS]
+    assert not alice.search("bees")
+    assert not alice.conflicts()
+    for prompt in alice.prompt(BOTH), AgentMemory(regions.shared("eu")).of("alice").before(BOTH):
+        assert (GOATS in prompt.text, BEES in prompt.text) == (True, False)
+    alice.delete_all(where={"text": GOATS})
+    assert stored(regions) == [BOTH]
+
+
+def test_copy_that_a_verdict_has_replaced_leads(regions):
+    both, alice = places(regions.sync("eu")), found(regions)
+    (bees,) = {facts.add(BEES).id for facts in both}
+    regions.advance(1_000)
+    both[0].relate(goats := both[0].add(GOATS).id, "replaces", bees)
+    assert [[*fact.replaced_by] for fact in alice.search("bees")] == [[goats]]
+
+
+def test_less_trusted_copy_hides_nothing(regions):
+    trusted = places(regions.sync("eu").session(author="clerk", trust=2))[0]
+    bees = trusted.add(BEES, key="pet").id
+    regions.advance(1_000)
+    grouped = places(regions.sync("eu"))[1]
+    grouped.add(GOATS, key="pet")
+    assert texts(found(regions).get_all()) == [BEES]
+    with pytest.raises(ConditionFailed, match="different spaces"):
+        found(regions).relate(grouped.add(RAIN).id, "replaces", trusted.add("I like sun.").id)
+    with pytest.raises(ConditionFailed):
+        found(regions).delete(bees)
+    assert str(trusted.get(bees)) == BEES
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("kept", [BEES, GOATS])
+def test_different_copies_of_two_regions_are_a_conflict_until_it_is_resolved(kept):
+    with Regions("eu", "us") as regions:
+        regions.cut("eu")
+        found(regions).add(BEES, key="pet")
+        places(regions.sync("us"))[1].add(GOATS, key="pet")
+        regions.heal()
+        regions.converge()
+        (conflict,) = (alice := found(regions)).conflicts()
+        assert texts(conflict.claims) == [BEES, GOATS]
+        assert [fact.claims for fact in found(regions, "us").get_all()] == [conflict.claims]
+        assert all(text in alice.prompt(BOTH).text for text in (BEES, GOATS))
+        (dot,) = [claim.dot for claim in conflict.claims if str(claim) == kept]
+        alice.resolve(conflict.id, dot=dot, expect=conflict.observed)
+        assert not alice.conflicts()
+        assert stored(regions) == [kept, kept]
+
+
+def test_fact_replaces_one_of_the_other_place_until_that_is_withdrawn(regions):
+    (own, grouped), alice = places(regions.sync("eu")), found(regions)
+    bees, goats = own.add(BEES, kind="always").id, grouped.add(GOATS).id
+    with pytest.raises(ConditionFailed, match="different spaces"):
+        alice.relate(goats, "same", bees)
+    alice.relate(goats, "replaces", bees)
+    assert ([*own.get(bees).replaced_by], grouped.get(goats).kind) == ([goats], "always")
+    assert BEES not in alice.prompt("Hello.").text
+    alice.relate(goats, "compatible", bees)
+    assert not own.get(bees).replaced_by
+
+
+def test_update_with_an_old_token_changes_neither_copy(regions):
+    both, alice = places(regions.sync("eu")), found(regions)
+    (pet,) = {facts.add(BEES, key="pet").id for facts in both}
+    seen = alice.get(pet).observed
+    alice.update(pet, text=GOATS, expect=seen)
+    with pytest.raises(ConditionFailed):
+        alice.update(pet, text=RAIN, expect=seen)
+    assert stored(regions) == [GOATS, GOATS]
+
+
+def test_transaction_changes_both_copies_or_neither(regions):
+    memory = regions.sync("eu")
+    (pet,) = {facts.add(BEES, key="pet").id for facts in places(memory)}
+    with memory.transaction() as transaction:
+        alice = transaction.space("memories").facts.of(user="alice")
+        alice.update(pet, text=GOATS)
+        alice.add(RAIN)
+        assert stored(regions) == [BEES, BEES]
+    assert stored(regions) == [GOATS, GOATS, RAIN]
+
+
+class Mover:
+    name, version = "mover", "1"
+
+    async def extract(self, turn, before, known):
+        return [NewFact(GOATS, replaces=[fact.id for fact in known if str(fact) == BEES])]
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("spread", [False, True])
+def test_learned_fact_replaces_one_of_the_other_place(regions, spread):
+    own, grouped = places(regions.sync("eu"))
+    usual, former = (grouped, own) if spread else (own, grouped)
+    bees, rain = former.add(BEES).id, former.add(RAIN).id
+    for number in range(3):
+        usual.add(f"My ticket is number {number}.")
+    regions.advance(1_000)
+
+    async def learn():
+        async with AgentMemory(regions["eu"], extractor=Mover(), spread=spread) as memory:
+            await memory.of("alice", "may").astore(["I have swapped my hives for goats."])
+            await memory.await_learning()
+
+    regions.run(learn())
+    (goats,) = usual.get_all(where={"text": GOATS})
+    assert ([*former.get(bees).replaced_by], former.get(rain).replaced_by) == ([goats.id], {})
+
+
+@pytest.mark.slow
+def test_http_mem0_and_the_console_read_and_change_both_places(tmp_path):
+    path, alice = "/v1/spaces/app/facts", "?user=alice"
+
+    async def scene(served):
+        async def pets():
+            return [await facts.get(pet) and str(await facts.get(pet)) for facts in both]
+
+        both = places(served.node.memory, "app")
+        pet = (await both[0].add(BEES, key="pet")).id
+        await both[1].add(GOATS, key="pet")
+        rain = (await both[0].add(RAIN)).id
+        listed = (await served.good("GET", path + alice))["facts"]
+        assert [fact["text"] for fact in listed] == [RAIN, GOATS]
+        listed = await served.good(
+            "POST", "/mem0/app/v3/memories/", {"filters": {"user_id": "alice"}}
+        )
+        assert [row["id"] for row in listed["results"]] == [rain, f"users-17.{pet}"]
+        prompt = await served.good("POST", f"{path}/prompt", {"user": "alice", "messages": BOTH})
+        assert (GOATS in prompt["text"], BEES in prompt["text"]) == (True, False)
+        for page in "/facts/app?user=alice", "/recall/app?user=alice&words=goats+bees+rain":
+            html = await (await served.session.get(served.base + page)).text()
+            assert f"/facts/app,users-17/{pet}" in html
+            assert f"/facts/app/{rain}" in html
+            assert BEES not in html
+        retried = {"Idempotency-Key": "hens"}
+        for _ in range(2):
+            await served.good("PATCH", f"{path}/{pet}{alice}", {"text": "Hens."}, **retried)
+        assert await pets() == ["Hens."] * 2
+        await served.good("PUT", f"/mem0/app/v1/memories/users-17.{pet}/", {"text": "Cats."})
+        assert await pets() == ["Cats."] * 2
+        await served.good("DELETE", f"/mem0/app/v1/memories/{pet}/")
+        assert await pets() == [None, None]
+
+    serving(tmp_path, scene)
