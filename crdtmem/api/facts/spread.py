@@ -89,7 +89,7 @@ class SpreadFacts:
         return group_of(self._facts._space, user)
 
     def _with_own(self) -> SpreadFacts:
-        """Return these facts together with those of the space itself, for calls without ``of``."""
+        """Return these facts together with those of the space itself, for calls across users."""
         both = SpreadFacts(self._facts)
         both._also = [self._facts._space]
         return both

@@ -525,6 +525,8 @@ def test_http_mem0_and_the_console_read_and_change_both_places(tmp_path):
             assert f"/facts/app,users-17/{pet}" in html
             assert f"/facts/app/{rain}" in html
             assert BEES not in html
+        hidden = await served.session.get(f"{served.base}/facts/app/{pet}")
+        assert BEES not in await hidden.text()
         retried = {"Idempotency-Key": "hens"}
         for _ in range(2):
             await served.good("PATCH", f"{path}/{pet}{alice}", {"text": "Hens."}, **retried)

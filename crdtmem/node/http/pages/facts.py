@@ -8,7 +8,7 @@ from typing import Any, Final, cast
 from aiohttp import web
 from pydantic import Field
 
-from crdtmem.api.facts import Facts, Said, Verdict
+from crdtmem.api.facts import Fact, Facts, Said, Verdict
 from crdtmem.api.facts.kinds import of_kind, without_kind
 from crdtmem.api.facts.reader import IN_CONFLICT
 from crdtmem.api.facts.user_facts import with_owners_places
@@ -94,9 +94,13 @@ async def in_scope(visit: Visit, query: AskingQuery) -> Facts:
     return await (facts.of(**scopes) if scopes else facts)._found()
 
 
-async def to_change(visit: Visit, options: WriteOptions) -> Facts:
-    """Return the facts through which a form changes the fact in the path."""
+async def facts_for_page(visit: Visit, options: WriteOptions) -> Facts:
+    """Return the facts through which a page reads or changes the fact in the path."""
     return await with_owners_places(visit.opened(options).facts, visit.key)
+
+
+async def _held(visit: Visit) -> Fact | None:
+    return await (await facts_for_page(visit, WriteOptions())).get(visit.key)
 
 
 async def _facts(visit: Visit) -> web.StreamResponse:
@@ -132,7 +136,7 @@ async def _topic(visit: Visit) -> Topic | None:
 async def _fact(visit: Visit) -> web.StreamResponse:
     """Return the page of a fact: some of its sides, and its verdicts."""
     query: FactPageQuery = visit.query()
-    held = await visit.opened().facts.get(visit.key)
+    held = await _held(visit)
     if held is None:
         return await page_of_deleted(visit)
     fact = held.as_conflict()
@@ -190,7 +194,7 @@ async def _change(visit: Visit) -> web.StreamResponse:
 
 async def _is_still_open(visit: Visit, sent: Settle) -> bool:
     """Return whether claims that the form showed have outlasted it, and are still in conflict."""
-    held = await visit.opened().facts.get(visit.key)
+    held = await _held(visit)
     if held is None or not (fact := held.as_conflict()).contested:
         return False
     shown, trust = Observed.parse(sent.observed).dots, sent.trust_of(visit)
@@ -214,7 +218,9 @@ async def _settle(visit: Visit, sent: Settle) -> None:
         raise Overtaken
     # A standing rule stays a rule, whichever text a person chooses for it.
     if topic is None or any(one.rules for one in topic.claimed):
-        await (await to_change(visit, options)).resolve(visit.key, dot=dot, expect=seen, **said)
+        await (await facts_for_page(visit, options)).resolve(
+            visit.key, dot=dot, expect=seen, **said
+        )
     else:
         findings = Findings(Session(visit.memory, options), visit.space[-1])
         await findings.resolve(topic, dot, seen, cast("Said", said))
@@ -227,7 +233,7 @@ async def _is_overtaken(visit: Visit, topic: Topic | None, seen: Observed) -> bo
         settlement = settlement_of(topic)
         is_new = settlement is not None and parse_dot(settlement.dot) not in seen.dots
         return is_new or not topic.facts[0].as_conflict().contested
-    if (held := await visit.opened().facts.get(visit.key)) is None:
+    if (held := await _held(visit)) is None:
         return False
     gone = seen.dots - held.as_conflict().observed.dots
     return held.context is not None and any(map(held.context.vector.covers, gone))
@@ -236,13 +242,13 @@ async def _is_overtaken(visit: Visit, topic: Topic | None, seen: Observed) -> bo
 async def _mark(visit: Visit, sent: Settle) -> None:
     """Store the kind of the form, unless the fact's claims have changed since the page."""
     options, kind = sent.options(visit), "" if sent.mark == "none" else sent.mark
-    await (await to_change(visit, options)).update(visit.key, expect=sent.observed, kind=kind)
+    await (await facts_for_page(visit, options)).update(visit.key, expect=sent.observed, kind=kind)
 
 
 async def _overrule(visit: Visit, sent: Settle) -> None:
     """Store the verdict of the form, unless one of its claims has changed since the page."""
     options, seen = sent.options(visit), Observed.parse(sent.observed).dots
-    facts = await to_change(visit, options)
+    facts = await facts_for_page(visit, options)
     pair = [await facts.get(name) for name in (visit.key, sent.other)]
     shown = [fact for fact in pair if fact is not None and parse_dot(fact.dot) in seen]
     if len(shown) < len(pair):
