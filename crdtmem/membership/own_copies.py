@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from itertools import repeat
+from functools import partial
+from itertools import repeat, starmap
 from typing import Any, Final, NamedTuple
 
 from cachetools import FIFOCache
@@ -46,8 +47,8 @@ from crdtmem.membership.reconstruct_operations import (
     place_of,
 )
 from crdtmem.replica.count_records import CountRecord
-from crdtmem.replica.place_operations import Place, operation_at
-from crdtmem.replica.transaction import Operation, Options
+from crdtmem.replica.place_operations import Place, counts, operation_at, retraction
+from crdtmem.replica.transaction import Operation
 
 Recounts = FIFOCache[int, tuple[int, Amounts]]
 """By the birth of a field that a compensation has replaced: that of the new one, and its base."""
@@ -130,12 +131,17 @@ def grow_only_places(copy: OwnCopy) -> set[Place]:
     return {place for place in copy.counted if place.datatype == GrowOnlyCounter.code}
 
 
+def _placed(segment: Segment) -> Iterator[tuple[Place, int, Any]]:
+    """Yield the place, dot and value of each entry that a segment writes."""
+    for delta in starmap(partial(PastDelta, segment), segment.deltas()) if segment.values else ():
+        yield place_of(delta)[0], delta.dot, delta.value
+
+
 def note_recounts(recounts: Recounts, segments: list[Segment], state: State) -> None:
     """Record the fields of grow-only counters that a compensation replaces, before it is joined."""
     replaced: dict[Place, int] = {}
     for segment in segments:
-        for dot, key, name, value, superseded in segment.deltas() if segment.values else ():
-            place, _ = place_of(PastDelta(segment, dot, key, name, value, superseded))
+        for place, dot, value in _placed(segment):
             if place.datatype != GrowOnlyCounter.code:
                 continue
             if len(value) > GrowOnlyCounter.width + 1:
@@ -221,7 +227,7 @@ def copy_of(
                 copy.appended.setdefault(place, []).append(dot)
                 continue
             kind = _TOTALS.get(place.datatype)
-            if kind is not None and len(value) <= kind.width + 1:
+            if kind is not None and kind.is_total(value):
                 before = earlier.value(segment, key, name, max(superseded, default=0))
                 if value[0] == 0 or before is not None:
                     start = (0,) * kind.width if value[0] == 0 else columns(before, kind.width)
@@ -235,11 +241,10 @@ def written_by(segments: list[Segment]) -> tuple[LastTotals, set[Place]]:
     totals: LastTotals = {}
     logs: set[Place] = set()
     for segment in segments:
-        if segment.values is not None and segment.datatype in COMPENSATED:
-            for dot, key, name, value, superseded in segment.deltas():
-                place, _ = place_of(PastDelta(segment, dot, key, name, value, superseded))
+        if segment.datatype in COMPENSATED:
+            for place, dot, value in _placed(segment):
                 kind = _TOTALS.get(place.datatype)
-                if kind is not None and len(value) <= kind.width + 1:
+                if kind is not None and kind.is_total(value):
                     totals[place] = dot - value[0], columns(value, kind.width)
                 elif place.datatype == LogType.code:
                     logs.add(place)
@@ -257,7 +262,7 @@ def totals_by_birth(segments: list[Segment]) -> dict[int, Amounts] | None:
             has_appended = True
         elif (kind := _TOTALS.get(segment.datatype)) is not None:
             for dot, value in enumerate(segment.values, segment.first):
-                if len(value) <= kind.width + 1:
+                if kind.is_total(value):
                     totals[dot - value[0]] = columns(value, kind.width)
         elif segment.fields is None or not are_lone(segment.fields):
             of_members, places = written_by([segment])
@@ -294,9 +299,8 @@ def is_other_last_in(copy: OwnCopy, state: State) -> bool:
 
 def deleted_totals(segment: Segment) -> Iterator[tuple[int, Place, int, int]]:
     """Yield dot, place, birth and amount of each field of a grow-only counter that is deleted."""
-    if segment.values is not None and segment.datatype in (GrowOnlyCounter.code, MapType.code):
-        for dot, key, name, value, superseded in segment.deltas():
-            place, _ = place_of(PastDelta(segment, dot, key, name, value, superseded))
+    if segment.datatype in (GrowOnlyCounter.code, MapType.code):
+        for place, dot, value in _placed(segment):
             if place.datatype == GrowOnlyCounter.code and len(value) > GrowOnlyCounter.width + 1:
                 yield dot, place, pack_dot(*value[:2]), value[2]
 
@@ -369,8 +373,7 @@ def compensations(
 ) -> Iterator[Operation]:
     """Yield the operations that compensate for one transaction."""
     for place, steps in copy.counted.items():
-        kind = DATATYPES_BY_CODE[place.datatype]
-        assert isinstance(kind, RunningTotals)
+        kind = _TOTALS[place.datatype]
         fields = kind.fields(held_at(place, state))
         totals = [0] * kind.width
         latest: RunningField | None = None
@@ -394,26 +397,17 @@ def compensations(
             more = moved(step.before, step.after, base)
             totals = [total + amount for total, amount in zip(totals, more, strict=True)]
         if place.datatype == CounterType.code:
-            yield from _opposite(place, ("decrement", "increment"), totals)
+            yield from counts(place, decrement=totals[0], increment=totals[1])
         elif place.datatype == BoundedCounterType.code:
             # Net amounts, and gains of rights first, or a step could be refused for lack of them.
             minted, consumed = totals[0] - totals[1], totals[2] - totals[3]
-            amounts = [-minted, consumed, minted, -consumed]
-            yield from _opposite(place, ("mint", "release", "burn", "consume"), amounts)
+            yield from counts(place, mint=-minted, release=consumed, burn=minted, consume=-consumed)
         elif latest is not None and totals[0]:
             yield from _recount(place, totals[0], latest)
     for place, dots in copy.appended.items():
-        held = frozenset(dot for dot in dots if held_at(place, state, dot))
-        if held:
+        if held := [dot for dot in dots if held_at(place, state, dot)]:
             # The observed dots keep the log from removing the other copies as well.
-            named = [list(unpack_dot(dot)) for dot in sorted(held)]
-            yield operation_at(place, "remove", named, options=Options(observed=held))
-
-
-def _opposite(place: Place, names: tuple[str, ...], amounts: list[int]) -> Iterator[Operation]:
-    for name, amount in zip(names, amounts, strict=False):
-        if amount > 0:
-            yield operation_at(place, name, amount)
+            yield retraction(place, held)
 
 
 def _recount(place: Place, excess: int, running: RunningField) -> Iterator[Operation]:
@@ -421,8 +415,5 @@ def _recount(place: Place, excess: int, running: RunningField) -> Iterator[Opera
 
     They are refused, and made again later, if the field was incremented meanwhile.
     """
-    kind = DATATYPES_BY_CODE[place.datatype]
-    assert isinstance(kind, GrowOnlyCounter)
-    observed = frozenset({running.totals[-1][0], *(entry[0] for entry in running.baselines)})
-    yield operation_at(place, "delete", options=Options(observed=observed))
-    yield operation_at(place, "increment", running.excess(kind.width)[0] - excess)
+    yield retraction(place, [entry[0] for entry in (running.totals[-1], *running.baselines)])
+    yield operation_at(place, "increment", running.excess(GrowOnlyCounter.width)[0] - excess)

@@ -30,20 +30,18 @@ from operator import le
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.batch import REMOVED, Batch, Segment
-from crdtmem.crdt.codec import thaw
-from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
-from crdtmem.crdt.datatypes.base import field_element
+from crdtmem.crdt.datatypes import DATATYPES_BY_CODE, MAP_TYPE
 from crdtmem.crdt.datatypes.bounded import BoundedCounterType, former_holder_of
 from crdtmem.crdt.datatypes.counter import CounterType
 from crdtmem.crdt.datatypes.document import DocumentType
-from crdtmem.crdt.datatypes.fact import CLAIM, DECISION, FactType, part_of
+from crdtmem.crdt.datatypes.fact import CLAIM, DECISION, FactType
 from crdtmem.crdt.datatypes.flag import DisableWinsFlag
 from crdtmem.crdt.datatypes.log import LogType
 from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.member import member_field, parse_field
-from crdtmem.crdt.datatypes.register import MultiValue, RegisterType
+from crdtmem.crdt.datatypes.register import RegisterType
 from crdtmem.crdt.datatypes.running_totals import Amounts, RunningField, RunningTotals
-from crdtmem.crdt.datatypes.set import AddWinsSet, RemoveWinsSet
+from crdtmem.crdt.datatypes.set import RemoveWinsSet
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import (
     OPERATION_ID,
@@ -69,7 +67,7 @@ from crdtmem.crdt.policy import (
     policy_space,
 )
 from crdtmem.crdt.prolonging import LIFETIME, PROLONGS, PastProlongations, ending_at, span_in
-from crdtmem.crdt.streams.event import UNDONE
+from crdtmem.crdt.streams.event import answering
 from crdtmem.crdt.streams.fields import (
     ATTRIBUTE,
     BEGIN,
@@ -80,7 +78,6 @@ from crdtmem.crdt.streams.fields import (
     PROGRESS,
     read_position,
 )
-from crdtmem.crdt.streams.rules import RULE, exported_rule
 from crdtmem.crdt.streams.topic import GONE_FIELD
 from crdtmem.crdt.subjects import ERASURE
 from crdtmem.crdt.table import State
@@ -88,7 +85,7 @@ from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import ConditionFailed, HistoryGap
 from crdtmem.membership.aftermath import Aftermath, Spot
 from crdtmem.replica.facts.users import UserSpaces
-from crdtmem.replica.place_operations import OPERATIONS, Place, operation_at
+from crdtmem.replica.place_operations import Place, counts, operation_at, restatement, retraction
 from crdtmem.replica.transaction import Operation, Options
 
 _REMOVAL_WINS: Final = (DisableWinsFlag.code, RemoveWinsSet.code)
@@ -177,10 +174,6 @@ def joined_baselines(baselines: Iterable[Amounts], width: int) -> Amounts:
     return base or (0,) * width
 
 
-def _is_total(value: Any, kind: RunningTotals) -> bool:
-    return type(value) is tuple and len(value) <= kind.width + 1
-
-
 class OriginPast:
     """The totals, resets and superseded dots of the origin's batches, before and beyond the cut."""
 
@@ -251,7 +244,7 @@ class OriginPast:
             self.budgets.setdefault(place, []).append(delta)
         if not isinstance(kind, RunningTotals) or type(delta.value) is not tuple:
             return
-        if _is_total(delta.value, kind):
+        if kind.is_total(delta.value):
             self._totals[delta.dot] = delta.value
         elif is_lost:
             birth = delta.value[0] << SEQUENCE_BITS | delta.value[1]
@@ -316,8 +309,9 @@ def repeat(
             only = Options(metadata={LIFETIME: span.ttl_ms}) if span and span.ttl_ms else None
             yield Operation(*key, "prolong", (stamp.expires_at_us,), only)
         elif isinstance(kind, RunningTotals):
-            if delta.value is not REMOVED and _is_total(delta.value, kind) and any(delta.value):
-                yield from _counts(delta, place, kind, past, state)
+            if kind.is_total(delta.value) and any(delta.value):
+                up, down = past.added(delta, kind, held_at(place, state))
+                yield from counts(place, _options(delta, None), increment=up, decrement=down)
             elif place not in whole:
                 whole.add(place)
                 mine = [other for other in part if place_of(other)[0] == place]
@@ -336,8 +330,8 @@ def repeat(
                 yield _event(delta, place, state, terms)
             elif delta.field != EVENT and delta.dot not in unseen:
                 yield from _stream_field(delta, place, past, state, terms)
-        elif delta.dot in unseen:
-            continue
+        elif delta.dot in unseen or place.datatype == MapType.code:
+            continue  # Only an unreadable field has its map as its place.
         elif isinstance(kind, DocumentType):
             if type(delta.value) is bytes and _was_edited_meanwhile(delta, part, past, state):
                 terms.leave_out(delta, "the file has changed since, and would be merged by letters")
@@ -376,10 +370,9 @@ def _event(delta: PastDelta, place: Place, state: State, terms: Terms) -> Operat
     """Return the operation that publishes an event again, with the new dot of what it answers."""
     parts, answered = delta.value, answered_by(delta)
     if answered is not None and not state.vector.covers(answered):
-        value, kind, key, headers, former = parts
+        former = parts[-1]
         if (renamed := terms.aftermath.events.get(former)) is not None:
-            is_undo = bool(headers) and headers.get(UNDONE) == former
-            parts = value, kind, key, {**headers, UNDONE: renamed} if is_undo else headers, renamed
+            parts = answering(parts, renamed)
         elif answered >> SEQUENCE_BITS in state.evicted:
             terms.leave_out(delta, f"the event {former}, which it answers, was not rescued")
     return operation_at(place, "publish", *parts, options=_options(delta, None))
@@ -406,16 +399,14 @@ def _stream_field(
         position = VersionVector() if is_shared else read_position(delta.value)
         lost = position.beyond(state.vector).keys()
         if is_newest and not is_shared and not any(one in state.evicted for one in lost):
-            yield operation_at(place, "commit", field[1:], str(Context(position)), options=options)
+            yield restatement(place, field, delta.value, options)
         elif terms.has_values:
             terms.leave_out(delta, f"the group {field[1:]!r:.60} reads these events again")
     elif field == BEGIN and not removes:
         yield operation_at(place, "cut", str(Context(read_position(delta.value))), options=options)
     elif field.startswith(ATTRIBUTE) and field != GONE_FIELD and not is_of_group(delta):
-        value = None if removes else thaw(delta.value)
-        if value is not None and field.startswith(ATTRIBUTE + RULE):
-            value = exported_rule({"version": value[0], **value[1]})
-        yield from [operation_at(place, "set", field[1:], value, options=options)] * is_newest
+        if is_newest:
+            yield restatement(place, field, None if removes else delta.value, options)
 
 
 def _budget(
@@ -447,17 +438,14 @@ def _budget(
     earlier = 0 if holding is None else max(holding.rights, 0)
     earlier += sum(one[0] for one in added[: lost.index(delta)])
     spent = max(consumed - released, 0)
-    options = _options(delta, None)
-    yield operation_at(place, "mint", minted, options=options)
-    if consumes := min(max(spent - earlier, 0), minted):
-        yield operation_at(place, "consume", consumes, options=options)
-    if burns := min(max(spent + burned - earlier, 0), minted) - consumes:
-        yield operation_at(place, "burn", burns, options=options)
+    consumes = min(max(spent - earlier, 0), minted)
+    burns = min(max(spent + burned - earlier, 0), minted) - consumes
+    yield from counts(place, _options(delta, None), mint=minted, consume=consumes, burn=burns)
 
 
 def _is_count(delta: PastDelta) -> bool:
     """Return whether a delta of a bounded counter is a total, and no settlement."""
-    return _is_total(delta.value, _BUDGET) and former_holder_of(delta.value) is None
+    return _BUDGET.is_total(delta.value) and former_holder_of(delta.value) is None
 
 
 def _fact(
@@ -476,14 +464,13 @@ def _fact(
             labels.append(delta)
             continue
         observed = _observed_by(delta, claims, past, state)
-        gone = frozenset(claimed & observed)
+        gone = claimed & observed
         claimed -= gone
         if delta.value is not REMOVED:
             claimed.add(delta.dot)
-            options = _options(delta, frozenset(observed))
-            yield operation_at(place, "write", {CLAIM: thaw(delta.value)}, options=options)
+            yield restatement(place, CLAIM, delta.value, _options(delta, frozenset(observed)))
         elif gone:
-            yield operation_at(place, "delete", options=Options(observed=gone))
+            yield retraction(place, gone)
     if claimed and not claims:
         # The fact was deleted meanwhile, so its earlier labels had no claim to go with.
         named = {*fields, *(one.field for one in labels)}
@@ -499,8 +486,8 @@ def _fact(
         removes = delta.value is REMOVED
         # A label has one value, and a newer one stays.
         if not is_newer and not (removes and delta.field == DECISION):
-            changes = part_of(str(delta.field), None if removes else thaw(delta.value))
-            yield operation_at(place, "write", changes, options=_options(delta, None))
+            value = None if removes else delta.value
+            yield restatement(place, delta.field, value, _options(delta, None))
 
 
 def _options(delta: PastDelta, observed: frozenset[int] | None) -> Options:
@@ -552,38 +539,16 @@ def _value(
     delta: PastDelta, place: Place, name: Field | None, past: OriginPast, state: State
 ) -> Iterator[Operation]:
     """Yield the operation that repeats a delta of a register, flag, set or log."""
-    if place.datatype not in OPERATIONS:
-        return
-    puts, removes = OPERATIONS[place.datatype]
     entries = _candidates(delta, place, name, state)
-    observed = _observed_by(delta, entries, past, state)
-    if place.datatype in _REMOVAL_WINS:
-        if delta.value is REMOVED:
-            return
-        standing = {dot for dot, value, _ in entries if value is False}
-        if delta.value is True and not standing <= observed:
-            return
-        element = () if name is None else (field_element(name),)
-        word = puts if delta.value is True else removes
-        yield operation_at(place, word, *element, options=_options(delta, frozenset(observed)))
-    elif delta.value is REMOVED:
-        held = frozenset(dot for dot, _, _ in entries if dot in observed)
-        if held:
-            arguments: tuple[Any, ...] = ()
-            if place.datatype == AddWinsSet.code:
-                assert name is not None
-                arguments = (field_element(name),)
-            elif place.datatype == LogType.code:
-                arguments = ([list(unpack_dot(dot)) for dot in sorted(held)],)
-            yield operation_at(place, removes, *arguments, options=Options(observed=held))
-    elif place.datatype == LogType.code:
-        yield operation_at(place, puts, thaw(delta.value), options=_options(delta, None))
-    elif place.datatype in (RegisterType.code, MultiValue.code):
-        options = _options(delta, frozenset(observed))
-        yield operation_at(place, puts, thaw(delta.value), options=options)
-    else:
-        element = () if name is None else (field_element(name),)
-        yield operation_at(place, puts, *element, options=_options(delta, frozenset(observed)))
+    observed = frozenset(_observed_by(delta, entries, past, state))
+    if delta.value is not REMOVED:
+        removals = {dot for dot, value, _ in entries if value is False}
+        if not is_beatable(delta) or removals <= observed:
+            options = _options(delta, None if place.datatype == LogType.code else observed)
+            yield restatement(place, name, delta.value, options)
+    elif place.datatype not in _REMOVAL_WINS:
+        if held := observed.intersection([entry[0] for entry in entries]):
+            yield retraction(place, held, name)
 
 
 def _candidates(
@@ -601,29 +566,22 @@ def _candidates(
 
 def _all_at(place: Place, state: State) -> tuple[Entry, ...]:
     """Return the entries of all fields of a place."""
-    in_map = place.path is not None
-    table = state.find(place.space, MapType.code if in_map else place.datatype)
+    table = state.find(place.space, place.datatype if place.path is None else MapType.code)
     slots = {} if table is None else table.slots.get(place.key, {})
-    if in_map:
-        slots = {
-            name: slot
-            for name, slot in slots.items()
-            if (member := parse_field(name)) is not None
-            and (member.path, member.datatype) == (place.path, place.datatype)
-        }
+    if place.path is not None:
+        slots = MAP_TYPE.places(slots).get((place.path, place.datatype), {})
     return tuple(entry for slot in slots.values() for entry in as_siblings(slot))
 
 
 def _document(delta: PastDelta, place: Place, state: State) -> Iterator[Operation]:
     """Yield the operation that repeats an update or a removal of a document."""
     if type(delta.value) is bytes:
-        yield operation_at(place, "update", delta.value, options=_options(delta, None))
+        yield restatement(place, None, delta.value, _options(delta, None))
     elif type(delta.value) is tuple and delta.value[0] is None:
         removed = VersionVector(delta.value[1:])
         content = [entry for entry in _all_at(place, state) if not _is_removal(entry)]
         if content and all(_is_covered(entry, removed) for entry in content):
-            observed = frozenset(entry[0] for entry in content)
-            yield operation_at(place, "delete", options=Options(observed=observed))
+            yield retraction(place, [entry[0] for entry in content])
 
 
 def _was_edited_meanwhile(
@@ -656,17 +614,6 @@ def _is_covered(entry: Entry, removed: VersionVector) -> bool:
     return removed.covers(entry[0]) or (repeats is not None and removed.covers(repeats))
 
 
-def _counts(
-    delta: PastDelta, place: Place, kind: RunningTotals, past: OriginPast, state: State
-) -> Iterator[Operation]:
-    """Yield increments and decrements by the amounts that a lost total added."""
-    up, down = past.added(delta, kind, held_at(place, state))
-    if up:
-        yield operation_at(place, "increment", up, options=_options(delta, None))
-    if down:
-        yield operation_at(place, "decrement", down, options=_options(delta, None))
-
-
 def _reset(
     deltas: list[PastDelta],
     place: Place,
@@ -686,7 +633,7 @@ def _reset(
     taken: set[int] = set()
     zero: PastDelta | None = None
     for delta in deltas:
-        is_total = delta.value is not REMOVED and _is_total(delta.value, kind)
+        is_total = kind.is_total(delta.value)
         if is_total and any(delta.value):
             continue
         # Zero totals are removed without a baseline.
@@ -694,7 +641,7 @@ def _reset(
         taken |= {
             dot
             for dot, value, _ in held
-            if dot in observed and _is_total(value, kind) and not any(value[1:])
+            if dot in observed and kind.is_total(value) and not any(value[1:])
         }
         if is_total:
             zero = zero if delta.dot in unseen else delta
@@ -715,7 +662,7 @@ def _reset(
                 terms.leave_out(delta, "it deletes a grow-only counter that has counted on since")
     if zero is None:
         if taken:
-            yield operation_at(place, "delete", options=Options(observed=frozenset(taken)))
+            yield retraction(place, taken)
     elif isinstance(kind, CounterType):
         yield operation_at(place, "reset", options=_options(zero, frozenset(taken)))
     else:
@@ -730,7 +677,4 @@ def _take_back(
     total = running.total(kind.width)
     covered = tuple(map(min, total, floor, strict=False))
     up, down = moved(base, covered, base)
-    if up:
-        yield operation_at(place, "decrement", up)
-    if down:
-        yield operation_at(place, "increment", down)
+    yield from counts(place, decrement=up, increment=down)

@@ -1,32 +1,20 @@
 """Returns the operations that write and remove single entries, also inside maps.
 
-A rescue uses them to repeat lost writes, and an undo to write earlier values again.
+A rescue uses them to repeat lost writes, an undo to write earlier values again, and a compensation
+to take back what a retry has written twice.
 """
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple
+from collections.abc import Iterable
+from typing import Any, NamedTuple
 
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
-from crdtmem.crdt.datatypes.flag import DisableWinsFlag, EnableWinsFlag
-from crdtmem.crdt.datatypes.log import LogType
 from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.member import Path
-from crdtmem.crdt.datatypes.register import MultiValue, RegisterType
-from crdtmem.crdt.datatypes.set import AddWinsSet, RemoveWinsSet
 from crdtmem.replica.transaction import Operation, Options
-
-OPERATIONS: Final = {
-    RegisterType.code: ("set", "delete"),
-    MultiValue.code: ("set", "delete"),
-    EnableWinsFlag.code: ("enable", "disable"),
-    DisableWinsFlag.code: ("enable", "disable"),
-    AddWinsSet.code: ("add", "remove"),
-    RemoveWinsSet.code: ("add", "remove"),
-    LogType.code: ("append", "remove"),
-}
-"""Per datatype, the operation that writes an entry, and the one that removes it."""
 
 
 class Place(NamedTuple):
@@ -47,3 +35,21 @@ def operation_at(
     kind = DATATYPES_BY_CODE[place.datatype].name
     inner = (place.path, kind, name, *arguments)
     return Operation(place.space, MapType.code, place.key, "apply", inner, options)
+
+
+def retraction(place: Place, dots: Iterable[int], field: Any = None) -> Operation:
+    """Return the operation that removes some entries of a place."""
+    observed = frozenset(dots)
+    call = DATATYPES_BY_CODE[place.datatype].retract(field, observed)
+    return operation_at(place, *call, options=Options(observed=observed))
+
+
+def counts(place: Place, options: Options | None = None, **amounts: int) -> list[Operation]:
+    """Return the named operations of a counter, in order, as far as their amounts are positive."""
+    return [operation_at(place, *call, options=options) for call in amounts.items() if call[1] > 0]
+
+
+def restatement(place: Place, field: Any, value: Any, options: Options | None = None) -> Operation:
+    """Return the operation that writes an entry of a place again."""
+    call = DATATYPES_BY_CODE[place.datatype].restate(field, thaw(value))
+    return operation_at(place, *call, options=options)

@@ -31,15 +31,16 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from crdtmem.api.transfer.import_notes import NOTE_OF_STREAM, origin_of
 from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.codec import freeze, pack, thaw
-from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE, DataType
-from crdtmem.crdt.datatypes.base import field_element, most_trusted
+from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE, MAP_TYPE, DataType
+from crdtmem.crdt.datatypes.base import live_entries, most_trusted
 from crdtmem.crdt.datatypes.bounded import NOBODY
-from crdtmem.crdt.datatypes.codes import DOCUMENT, FACT, REGISTER
-from crdtmem.crdt.datatypes.document import update_of, visible
-from crdtmem.crdt.datatypes.fact import CLAIM, part_of
+from crdtmem.crdt.datatypes.codes import DOCUMENT, FACT, LOG, REGISTER
+from crdtmem.crdt.datatypes.document import visible
+from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.datatypes.log import canonical_order
 from crdtmem.crdt.datatypes.map import MapType
-from crdtmem.crdt.datatypes.member import member_field, parse_field
+from crdtmem.crdt.datatypes.member import Path, member_field
+from crdtmem.crdt.datatypes.running_totals import RunningTotals
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.datatypes.yjs_removed import without_removed
 from crdtmem.crdt.edits import (
@@ -74,6 +75,7 @@ from crdtmem.crdt.policy_choices import value_of
 from crdtmem.crdt.resolvers import EDITS, MERGE
 from crdtmem.crdt.slices import sliced, sorted_in_slices
 from crdtmem.crdt.streams.event import EventRow, event_of, operation_of
+from crdtmem.crdt.streams.fields import ATTRIBUTE, GROUP, STREAM, greatest_value, joined_position
 from crdtmem.crdt.subjects import persons_of, with_persons
 from crdtmem.crdt.succession import overtaken
 from crdtmem.errors import InvalidValue
@@ -259,7 +261,7 @@ def _part_of(kind: DataType, place: Any, chosen: Chosen) -> Any:
         field: Siblings([entry for entry in as_siblings(fields.get(field)) if entry[0] in dots])
         for field, dots in chosen.items()
     }
-    return kept if kind.nested else kept[None]
+    return {field: slot for field, slot in kept.items() if slot} if kind.nested else kept[None]
 
 
 def _still_shown(
@@ -490,12 +492,17 @@ def _add_parts(record: Record, views: FrozenViews, cluster: str) -> None:
     slot = views.slot(IMPORTS_SPACE, MapType.code, counter_key(record["space"], record))
     parts: dict[str, Any] = {}
     if slot is not None:
-        parts = DATATYPES["map"].value(slot, SpaceReader(0))
-    amount = counter_arguments(record)[-1] * (-1 if "decrement" in operation_names(record) else 1)
-    own = amount - sum(part[0] for source, part in parts.items() if source != cluster)
+        parts = MAP_TYPE.value(slot, SpaceReader(0))
+    own = amount_of(record) - sum(part[0] for source, part in parts.items() if source != cluster)
     metadata = {name: item for name, item in record.get("metadata", {}).items() if name != ORIGIN}
     parts[cluster] = [own, record["time_us"]]
     record["metadata"] = {**metadata, PARTS: parts}
+
+
+def amount_of(record: Record) -> int:
+    """Return the amount in a counter's record, negative for a decrement."""
+    amount: int = counter_arguments(record)[-1]
+    return -amount if "decrement" in operation_names(record) else amount
 
 
 def operation_names(record: Record) -> tuple[Any, ...]:
@@ -537,31 +544,49 @@ def _operations(kind: DataType, place: Any, reader: SpaceReader) -> Iterator[_Ex
     """Yield the operations that would write this place again."""
     if not (kind.code == FACT or kind.exists(place, reader)):
         return
-    if kind.name == "map":
+    if isinstance(kind, MapType):
         yield from _map_operations(place, reader)
-    elif kind.nested:
-        yield from _field_operations(kind, place, reader)
+    elif isinstance(kind, RunningTotals):
+        yield from _counter_operations(kind, place, reader)
     else:
-        yield from _slot_operations(kind, place, reader)
+        for field, entries, are_siblings in _restated(kind, place, reader):
+            for entry in entries:
+                operation, *arguments = kind.restate(field, entry[1])
+                yield operation, (*arguments,), entry, are_siblings and len(entries) > 1
 
 
-def _slot_operations(
-    kind: DataType, slot: Slot, reader: SpaceReader
-) -> Iterator[_ExportedOperation]:
-    live = sorted(reader.live(slot), key=_write_order)
-    if (
-        kind.name == "register"
-        and reader.policy.resolver == EDITS
-        and are_merged(live, reader.schemas)
-    ):
-        live = _as_merged(live, reader)
-    if kind.name in ("register", "multi_value"):
-        for entry in live:
-            yield "set", (entry[1],), entry, len(live) > 1
-    elif kind.name in ("flag", "flag_disable_wins"):
-        yield "enable", (), _representative(live, reader), False
+def _restated(
+    kind: DataType, place: Any, reader: SpaceReader
+) -> Iterator[tuple[Any, list[Entry], bool]]:
+    """Yield fields, the entries to write there, and whether these stand beside each other."""
+    if kind.code == FACT:
+        yield from _fact_entries(place, reader)
+    elif kind.conflicting:
+        live = sorted(reader.live(place), key=_write_order)
+        merges = kind.code == REGISTER and reader.policy.resolver == EDITS
+        if merges and are_merged(live, reader.schemas):
+            live = _as_merged(live, reader)
+        yield None, live, True
+    elif not kind.nested:
+        yield None, [_representative(reader.live(place), reader)], False
+    elif kind.code == DOCUMENT:
+        # An import refuses an update that follows one of higher trust.
+        shown = visible(live_entries([*place.values()], reader))
+        yield None, sorted(shown, key=lambda entry: _rank(entry, reader)), False
+    elif kind.code == LOG:
+        yield None, sorted(live_entries([*place.values()], reader), key=canonical_order), False
+    elif kind.code == STREAM:
+        # Concurrent entries of an attribute, or of a group's position, count as one value.
+        for field in sorted(place):
+            dot, _, stamp = max(live := reader.live(place[field]))
+            if field.startswith(ATTRIBUTE):
+                yield field, [(dot, greatest_value(live), stamp)], False
+            elif field.startswith(GROUP):
+                yield field, [(dot, joined_position(live).flat(), stamp)], False
     else:
-        yield from _counter_operations(kind, slot, reader)
+        for field in sorted(place, key=str):
+            if kind.exists({field: place[field]}, reader):
+                yield field, [_representative(reader.live(place[field]), reader)], False
 
 
 def _as_merged(live: list[Entry], reader: SpaceReader) -> list[Entry]:
@@ -611,34 +636,9 @@ def _counter_operations(
         yield ("decrement" if value < 0 else "increment"), (abs(value),), latest, False
 
 
-def _field_operations(
-    kind: DataType, place: Mapping[Field, Slot], reader: SpaceReader
-) -> Iterator[_ExportedOperation]:
-    if kind.name in ("set", "set_remove_wins"):
-        for field in sorted(place, key=str):
-            if kind.exists({field: place[field]}, reader):
-                entry = _representative(reader.live(place[field]), reader)
-                yield "add", (field_element(field),), entry, False
-        return
-    if kind.name == "fact":
-        yield from _fact_operations(place, reader)
-        return
-    if isinstance(kind, StreamType):
-        yield from kind.operations_of(place, reader)
-        return
-    entries = [entry for slot in place.values() for entry in reader.live(slot)]
-    if kind.name == "document":
-        # An import refuses an update that follows one of higher trust.
-        for entry in sorted(visible(entries), key=lambda entry: _rank(entry, reader)):
-            yield "update", (update_of(entry),), entry, False
-        return
-    for entry in sorted(entries, key=canonical_order):
-        yield "append", (entry[1],), entry, False
-
-
-def _fact_operations(
+def _fact_entries(
     place: Mapping[Field, Slot], reader: SpaceReader
-) -> Iterator[_ExportedOperation]:
+) -> Iterator[tuple[Any, list[Entry], bool]]:
     """Yield the claims first, because labels can only be written to an existing fact."""
     place = as_if_unmoved(place) if has_copies(place) else place
     for field in sorted(place, key=lambda field: (field != CLAIM, str(field))):
@@ -653,35 +653,22 @@ def _fact_operations(
         if other_of(field):
             # The two siblings of a conflict are one write.
             live = list({(pack(one[1]), one[2].order): one for one in live}.values())
-        for entry in live if field == CLAIM or other_of(field) else live[-1:]:
-            changes = part_of(str(field), entry[1])
-            yield "write", (changes,), entry, field == CLAIM and len(live) > 1
+        yield field, live if field == CLAIM or other_of(field) else live[-1:], field == CLAIM
 
 
 def _map_operations(
     place: Mapping[Field, Slot], reader: SpaceReader
 ) -> Iterator[_ExportedOperation]:
     """Yield the operations of every member, according to its datatype."""
-    members: dict[tuple[tuple[str, ...], int], Any] = {}
-    ranks: dict[tuple[tuple[str, ...], int], int] = {}
-    for field, slot in place.items():
-        member = parse_field(field)
-        if member is None:
-            continue
-        at = (member.path, member.datatype)
-        if reader.trust_ordered:
-            trust = max(entry[2].trust for entry in as_siblings(slot))
-            ranks[at] = max(trust, ranks.get(at, trust))
-        if member.field is None:
-            members[at] = slot
-        else:
-            members.setdefault(at, {})[member.field] = slot
+    members = MAP_TYPE.places(place)
+
+    def rank(member: tuple[Path, int]) -> Any:
+        slots = members[member].values() if type(members[member]) is dict else [members[member]]
+        return max([_rank(entry, reader) for slot in slots for entry in as_siblings(slot)]), member
+
     # An import refuses a member that hides one of higher trust, so that one follows it.
-    for path, code in sorted(members, key=lambda at: (ranks.get(at, 0), at)):
-        inner = members[path, code]
-        kind = DATATYPES_BY_CODE.get(code)
-        if kind is None:
-            continue
+    for path, code in sorted(members, key=rank if reader.trust_ordered else None):
+        kind, inner = DATATYPES_BY_CODE[code], members[path, code]
         own = reader.of_member(member_field(path, code)) if code == REGISTER else reader
         for operation, arguments, entry, sibling in _operations(kind, inner, own):
             if kind.name == "register":

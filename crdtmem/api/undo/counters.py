@@ -28,8 +28,7 @@ from crdtmem.api.undo.writes import (
 from crdtmem.api.versions import Version
 from crdtmem.crdt.datatypes.counter import CounterType
 from crdtmem.crdt.entries import pack_dot
-from crdtmem.replica.place_operations import Place, operation_at
-from crdtmem.replica.transaction import Options
+from crdtmem.replica.place_operations import Place, operation_at, retraction
 
 _WIDTH = 2
 """The number of amounts of a total: counted up, and counted down."""
@@ -170,8 +169,7 @@ class CounterHistory:
             if reason := by.refusal(one.trust for one in totals):
                 plan.left.append(NotUndone(shown, reason))
             elif totals:
-                observed = Options(observed=frozenset(map(dot_of, self._live.values())))
-                step = operation_at(place, "delete", options=observed)
+                step = retraction(place, map(dot_of, self._live.values()))
                 plan.removals.append(UndoStep(step, by.trust))
                 plan.undone.append(shown)
             return

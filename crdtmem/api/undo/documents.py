@@ -35,8 +35,8 @@ from crdtmem.crdt.datatypes.yjs_updates import absorb, displaced_items, material
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK
 from crdtmem.crdt.file_keys import is_file_key
 from crdtmem.crdt.slices import finish
-from crdtmem.replica.place_operations import Place, operation_at
-from crdtmem.replica.transaction import Options, with_added_subjects
+from crdtmem.replica.place_operations import Place, operation_at, retraction
+from crdtmem.replica.transaction import with_added_subjects
 
 _AUTHOR = "author"
 """The origin of the author's updates, by which pycrdt tells them from others."""
@@ -99,10 +99,7 @@ class DocumentHistory:
         elif all(self._is_own(one) or self._undos.wrote(one) for one in updates):
             # Nobody else has ever written here.
             if content:
-                observed = Options(observed=frozenset(map(dot_of, content)))
-                plan.removals.append(
-                    UndoStep(operation_at(place, "delete", options=observed), by.trust)
-                )
+                plan.removals.append(UndoStep(retraction(place, map(dot_of, content)), by.trust))
                 plan.undone.append(shown)
         elif new := self._first_update_after_delete(updates):
             plan.left.append(NotUndone(shown, changed_by(new.author)))

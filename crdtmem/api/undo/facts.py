@@ -22,12 +22,11 @@ from crdtmem.api.undo.writes import (
     restore_options,
 )
 from crdtmem.api.versions import Version
-from crdtmem.crdt.datatypes.fact import CLAIM, DECISION, KIND_FIELD, is_label, part_of
+from crdtmem.crdt.datatypes.fact import CLAIM, DECISION, KIND_FIELD, is_label
 from crdtmem.crdt.entries import Field
 from crdtmem.crdt.facts.turns import USER_TURN
 from crdtmem.crdt.facts.verdicts import other_of
-from crdtmem.replica.place_operations import Place, operation_at
-from crdtmem.replica.transaction import Options
+from crdtmem.replica.place_operations import Place, restatement, retraction
 
 
 def as_caused(
@@ -52,7 +51,7 @@ def plan_fact(
         claims.conclude(by)
         if claims.needs_note and not (claims.written() or claims.to_restore(by.now_us)):
             # A decision alone is stored, and so is the undo's metadata with it.
-            note = operation_at(place, "write", {DECISION: {"action": "noop", "policy": "undo"}})
+            note = restatement(place, DECISION, {"action": "noop", "policy": "undo"})
             plan.steps.append(UndoStep(note, by.trust))
     if not _plan_claims(claims, place, by, plan):
         is_turn = any(one.value.get("source") == USER_TURN for one in claims.ever_written())
@@ -74,7 +73,7 @@ def plan_fact(
             # The label is of a later fact with this id, which another author has deleted.
             for dot in list(held.live):
                 held.drop(dot)
-            removal = operation_at(place, "write", part_of(str(field), None))
+            removal = restatement(place, field, None)
             plan.steps.append(UndoStep(removal, by.trust))
         # The labels of a deleted fact may be collected before the plan is committed.
         _plan_label(str(field), held, place, by, plan, needed, rewrites=is_left_over)
@@ -95,12 +94,11 @@ def _plan_claims(claims: FieldHistory, place: Place, by: UndoContext, plan: Undo
         plan.left.append(NotUndone(CLAIM, reason))
         return False
     for entry, options in rewritten(claims, by):
-        step = operation_at(place, "write", {CLAIM: entry.value}, options=options)
+        step = restatement(place, CLAIM, entry.value, options)
         plan.steps.append(UndoStep(step, min(entry.trust, by.trust)))
     # An equal claim of another author is not replaced.
-    if gone := frozenset(map(dot_of, written)):
-        step = operation_at(place, "delete", options=Options(observed=gone))
-        plan.removals.append(UndoStep(step, by.trust))
+    if written:
+        plan.removals.append(UndoStep(retraction(place, map(dot_of, written)), by.trust))
     plan.undone.append(CLAIM)
     return bool(back) or len(written) < len(claims.live)
 
@@ -134,7 +132,7 @@ def _plan_label(
     options = None if latest is None else restore_options(latest, None, exactly=False)
     # A label has one value, which replaces those of up to its own trust.
     trusts = [entry.trust for entry in written] + (needed if latest is None else [latest.trust])
-    step = operation_at(place, "write", part_of(field, value), options=options)
+    step = restatement(place, field, value, options)
     plan.steps.append(UndoStep(step, min(by.trust, max(trusts))))
     if field != DECISION:
         plan.undone.append(field)

@@ -37,7 +37,7 @@ from crdtmem.crdt.datatypes.set import AddWinsSet, RemoveWinsSet
 from crdtmem.crdt.edits import LOST, MARKS
 from crdtmem.crdt.entries import Field, unpack_dot
 from crdtmem.crdt.file_keys import is_file_key
-from crdtmem.replica.place_operations import OPERATIONS, Place, operation_at
+from crdtmem.replica.place_operations import Place, restatement, retraction
 from crdtmem.replica.transaction import Options, with_added_subjects
 
 GAP_REASON: Final = "the history no longer holds what was there before"
@@ -309,12 +309,11 @@ def plan_field(
         stands = _is_present(held.without_writes)
         if stands is _is_present(held.live):
             return
-        word = OPERATIONS[place.datatype][0 if stands else 1]
         options = Options(observed=held.observed(), conditional=True)
         for entry in held.without_writes.values():
             if entry.value is stands:
                 options = restore_options(entry, held.observed(), exactly=True)
-        step = operation_at(place, word, *_element_arguments(place, field), options=options)
+        step = restatement(place, field, stands, options)
         step = with_added_subjects(step, persons_in(held.live.values()))
         plan.steps.append(UndoStep(step, by.trust))
     else:
@@ -331,20 +330,14 @@ def _replace(
     held: FieldHistory, place: Place, field: Field | None, by: UndoContext, plan: UndoPlan
 ) -> None:
     """Write the hidden entries again, and remove those of the author."""
-    puts, removes = OPERATIONS[place.datatype]
     for entry, options in rewritten(held, by):
-        value = () if place.datatype in _ADD_WINS else (entry.value,)
         if place.datatype == LogType.code:
             options = replace(options, observed=None, conditional=False)
             plan.once.append(entry.dot)
-        step = operation_at(place, puts, *_element_arguments(place, field), *value, options=options)
+        step = restatement(place, field, entry.value, options)
         plan.steps.append(UndoStep(step, min(entry.trust, by.trust)))
     if gone := unreplaced_dots(held, by):
-        named = _element_arguments(place, field)
-        if place.datatype == LogType.code:
-            named = ([list(unpack_dot(dot)) for dot in sorted(gone)],)
-        step = operation_at(place, removes, *named, options=Options(observed=gone))
-        plan.removals.append(UndoStep(step, by.trust))
+        plan.removals.append(UndoStep(retraction(place, gone, field), by.trust))
 
 
 def rewritten(held: FieldHistory, by: UndoContext) -> list[tuple[Version, Options]]:
@@ -380,13 +373,6 @@ def unreplaced_dots(held: FieldHistory, by: UndoContext) -> frozenset[int]:
         return frozenset(map(dot_of, written))
     trust = min(first.trust, by.trust)
     return frozenset([dot_of(one) for one in written if by.is_ordered and one.trust > trust])
-
-
-def _element_arguments(place: Place, field: Field | None) -> tuple[Any, ...]:
-    if place.datatype not in (AddWinsSet.code, RemoveWinsSet.code):
-        return ()
-    assert field is not None
-    return (field_element(field),)
 
 
 def _is_present(entries: dict[str, Version]) -> bool:

@@ -8,7 +8,7 @@ and prompts leave both out (``api.taken_back``).
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any
 
 from crdtmem.api.undo.places import FieldHistory, UndoContext, refusal
 from crdtmem.api.undo.writes import (
@@ -22,14 +22,11 @@ from crdtmem.api.undo.writes import (
 from crdtmem.api.versions import Version
 from crdtmem.crdt.entries import Field
 from crdtmem.crdt.streams.event import UNDO, UNDONE
-from crdtmem.crdt.streams.fields import LEASES, OFFSETS, PROGRESS
+from crdtmem.crdt.streams.fields import ATTRIBUTE, LEASES, OFFSETS, PROGRESS
 from crdtmem.crdt.streams.rules import RULE
 from crdtmem.crdt.streams.topic import GONE_FIELD
-from crdtmem.replica.place_operations import Place, operation_at
+from crdtmem.replica.place_operations import Place, operation_at, restatement
 from crdtmem.replica.transaction import with_added_subjects
-
-_ATTRIBUTE: Final = "a"
-"""How the fields of attributes begin; their names follow."""
 
 
 class PublishedEvents:
@@ -74,7 +71,7 @@ def plan_attributes(
     """
     for field, held in fields.items():
         name = str(field)
-        if name.startswith((LEASES, PROGRESS, _ATTRIBUTE + OFFSETS)):
+        if name.startswith((LEASES, PROGRESS, ATTRIBUTE + OFFSETS)):
             continue  # The field of its position stands for the whole group.
         if name == GONE_FIELD:
             continue  # It describes cuts and erasures, which stay.
@@ -84,16 +81,16 @@ def plan_attributes(
                 plan.left.append(NotUndone(name[1:], changed_by(held.changed_by)))
             continue
         reason = refusal(held, [*held.live.values()], by)
-        if not name.startswith(_ATTRIBUTE):
+        if not name.startswith(ATTRIBUTE):
             reason = "the beginning of a stream and the positions of its groups stay"
-        elif name.startswith(_ATTRIBUTE + RULE):
+        elif name.startswith(ATTRIBUTE + RULE):
             reason = "a rule is replaced by one with a higher version only"
         if reason:
             plan.left.append(NotUndone(name[1:], reason))
             continue
         latest = max(held.without_writes.values(), key=lambda entry: entry.order, default=None)
         value = None if latest is None else latest.value
-        step = operation_at(place, "set", name[1:], value)
+        step = restatement(place, name, value)
         restored = [latest] if latest else []
         trust = by.trust_over(one.trust for one in (*held.live.values(), *restored))
         plan.steps.append(UndoStep(with_added_subjects(step, persons_in(restored)), trust))

@@ -10,7 +10,8 @@ To add a datatype, start from ``flag.py``:
    package, and register it in its table.
 2. If the datatype keeps entries only to override delayed writes, as tombstones do, set
    ``collectible`` and implement ``collect`` to remove them.
-3. Add a handle and an export in ``crdtmem/api/``, the models of its operations in
+3. Implement ``restate`` and ``retract``, which exports, rescues and undos use, unless ``set`` and
+   ``delete`` do it. Add a handle in ``crdtmem/api/``, the models of its operations in
    ``crdtmem/node/http/``, and a workload of the simulator.
 4. Run ``pytest tests/crdt tests/node/http tests/simulations tests/test_formats.py``. These tests
    name every table that lacks the datatype.
@@ -42,6 +43,7 @@ from crdtmem.crdt.entries import Field
 __all__ = [
     "DATATYPES",
     "DATATYPES_BY_CODE",
+    "MAP_TYPE",
     "NESTED",
     "OWN_DOT",
     "SHAPES",
@@ -67,9 +69,11 @@ _MEMBERS: Final[dict[str, DataType]] = {
     "document": DocumentType(),
 }
 
+MAP_TYPE: Final = MapType(_MEMBERS)
+
 DATATYPES: Final[dict[str, DataType]] = {
     **_MEMBERS,
-    "map": MapType(_MEMBERS),
+    "map": MAP_TYPE,
     "fact": FactType(),
     "stream": StreamType(),
 }

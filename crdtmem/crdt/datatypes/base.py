@@ -50,6 +50,9 @@ DISPLACED: Final = "displaced value at "
 MOST_DISPLACED: Final = 100
 """The most paths of displaced values that a reading names."""
 
+Call = tuple[Any, ...]
+"""The name of an operation, followed by its arguments."""
+
 Rest = Callable[[], Iterable[Entry]]
 Places = Iterable[tuple[Field, Slot]]
 
@@ -356,6 +359,17 @@ class DataType(ABC):
 
         Leaves out entries that no reader notices: see ``noticed``.
         """
+
+    def restate(self, field: Any, value: Any) -> Call:
+        """Return the operation that writes an entry with this field and value again.
+
+        Counters have no such operation, since their entries are totals.
+        """
+        return "set", value
+
+    def retract(self, field: Any, dots: Iterable[int]) -> Call:
+        """Return the operation that removes some entries of a field, if it observes them."""
+        return ("delete",)
 
     def prolong(self, view: ChangeView, until_us: Any) -> int:
         """Move an earlier expiry of the entries to ``until_us``: see ``crdt.prolonging``.

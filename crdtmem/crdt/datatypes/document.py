@@ -33,6 +33,7 @@ from crdtmem.crdt.datatypes.base import (
     DISPLACED,
     MOST_DISPLACED,
     OWN_DOT,
+    Call,
     NestedType,
     Places,
     Reader,
@@ -107,6 +108,10 @@ class DocumentType(NestedType):
         from crdtmem.crdt.datatypes.yjs_updates import check_update
 
         return view.put(check_update(data), (), OWN_DOT)
+
+    def restate(self, field: Any, value: Any) -> Call:
+        """Return the update, compacted or not."""
+        return "update", value[0] if type(value) is tuple else value
 
     def delete(self, view: WriteView) -> None:
         """Remove the document as this replica holds it.

@@ -29,7 +29,7 @@ from typing import Any, ClassVar, Final
 
 from crdtmem.crdt.batch import Segment
 from crdtmem.crdt.codec import SCALARS, check_label, freeze, pack, thaw
-from crdtmem.crdt.datatypes.base import ClaimView, NestedType, Reader, WriteView
+from crdtmem.crdt.datatypes.base import Call, ClaimView, NestedType, Reader, WriteView
 from crdtmem.crdt.entries import (
     CONFIDENCE,
     EVIDENCE,
@@ -231,6 +231,10 @@ class FactType(NestedType):
                 if other_of(field) and value["relation"] == CONFLICTS:
                     view.put(value, (), field, lasting=True, about=users)
         return dot
+
+    def restate(self, field: Any, value: Any) -> Call:
+        """Return the write of a claim or a label."""
+        return "write", part_of(field, value)
 
     def changes_nothing(
         self,

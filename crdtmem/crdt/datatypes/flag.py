@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, ClassVar
 
 from crdtmem.crdt.batch import Segment
-from crdtmem.crdt.datatypes.base import FlatType, Reader, Rest, WriteView
+from crdtmem.crdt.datatypes.base import Call, FlatType, Reader, Rest, WriteView
 from crdtmem.crdt.datatypes.remove_wins import (
     collect_removals,
     hidden,
@@ -27,7 +27,15 @@ from crdtmem.crdt.datatypes.remove_wins import (
 from crdtmem.crdt.entries import Entry, Slot
 
 
-class EnableWinsFlag(FlatType):
+class _Flag(FlatType):
+    def restate(self, field: Any, value: Any) -> Call:
+        return ("enable" if value else "disable",)
+
+    def retract(self, field: Any, dots: Iterable[int]) -> Call:
+        return ("disable",)
+
+
+class EnableWinsFlag(_Flag):
     """A flag that stays on when it is enabled and disabled concurrently."""
 
     name = "flag"
@@ -52,7 +60,7 @@ class EnableWinsFlag(FlatType):
         return bool(reader.live(place))
 
 
-class DisableWinsFlag(FlatType):
+class DisableWinsFlag(_Flag):
     """A flag that stays off when it is enabled and disabled concurrently."""
 
     name = "flag_disable_wins"

@@ -15,13 +15,14 @@ The order is Lamport's, with the hybrid clock of Kulkarni et al. 2014.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Mapping
+from collections.abc import Generator, Iterable, Mapping
 from itertools import zip_longest
 from typing import Any, ClassVar, Final
 
 from crdtmem.crdt.codec import freeze, pack, thaw
 from crdtmem.crdt.datatypes.base import (
     OWN_DOT,
+    Call,
     ChangeView,
     NestedType,
     Places,
@@ -41,6 +42,7 @@ from crdtmem.crdt.entries import (
     note_transactions,
     originals,
     parse_dot,
+    unpack_dot,
 )
 from crdtmem.crdt.slices import finish, sliced, sorted_in_slices
 from crdtmem.errors import ConditionFailed, InvalidValue
@@ -72,6 +74,14 @@ class LogType(NestedType):
     def append(self, view: WriteView, value: Any) -> int:
         """Append one value; returns its dot."""
         return view.put(freeze(value), (), OWN_DOT)
+
+    def restate(self, field: Any, value: Any) -> Call:
+        """Return an append of the value."""
+        return "append", value
+
+    def retract(self, field: Any, dots: Iterable[int]) -> Call:
+        """Return the removal of the entries."""
+        return "remove", [list(unpack_dot(dot)) for dot in sorted(dots)]
 
     def extend(self, view: WriteView, values: Any) -> list[int]:
         """Append several values in the given order; returns their dots."""

@@ -104,6 +104,10 @@ class RunningTotals(FlatType):
     width: ClassVar[int]
     """The number of amounts in a total."""
 
+    def is_total(self, value: Any) -> bool:
+        """Return whether the value of a delta is a total, and no baseline or removal."""
+        return type(value) is tuple and len(value) <= self.width + 1
+
     def fields(self, entries: Iterable[Entry]) -> dict[int, RunningField]:
         """Return the entries as fields, by birth dot."""
         found: dict[int, RunningField] = {}

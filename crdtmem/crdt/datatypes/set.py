@@ -22,6 +22,7 @@ from typing import Any, ClassVar, Final
 from crdtmem.crdt.batch import Segment
 from crdtmem.crdt.codec import freeze
 from crdtmem.crdt.datatypes.base import (
+    Call,
     NestedType,
     Places,
     Reader,
@@ -71,6 +72,12 @@ class _ElementSet(NestedType):
         if operation in ("add", "remove", "discard") and arguments:
             return self.noticed(view.slot(element_field(arguments[0])), view.observed)
         return super().touches(view, operation, arguments)
+
+    def restate(self, field: Any, value: Any) -> Call:
+        return "add" if value else "remove", field_element(field)
+
+    def retract(self, field: Any, dots: Iterable[int]) -> Call:
+        return "remove", field_element(field)
 
     def in_held_forms(
         self, view: WriteView, operation: str, arguments: tuple[Any, ...]

@@ -26,8 +26,8 @@ from typing import Any, ClassVar, Final
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, thaw
-from crdtmem.crdt.datatypes.base import NestedType, Reader, WriteView
-from crdtmem.crdt.entries import Entry, Field, Slot, as_siblings, parse_dot
+from crdtmem.crdt.datatypes.base import Call, NestedType, Reader, WriteView
+from crdtmem.crdt.entries import Field, Slot, as_siblings, parse_dot
 from crdtmem.crdt.fold_index import marks_in
 from crdtmem.crdt.streams.fields import (
     ATTRIBUTE,
@@ -185,23 +185,13 @@ class StreamType(NestedType):
         kept = BEGIN, ATTRIBUTE + RULE
         view.remove_each([held for held in view.fields() if not str(held[0]).startswith(kept)])
 
-    def operations_of(
-        self, place: Mapping[Field, Slot], reader: Reader
-    ) -> list[tuple[str, tuple[Any, ...], Entry, bool]]:
-        """Return the operations with which an import restores the attributes and the groups.
-
-        Each item is ``(operation name, arguments, original entry, has siblings)``.
-        """
-        read = self.value(place, reader)
-        attributes = [
-            ("set", ATTRIBUTE, name, exported_rule(value) if name.startswith(RULE) else value)
-            for name, value in read.get("attributes", {}).items()
-        ]
-        groups = [("commit", GROUP, *group) for group in read.get("groups", {}).items()]
-        return [
-            (operation, (name, value), max(reader.live(place[prefix + name])), False)
-            for operation, prefix, name, value in attributes + groups
-        ]
+    def restate(self, field: Any, value: Any) -> Call:
+        """Return the commit of a group's position, or the write of an attribute."""
+        if field.startswith(GROUP):
+            return "commit", field[1:], complete_text(Context(read_position(value)))
+        if value and field.startswith(ATTRIBUTE + RULE):
+            value = exported_rule({"version": value[0], **value[1]})
+        return "set", field[1:], value
 
     def exists(self, place: Mapping[Field, Slot] | None, reader: Reader) -> bool:
         """Return whether the stream has an event, group or attribute; cuts alone do not count."""

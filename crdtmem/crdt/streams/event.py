@@ -320,13 +320,18 @@ def answered_by(data: bytes) -> str:
     return "".join(unpack(data)[5][4:])
 
 
-def with_answered(row: EventRow, dot: str) -> EventRow:
-    """Return an answer that names another dot, also in the header of an event that it undoes."""
-    whole = unpack(row.data)
-    value, kind, key, headers, former = whole[5]
+def answering(parts: Sequence[Any], dot: str) -> tuple[Any, ...]:
+    """Return the parts of an answer with another dot, also in the header of an event it undoes."""
+    value, kind, key, headers, former = parts
     if headers and headers.get(UNDONE) == former:
         headers = {**headers, UNDONE: dot}
-    return replace(row, data=pack((*whole[:5], (value, kind, key, headers, dot), *whole[6:])))
+    return value, kind, key, headers, dot
+
+
+def with_answered(row: EventRow, dot: str) -> EventRow:
+    """Return an answer that names another dot."""
+    whole = unpack(row.data)
+    return replace(row, data=pack((*whole[:5], answering(whole[5], dot), *whole[6:])))
 
 
 def key_of(data: bytes) -> str:

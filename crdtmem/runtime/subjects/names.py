@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from crdtmem.api.transfer.export import Record, key_records, record_transaction, with_digests
 from crdtmem.crdt.codec import pack
-from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
+from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.base import field_element
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.map import MapType
@@ -131,7 +131,7 @@ def _renamed(record: Record, names: Names) -> Record:
     """Return a record with pseudonyms, and without its origin: it is a new write."""
     metadata = {name: item for name, item in record["metadata"].items() if name != ORIGIN}
     arguments = list(record["arguments"])
-    code = next(one.code for one in DATATYPES_BY_CODE.values() if one.name == record["type"])
+    code = DATATYPES[record["type"]].code
     if code == MapType.code:
         arguments[0] = [_pseudonym_for(name, names) or name for name in arguments[0]]
     elif code in _SETS:

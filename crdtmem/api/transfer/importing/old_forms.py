@@ -14,6 +14,7 @@ from typing import Any, Final
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.transfer.export import (
     Record,
+    amount_of,
     check_record,
     counted_by,
     digest_of,
@@ -24,7 +25,7 @@ from crdtmem.api.transfer.export import (
 )
 from crdtmem.api.transfer.importing.events import ImportEvent, label
 from crdtmem.api.transfer.importing.planning import plan
-from crdtmem.api.transfer.importing.records import RecordRow, amount_of
+from crdtmem.api.transfer.importing.records import RecordRow
 from crdtmem.api.transfer.importing.stored_keys import Place, StoredKeys
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES

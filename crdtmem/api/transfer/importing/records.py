@@ -14,8 +14,8 @@ from typing import Any, Final
 from crdtmem.api.transfer.export import (
     PARTS,
     STRANDED_WITH,
+    amount_of,
     counted_by,
-    counter_arguments,
     digest_of,
     kind_of,
     record_options,
@@ -189,13 +189,6 @@ def counter_transaction(row: RecordRow, difference: int) -> Transaction:
     options = record_options(row.record)
     transaction.add(Operation(row.space, row.code, row.key, name, arguments, options))
     return transaction
-
-
-def amount_of(record: dict[str, Any]) -> int:
-    """Return the amount in a counter's record, negative for a decrement."""
-    arguments = counter_arguments(record)
-    amount: int = arguments[-1]
-    return -amount if "decrement" in (record["operation"], *arguments[2:3]) else amount
 
 
 def cluster_shares(record: dict[str, Any]) -> dict[str, tuple[int, int]]:
