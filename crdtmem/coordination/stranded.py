@@ -16,7 +16,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from crdtmem.crdt.batch import REMOVED, Batch, Segment
+from crdtmem.crdt.batch import Batch, Segment
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.datatypes.bounded import (
     BoundedCounterType,
@@ -226,7 +226,7 @@ def account_of_state(replica: int, state: State) -> Account:
 
 def _plain_total(value: Any) -> Any:
     """Return the value of a running total; ``None`` for a removal, a baseline or a settlement."""
-    is_total = value is not REMOVED and len(value) <= _KIND.width + 1
+    is_total = _KIND.is_total(value)
     return value if is_total and former_holder_of(value) is None else None
 
 

@@ -55,6 +55,8 @@ class FrozenViews(TableViews):
                     kept[key] = dict(place) if table.nested else place
                     if datatype == FACT:
                         self._holders.setdefault((main_space_of(space), key), []).append(space)
+        if self.is_spoiled:
+            self.kept = State(self.state.shapes)  # It may hold what was erased.
 
     def _is_older(self, place: Any) -> bool:
         """Return whether a place that is not kept is from before the context, and not all new."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +29,15 @@ async def _listed(records: AsyncIterator[dict[str, Any]]) -> Records:
 async def _import(memory: Memory, records: Records, **how: Any) -> ImportTotals:
     lines = [ImportEvent("record", "", "file", *line) for line in enumerate(to_json(records), 1)]
     return await import_events(memory, lines, ("copy",), **how)
+
+
+def _with_client(body: Callable[[Any], Awaitable[None]], seed: int) -> None:
+    async def run(url: str) -> None:
+        async with await connect(url) as client:
+            await body(client)
+
+    with Regions("eu", seed=seed) as regions:
+        regions.run(run(regions.url("eu")))
 
 
 async def _write_round(memory: Any, number: int) -> None:
@@ -113,11 +122,7 @@ def test_import_reads_as_the_source_did_when_the_export_began(is_client: bool) -
         assert await _reading(source) != before
         exports.append((before, records))
 
-    async def through_node(url: str) -> None:
-        async with await connect(url) as client:
-            await scene(client)
-
-    async def import_into(target: Memory) -> None:
+    async def import_into(target: Any) -> None:
         ((before, records),) = exports
         await _import(target, records)
         assert await _reading(target) == before
@@ -125,12 +130,11 @@ def test_import_reads_as_the_source_did_when_the_export_began(is_client: bool) -
         assert (await _import(target, records)).operations == 0
 
     exports: list[tuple[Any, Records]] = []
-    if is_client:
-        with Regions("eu") as regions:
-            regions.run(through_node(regions.url("eu")))
-    else:
-        with_memory(fresh_url(), scene)
-    with_memory(fresh_url(), import_into)
+    for seed, body in enumerate([scene, import_into]):
+        if is_client:
+            _with_client(body, seed)
+        else:
+            with_memory(fresh_url(), body)
 
 
 @pytest.mark.parametrize("about", ["", "ann"])

@@ -64,7 +64,7 @@ from crdtmem.crdt.entries import (
     pack_dot,
 )
 from crdtmem.crdt.facts.findings import for_copy
-from crdtmem.crdt.facts.moves import as_if_unmoved, has_copies
+from crdtmem.crdt.facts.moves import as_if_unmoved, has_copies, without_pending
 from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.facts.verdicts import other_of
 from crdtmem.crdt.limits import Limits
@@ -257,6 +257,7 @@ def key_records(
 def _part_of(kind: DataType, place: Any, chosen: Chosen) -> Any:
     """Return a place with only the chosen entries."""
     fields = place if kind.nested else {None: place}
+    fields = without_pending(fields) if kind.code == FACT else fields
     kept = {
         field: Siblings([entry for entry in as_siblings(fields.get(field)) if entry[0] in dots])
         for field, dots in chosen.items()

@@ -277,7 +277,7 @@ class BoundedCounterType(RunningTotals):
         for entry in view.slot():
             if view.trust_ordered and entry[2].trust != view.trust:
                 continue
-            if entry[0] >> SEQUENCE_BITS == view.replica and len(entry[1]) <= self.width + 1:
+            if entry[0] >> SEQUENCE_BITS == view.replica and self.is_total(entry[1]):
                 own = entry if former_holder_of(entry[1]) is None else own
         distance, superseded = (0, ()) if own is None else (own[1][0] + dot - own[0], (own[0],))
         amounts: list[Any] = list((0,) * self.width if own is None else amounts_of(own, self.width))

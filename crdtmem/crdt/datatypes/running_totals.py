@@ -180,7 +180,7 @@ class RunningTotals(FlatType):
 
     def unnoticed(self, entries: tuple[Entry, ...]) -> frozenset[int]:
         """Return the baselines of fields without a live total, which count nothing."""
-        if all(len(value) <= self.width + 1 for _, value, _ in entries):
+        if all(self.is_total(value) for _, value, _ in entries):
             return frozenset()
         fields = self.fields(entries).values()
         return frozenset(
@@ -191,7 +191,7 @@ class RunningTotals(FlatType):
         self, held: tuple[Entry, ...], rest: Rest, dot: int, value: Any, superseded: Iterable[int]
     ) -> Iterable[tuple[int, int]]:
         """Return the baselines that a delta removes, or replaces by one that contains them."""
-        baselines = {entry[0] for entry in held if len(entry[1]) > self.width + 1}
+        baselines = {entry[0] for entry in held if not self.is_total(entry[1])}
         gone = [dot for dot in superseded if dot in baselines]
         if value is REMOVED:
             return [(baseline, 0) for baseline in gone]

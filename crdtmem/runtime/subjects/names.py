@@ -16,13 +16,11 @@ from crdtmem.api.transfer.export import Record, key_records, record_transaction,
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.base import field_element
-from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.datatypes.set import AddWinsSet, RemoveWinsSet
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import ORIGIN, Field, as_siblings
-from crdtmem.crdt.facts.moves import without_pending
 from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.policy import HIDDEN_SPACES
@@ -76,7 +74,6 @@ def plan_renames(
             }
             place = table.space, table.datatype, key
             held, hit = table.slots[key], (main_space_of(table.space), table.datatype, key, dots)
-            held = without_pending(held) if table.datatype == FACT else held
             reader = SpaceReader(now_us, replica.policy(table.space))
             for record in filter(None, key_records(replica, hit, held, reader, with_deleted=True)):
                 with_digests(record, keeps_time=True)

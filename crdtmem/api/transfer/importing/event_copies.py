@@ -80,8 +80,9 @@ class EventCopies:
         """Note the new dots of a transaction's events. One that was repeated has no results."""
         steps = [step for step in transaction.steps if step.datatype == STREAM]
         for event, step, copy in zip(events, steps, results, strict=False):
-            if (dot := parse_dot(event.body.get("dot"))) and event.body["operation"] == "publish":
-                self._copies[step.space, event.body["key"]][dot] = copy
+            if event.shape == "record" and event.body["operation"] == "publish":
+                copies = self._copies.setdefault((step.space, event.body["key"]), {})
+                copies[parse_dot(event.body.get("dot")) or 0] = copy
 
     async def translated(self, row: RecordRow) -> RecordRow:
         """Return a record whose references name the copies."""
