@@ -37,6 +37,7 @@ def _with_client(body: Callable[[Any], Awaitable[None]], seed: int) -> None:
             await body(client)
 
     with Regions("eu", seed=seed) as regions:
+        regions.advance(days=seed)  # An import keeps no time that lies in its future.
         regions.run(run(regions.url("eu")))
 
 
