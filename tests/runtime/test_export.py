@@ -299,3 +299,15 @@ def test_event_that_two_regions_have_stored_is_exported_once() -> None:
         for name, about in ("eu", ""), ("us", ""), ("eu", "ann"):
             records = regions.sync(name).export(about=about)
             assert [record["arguments"] for record in records] == [["tea"]]
+
+
+def test_events_of_other_spaces_stay_out() -> None:
+    async def scene(memory: Memory) -> None:
+        for name in "shown", "hidden":
+            await memory.space(name).stream("e").publish(name)
+        for space, among in (("shown",), None), (None, ("shown",).__eq__):
+            parts = memory.local_reads.export_among(space, among=among)
+            records = [record async for part in parts for record in filter(None, part)]
+            assert [record["arguments"] for record in records] == [["shown"]]
+
+    with_memory(fresh_url(), scene)
