@@ -10,8 +10,8 @@ import pycrdt
 import pytest
 
 from crdtmem import HistoryGap, InvalidValue, Memory
-from crdtmem.api.transfer.export import record_transaction
 from tests.api.erasures import is_erasure_complete, words_left
+from tests.support.exported_records import record_transaction
 from tests.support.memories import opened
 from tests.support.waiting import eventually_answered
 

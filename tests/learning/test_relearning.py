@@ -6,10 +6,10 @@ import pytest
 
 from crdtmem import AgentMemory, InvalidValue, NewFact, Policy
 from crdtmem.api.facts.fact import began_us
-from crdtmem.api.transfer.export import record_transaction
 from crdtmem.crdt.facts.turns import LEARNED, NO_TURNS, text_digest
 from crdtmem.crdt.limits import Limits
 from crdtmem.testing import Regions
+from tests.support.exported_records import record_transaction
 
 
 class Topics:

@@ -9,7 +9,7 @@ from unicodedata import normalize
 import pytest
 
 from crdtmem import Memory, Policy
-from crdtmem.api.transfer.export import record_transaction
+from tests.support.exported_records import record_transaction
 
 COMPOSED, DECOMPOSED = (normalize(form, "Zoé") for form in ("NFC", "NFD"))
 FORMS = [(COMPOSED, DECOMPOSED), (DECOMPOSED, COMPOSED)]

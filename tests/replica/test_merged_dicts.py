@@ -10,11 +10,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from crdtmem.api.transfer.export import export_records, from_json, record_transaction, to_json
+from crdtmem.api.transfer.export import export_records, from_json, to_json
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.replica.frozen_views import FrozenViews
 from tests.replica.exchanges import change, exchange, fleet
 from tests.support.depth import examples
+from tests.support.exported_records import record_transaction
 from tests.support.kernel_node import NOW_US, SPACE, operation, puts
 
 NAMES = "abc"

@@ -67,7 +67,6 @@ from crdtmem.crdt.facts.findings import for_copy
 from crdtmem.crdt.facts.moves import as_if_unmoved, has_copies, without_pending
 from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.facts.verdicts import other_of
-from crdtmem.crdt.limits import Limits
 from crdtmem.crdt.name_changes import CHANGES, exported_changes
 from crdtmem.crdt.own_records import is_unlisted
 from crdtmem.crdt.policy import HIDDEN_SPACES, IMPORTS_SPACE, SYSTEM_SPACE, policy_key, policy_space
@@ -83,10 +82,7 @@ from crdtmem.replica.facts.users import united
 from crdtmem.replica.read_results import SpaceReader, describe
 from crdtmem.replica.transaction import (
     OVERWRITTEN,
-    Operation,
     Options,
-    Transaction,
-    check_space,
 )
 
 if TYPE_CHECKING:
@@ -679,33 +675,6 @@ def _map_operations(
 
 
 # ------------------------------------------------------------------ import
-
-
-def record_transaction(records: Iterable[Record], limits: Limits) -> Transaction:
-    """Return one transaction that writes these records again. They must share author and trust.
-
-    Its operation id is a hash of the records' dots, so that a retry of the same group counts once;
-    ``import_events`` recognises single records. Raises ``InvalidValue`` for a malformed record.
-    """
-    listed = [check_record(record) for record in records]
-    first = listed[0]
-    identity = hashlib.blake2b(digest_size=16)
-    transaction = Transaction(author=first.get("author", ""), trust=first.get("trust", 0))
-    for record in listed:
-        identity.update(repr((record.get("dot"), record["operation"])).encode())
-        transaction.add(
-            Operation(
-                check_space(record["space"], limits),
-                DATATYPES[record["type"]].code,
-                record["key"],
-                record["operation"],
-                tuple(record["arguments"]),
-                record_options(record),
-            )
-        )
-    if all("dot" in record for record in listed):
-        transaction.operation_id = identity.digest()
-    return transaction
 
 
 def record_options(record: Record) -> Options:

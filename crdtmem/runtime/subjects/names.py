@@ -8,11 +8,12 @@ it. The place with the name is then erased like any other place.
 from __future__ import annotations
 
 from collections.abc import Container, Generator, Iterator, Mapping
+from dataclasses import replace
 from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
-from crdtmem.api.transfer.export import Record, key_records, record_transaction, with_digests
+from crdtmem.api.transfer.export import Record, key_records, record_options
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.base import field_element
@@ -20,7 +21,7 @@ from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.datatypes.set import AddWinsSet, RemoveWinsSet
 from crdtmem.crdt.datatypes.stream import StreamType
-from crdtmem.crdt.entries import ORIGIN, Field, as_siblings
+from crdtmem.crdt.entries import ORIGIN, WRITTEN, Field, as_siblings
 from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.packed import Packed
 from crdtmem.crdt.policy import HIDDEN_SPACES
@@ -29,7 +30,7 @@ from crdtmem.crdt.table_walks import walk
 from crdtmem.replica.read_results import SpaceReader
 from crdtmem.replica.replica import Replica
 from crdtmem.replica.subjects.erased import Found
-from crdtmem.replica.transaction import Transaction
+from crdtmem.replica.transaction import Operation, Transaction
 
 _ID_BYTES: Final = 16
 _SETS: Final = frozenset({AddWinsSet.code, RemoveWinsSet.code})
@@ -76,8 +77,7 @@ def plan_renames(
             held, hit = table.slots[key], (main_space_of(table.space), table.datatype, key, dots)
             reader = SpaceReader(now_us, replica.policy(table.space))
             for record in filter(None, key_records(replica, hit, held, reader, with_deleted=True)):
-                with_digests(record, keeps_time=True)
-                written = record_transaction([_renamed(record, names)], replica.limits)
+                written = _renamed(record, names)
                 if erasure:
                     named = pack((erasure, table.space, table.datatype, key, record["dot"]))
                     written.operation_id = blake2b(named, digest_size=_ID_BYTES).digest()
@@ -124,19 +124,18 @@ def _pseudonym_for(name: Any, names: Names) -> str | None:
     return names.get(name) if type(name) is str else None
 
 
-def _renamed(record: Record, names: Names) -> Record:
-    """Return a record with pseudonyms, and without its origin: it is a new write."""
-    metadata = {name: item for name, item in record["metadata"].items() if name != ORIGIN}
-    arguments = list(record["arguments"])
-    code = DATATYPES[record["type"]].code
+def _renamed(record: Record, names: Names) -> Transaction:
+    """Return the write of a record with pseudonyms. It keeps its time, but has no origin."""
+    arguments, code = list(record["arguments"]), DATATYPES[record["type"]].code
     if code == MapType.code:
         arguments[0] = [_pseudonym_for(name, names) or name for name in arguments[0]]
     elif code in _SETS:
         arguments = [_pseudonym_for(element, names) or element for element in arguments]
-    changed = {
-        "key": _pseudonym_for(record["key"], names) or record["key"],
-        "author": _pseudonym_for(record["author"], names) or record["author"],
-        "arguments": arguments,
-        "metadata": metadata,
-    }
-    return {name: item for name, item in record.items() if name != "dot"} | changed
+    options = record_options(record)
+    metadata = {WRITTEN: record["time_us"], **options.metadata}
+    del metadata[ORIGIN]
+    key, author = [names.get(record[part], record[part]) for part in ("key", "author")]
+    place, options = (tuple(record["space"]), code, key), replace(options, metadata=metadata)
+    written = Transaction(author=author, trust=record.get("trust", 0))
+    written.add(Operation(*place, record["operation"], tuple(arguments), options))
+    return written

@@ -6,8 +6,8 @@ from itertools import permutations
 
 import pytest
 
-from crdtmem.api.transfer.export import record_transaction
 from crdtmem.crdt.datatypes.fact import claim_digest
+from tests.support.exported_records import record_transaction
 from tests.support.fact_samples import added, alice, in_both_layouts, prompt, relations
 from tests.support.memories import fresh_url, opened, with_memory
 from tests.support.regions import in_regions

@@ -10,9 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crdtmem import ConditionFailed, InvalidValue, LimitExceeded, UnknownName, settle
-from crdtmem.api.transfer.export import record_transaction
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.facts.verdicts import MOST_VERDICTS, RELATIONS
+from tests.support.exported_records import record_transaction
 from tests.support.fact_samples import (
     WHERE,
     added,

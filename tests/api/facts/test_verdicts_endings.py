@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from crdtmem import UnknownName
-from crdtmem.api.transfer.export import record_transaction
 from crdtmem.crdt.facts.turns import NO_TURNS
 from crdtmem.testing import Regions
+from tests.support.exported_records import record_transaction
 from tests.support.fact_samples import WHERE, added, alice, in_both_layouts, prompt
 from tests.support.memories import fresh_url, opened
 from tests.support.talking import Talk, fact_text, message, talking

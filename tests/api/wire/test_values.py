@@ -15,7 +15,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crdtmem import errors
-from crdtmem.api.transfer.export import from_json, record_transaction, to_json
+from crdtmem.api.transfer.export import from_json, to_json
 from crdtmem.api.wire import feeds
 from crdtmem.api.wire import values as operations
 from crdtmem.api.wire.framing import decode_body, encode_body
@@ -38,6 +38,7 @@ from crdtmem.replica.transaction import (
     Transaction,
     WriteOptions,
 )
+from tests.support.exported_records import record_transaction
 
 WIDE = 1 << 64
 scalars = st.one_of(

@@ -12,11 +12,11 @@ import pytest
 from crdtmem import Memory, Policy
 from crdtmem.api.files.copies import Copies
 from crdtmem.api.texts.updates import text_update
-from crdtmem.api.transfer.export import record_transaction
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.map import MapType
 from crdtmem.errors import ConditionFailed, Forbidden
 from crdtmem.replica.transaction import Operation, Transaction
+from tests.support.exported_records import record_transaction
 from tests.support.memories import fresh_url, opened, with_memory
 from tests.support.regions import Regions, in_regions
 

@@ -13,7 +13,7 @@ from pycrdt import Text
 
 from crdtmem import Memory, Policy
 from crdtmem.api.transfer import export
-from crdtmem.api.transfer.export import from_json, record_transaction, to_json
+from crdtmem.api.transfer.export import from_json, to_json
 from crdtmem.api.transfer.importing import known
 from crdtmem.api.transfer.importing.formats import read_events
 from crdtmem.api.transfer.importing.writing import ImportTotals, import_events, require_one_space
@@ -23,6 +23,7 @@ from crdtmem.crdt.policy import IMPORTS_SPACE
 from crdtmem.errors import InvalidValue, QuotaExceeded
 from crdtmem.replica.transaction import Operation, Transaction
 from crdtmem.store.restore import restore
+from tests.support.exported_records import record_transaction
 from tests.support.regions import Regions, in_regions
 from tests.support.waiting import eventually_answered
 

@@ -9,11 +9,12 @@ from typing import Any
 
 import pytest
 
-from crdtmem.api.transfer.export import from_json, record_transaction
+from crdtmem.api.transfer.export import from_json
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from crdtmem.crdt.version_vector import Context, Observed
 from crdtmem.memory.memory import Memory
 from crdtmem.node.http.server import HttpFace
+from tests.support.exported_records import record_transaction
 from tests.support.serving import Served, run, serving
 from tests.support.waiting import eventually
 
