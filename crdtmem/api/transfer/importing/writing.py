@@ -69,7 +69,7 @@ class ImportTotals:
     repeated: int = 0
     deleted: int = 0
     skipped: dict[str, int] = field(default_factory=dict)
-    shapes: dict[str, int] = field(default_factory=dict, compare=False)
+    shapes: Counter[str] = field(default_factory=Counter, compare=False)
     refused: list[CrdtmemError] = field(default_factory=list)
 
     def skip(self, reason: str, count: int) -> None:
@@ -95,11 +95,6 @@ class ImportTotals:
                 for error in self.refused
             ]
         return value
-
-
-def _kind_of(event: ImportEvent) -> str:
-    """Return the shape under which an event is counted."""
-    return "fact" if event.fact is not None else event.shape
 
 
 def require_one_space(events: Iterable[ImportEvent]) -> None:
@@ -237,9 +232,7 @@ class _Writer:
         totals.refused += part.refused
         for reason, count in part.skipped.items():
             totals.skip(reason, count)
-        shapes = Counter(totals.shapes)
-        shapes.update(map(_kind_of, events))
-        totals.shapes = dict(shapes)
+        totals.shapes.update("fact" if event.fact else event.shape for event in events)
         for planned in part.planned:
             while sum(self._open.values()) >= IN_FLIGHT:
                 await self._wait()
