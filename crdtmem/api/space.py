@@ -93,8 +93,8 @@ class Space[R]:
     """The labels of the space."""
 
     __slots__ = (
-        "_author", "_backend", "_calls", "_commit", "_in_transaction", "_put", "_put_many",
-        "_trust", "_write", "name",
+        "_about", "_author", "_backend", "_calls", "_commit", "_in_transaction", "_put",
+        "_put_many", "_trust", "_write", "name",
     )  # fmt: skip
 
     def __init__(
@@ -110,7 +110,9 @@ class Space[R]:
         trust: int = 0,
         author: str = "",
         commit: CommitSteps | None = None,
+        about: Sequence[str] = (),
     ) -> None:
+        self._about = about
         self._backend = backend
         self._commit = commit
         self._calls = calls
@@ -172,7 +174,7 @@ class Space[R]:
         """The files of this space: texts that merge by lines, and binary files."""
         from crdtmem.api.files.files import Files
 
-        return Files(self._backend, self.name, self._commit, trust=self._trust)
+        return Files(self._backend, self.name, self._commit, trust=self._trust, about=self._about)
 
     def handle(self, datatype: str, key: str) -> Handle[R]:
         """Return the handle of a key whose datatype is given by name, such as ``"counter"``.

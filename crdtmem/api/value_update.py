@@ -18,7 +18,7 @@ from crdtmem.common.backoff import Backoff
 from crdtmem.common.callbacks import run_callback
 from crdtmem.crdt.codec import freeze, pack, plain
 from crdtmem.crdt.datatypes.codes import REGISTER
-from crdtmem.crdt.subjects import is_refused_as_erased, persons_of, with_persons
+from crdtmem.crdt.subjects import BEFORE_EDIT_US, is_refused_as_erased, persons_of, with_persons
 from crdtmem.errors import ConditionFailed, InvalidValue
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.transaction import Operation, Options, checked_ttl
@@ -127,5 +127,4 @@ class ValueUpdate:
         if not reading.exists and is_read_by_edits(reading) and self._default is not None:
             # As an edit of the default, it merges with the first update of another region.
             write = Operation(*place, "change", ([], value, self._default), derived)
-        # A prolongation until the time 0 changes nothing.
-        return [Operation(*place, "prolong", (0,), unchanged), write]
+        return [Operation(*place, "prolong", (BEFORE_EDIT_US,), unchanged), write]

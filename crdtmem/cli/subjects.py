@@ -141,7 +141,8 @@ def subject_command(name: str, words: tuple[str, ...], as_json: bool, **where: A
 )  # fmt: skip
 @click.option(
     "--keep-doubtful", is_flag=True,
-    help="Confirm that the store items which --find items:NAME lists are not the person's.",
+    help="Confirm that the store items which --find items:NAME lists are not the person's, "
+    "nor is the data of a similar id.",
 )  # fmt: skip
 @click.option("--dry-run", is_flag=True, help="Only list what would be erased.")
 @click.option(

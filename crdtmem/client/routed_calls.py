@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Any, Final
 from crdtmem.api.backend import NO_ERASURES
 from crdtmem.api.shards.answers import (
     LACKING,
-    found_by,
     merged_erasures,
     merged_keys,
     merged_receipt,
@@ -36,7 +35,7 @@ from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.entries import SEQUENCE_BITS, parse_dot, shard_of_replica
 from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, policy_space
 from crdtmem.crdt.shard_map import ShardMap
-from crdtmem.crdt.subjects import FOUND_MARKS, new_erasure_id, subjects_of
+from crdtmem.crdt.subjects import new_erasure_id, subjects_of
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import (
     ConditionFailed,
@@ -468,18 +467,15 @@ class RoutedCalls(Router):
         )
         keeps = any(values[8:])
         erasure = RoutedErasure(self, subject, places, keep_doubtful=keeps)
+        await erasure.check()
         await erasure.run(identity, reason, by, derived, replaced)
-        listed = await self._erasures()
-        for earlier in listed:
+        for earlier in await self._erasures():
             receipt = methodcaller("receipt", earlier["id"], subject=subject)
             with suppress(UnknownName):  # It is that of another person.
                 if LACKING in earlier and await self._where_known(receipt):
                     said = earlier["reason"], earlier["requested_by"]
                     again = RoutedErasure(self, subject, (), keep_doubtful=keeps)
                     await again.run(earlier["id"], *said, False, ())
-        found = [found_by(one) for one in listed if one["id"] == identity]
-        if erasure.mistaken is not None and FOUND_MARKS not in found:
-            raise erasure.mistaken
         return identity
 
     # ------------------------------------------------------------------ API keys and the audit log

@@ -1,5 +1,6 @@
 """Carries out one erasure on all shards, with what no shard can find by itself.
 
+- All shards are asked first whether they would refuse, and whether any of them knows the person.
 - After a split or an import, a fact may cite an entry of another shard as its evidence. So with
   ``derived``, the shards first exchange the names of all that will go, until no new name appears.
   Nothing is erased before that: an erased entry can no longer be traced.
@@ -10,15 +11,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from crdtmem.api.shards.answers import shards_text
 from crdtmem.api.wire.verbs import MOST_NAMES
 from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.router import Router
 from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.crdt.slices import sliced
-from crdtmem.errors import LimitExceeded, UnknownName, Unreachable
+from crdtmem.crdt.subjects import refuse_mistaken_name
+from crdtmem.errors import CrdtmemError, LimitExceeded, UnknownName, Unreachable
 
 
 def _all(known: ShardMap) -> Iterable[int]:
@@ -37,14 +41,27 @@ class RoutedErasure:
         self._cited: set[str] = set()
         # The names of all erased entries, and the map under which they were traced.
         self._traced: tuple[set[str], ShardMap | None] = set(), None
-        self.mistaken: UnknownName | None = None
-        """The error of a shard that found only a similar id. It counts if no shard found marks."""
+
+    async def check(self) -> None:
+        """Raise what would refuse the erasure, before any shard has carried it out."""
+
+        async def similar_ids(client: ShardClient) -> Any:
+            with suppress(UnknownName):  # A node of 0.8.0 lacks the verb, and may know the person.
+                return await client.answer("check_erasure", self._subject)
+
+        with suppress(Unreachable):  # So may a shard that is away, which must not hold up the rest.
+            answers = (await self._router.each(_all, similar_ids)).values()
+            if None not in answers and not self._options:
+                refuse_mistaken_name(self._subject, set[str]().union(*answers))
 
     async def run(
         self, identity: str, reason: str, by: str, derived: bool, replaced: Iterable[str]
     ) -> None:
-        """Erase at every shard that answers. Raises ``Unreachable``, which names the others."""
-        names = tuple(replaced)
+        """Erase at every shard that answers. Raises ``Unreachable``, which names the others.
+
+        Any other error says which shards have erased.
+        """
+        names, done = tuple(replaced), set[int]()
 
         async def erase(client: ShardClient) -> None:
             places = await self._held_places(client)
@@ -55,9 +72,11 @@ class RoutedErasure:
             try:
                 await client.answer("erase", *body, has_places_elsewhere, *self._options)
             except UnknownName as error:
+                # With this detail, a node of 0.8.0 has erased.
                 if "similar" not in error.details:
                     raise
-                self.mistaken = error
+            assert client.nodes.shard is not None
+            done.add(client.nodes.shard)
 
         if derived:
             await self._trace_evidence()
@@ -69,6 +88,11 @@ class RoutedErasure:
                 hint="erase the person again once all shards are back",
                 **error.details,
             ) from error
+        except CrdtmemError as error:
+            if done:
+                error.state_left = f"the erasure {identity} is done on {shards_text(sorted(done))}"
+                error.message = f"{error.state_left}; on another shard, {error.message}"
+            raise
 
     async def _held_places(self, client: ShardClient) -> list[Any]:
         """Return the places whose tenants a shard owns, or has not yet dropped after a split."""

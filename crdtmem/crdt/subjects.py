@@ -34,7 +34,7 @@ from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.text.spelling import composed
 from crdtmem.crdt.text.written_forms import folded
-from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded
+from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, UnknownName
 
 CHANGED_AT_SOURCE: Final = "$changed_us"
 """The metadata of a transaction that copies data of another system: when it changed there.
@@ -51,6 +51,11 @@ The writing replica checks it and stores it nowhere: see ``replica.subjects.stal
 MANY_SUBJECTS: Final = "(many persons)"
 """The subject of an entry whose subjects are too many to list, or unknown: any erasure takes it."""
 
+BEFORE_EDIT_US: Final = 1
+"""A prolongation until this time changes nothing, and says that a plain write after it is an edit.
+
+It is refused like that edit: see ``require_same_persons``.
+"""
 
 ERASURE: Final = "erasure "
 """The key prefix of an erasure's record; the id of the erasure follows."""
@@ -96,6 +101,7 @@ _SUBJECT_BYTES: Final = 32
 _PSEUDONYM_BYTES: Final = 6
 _OPERATION_ID_BYTES: Final = 64
 _MOST_SUBJECTS: Final = 100
+_MOST_SIMILAR: Final = 5
 _MOST_LISTED: Final = 1_000
 _NAME_CHARACTERS: Final = 4_096
 """The longest name of a person, and so of a user or any other scope."""
@@ -178,6 +184,18 @@ def subject_hash(secret: bytes, subject: str) -> bytes:
 def loose_name(name: str) -> str:
     """Return a form that is equal for ids which differ only in case or blanks."""
     return folded(name).replace(" ", "")
+
+
+def refuse_mistaken_name(subject: str, similar_ids: Iterable[str]) -> None:
+    """Raise ``UnknownName`` if ids like that of a subject without data have some."""
+    if similar := sorted(similar_ids)[:_MOST_SIMILAR]:
+        raise UnknownName(
+            f"nothing was erased: no data is about {subject!r:.60}, but some is about "
+            f"{', '.join(f'{name!r:.60}' for name in similar)}",
+            hint="ids count by case and blanks; erase that id, or if it is another person, repeat "
+            "the erasure with keep_doubtful",
+            similar=similar,
+        )
 
 
 def without_names(text: str, names: Iterable[str]) -> str:
@@ -296,6 +314,36 @@ def with_persons(metadata: Metadata, persons: Collection[str]) -> Metadata:
     named = {*metadata.get(SUBJECTS, ()), *persons}
     subjects = (MANY_SUBJECTS,) if len(named) > _MOST_LISTED else tuple(sorted(named))
     return ascending({**metadata, SUBJECTS: subjects})
+
+
+def require_same_persons(
+    key: str, editors: Iterable[str], versions: Collection[frozenset[str]]
+) -> None:
+    """Raise ``InvalidValue`` if an edit would add a person to any of the versions that it edits.
+
+    ``editors`` are the persons whom the write names, and each version is given by its persons. An
+    edit carries the persons of all of them, so the erasure of one would take the data of the rest.
+    """
+    if len({*versions}) > 1:
+        raise InvalidValue(
+            f"{key!r:.80} was written at once about different persons, and an edit would mix "
+            "their data",
+            hint="put a whole value, or settle the conflict; delete a file, and write it anew",
+        )
+    if not all(persons.issuperset(editors) for persons in versions):
+        raise InvalidValue(
+            f"{key!r:.80} is not the data of the person in about=, whose erasure would delete all "
+            "of it after this edit",
+            hint="edit shared data without about=, and keep a person's data under a key of its own",
+        )
+
+
+def marked_counter_error(key: str) -> InvalidValue:
+    """Return the refusal of a write with subjects that changes a counter or a budget."""
+    return InvalidValue(
+        f"{key!r:.80} holds a counter, which outlasts an erasure and so cannot be about a person",
+        hint="change it without about=, or keep a person's count in a value with update",
+    )
 
 
 def about_only(metadata: Metadata, persons: Collection[str], shared: Metadata) -> Metadata:

@@ -49,7 +49,7 @@ from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.change_feed import batch_holding
 from crdtmem.runtime.compaction import read_compacted, read_slice
 from crdtmem.runtime.history_cuts import read_beginning
-from crdtmem.runtime.history_expiry import read_space_beginnings, redacted_through
+from crdtmem.runtime.history_expiry import beginning_of, read_space_beginnings, redacted_through
 from crdtmem.store import LogRecord, Store
 from crdtmem.store.base import KIND_BATCH
 
@@ -438,7 +438,7 @@ class LogIndexer:
         if runtime.space_beginnings is None:
             read = partial(read_space_beginnings, runtime.store)
             runtime.space_beginnings = await runtime.in_store(read)
-        return runtime.space_beginnings.get(space, _START)
+        return beginning_of(runtime.space_beginnings, space)
 
     async def excerpts(
         self, ordinals: Sequence[int], places: Sequence[SpaceKey]

@@ -221,7 +221,9 @@ def _files_at(standby: Any, files: Files) -> Files:
     if not isinstance(session, Session):
         return files  # The files of a transaction or of the past are only read, at their client.
     commit = Session(standby, session.options)._commit_steps
-    return Files(standby, files._space, commit, trust=session.options.trust)
+    return Files(
+        standby, files._space, commit, trust=session.options.trust, about=files.writer.about
+    )
 
 
 def _require_files(files: object, wanted: type, source: str) -> None:

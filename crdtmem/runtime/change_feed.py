@@ -27,7 +27,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from functools import partial
+from functools import cached_property, partial
 from typing import Final, NamedTuple
 
 from crdtmem.crdt.batch import Batch, SpaceName
@@ -38,7 +38,7 @@ from crdtmem.errors import Closed, HistoryGap, LimitExceeded, WrongShard
 from crdtmem.replica.changes import ChangeReader, Lagging, Part
 from crdtmem.replica.shard import Shard
 from crdtmem.runtime.asyncio_runtime import Runtime
-from crdtmem.runtime.history_expiry import read_space_beginnings
+from crdtmem.runtime.history_expiry import hashed_name, read_space_beginnings
 from crdtmem.runtime.shared_changes import FeedPiece, SharedPart
 from crdtmem.store import LogRecord, Store
 from crdtmem.store.base import KIND_BATCH
@@ -470,8 +470,12 @@ class Feed(ChangeReader):
             raise gap
         self._checked_beginnings = runtime.space_beginnings
 
+    @cached_property
+    def _hashed_spaces(self) -> set[SpaceName]:
+        return {hashed_name(space) for space in (self._space or (), *self._groups)}
+
     def _follows(self, space: SpaceName) -> bool:
-        return self._space in (None, space) or space in self._groups
+        return self._space is None or hashed_name(space) in self._hashed_spaces
 
     def _arm(self) -> None:
         """Queue batches from now on; everything before is in the log."""

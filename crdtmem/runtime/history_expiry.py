@@ -20,13 +20,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property, partial
+from hashlib import blake2b
 from typing import Final, NamedTuple
 
 from crdtmem.crdt.batch import SpaceName, decode_batch
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.facts.user_spaces import main_space_of
-from crdtmem.crdt.policy import HIDDEN_SPACES
+from crdtmem.crdt.policy import ERASURES_SPACE, HIDDEN_SPACES
 from crdtmem.crdt.redaction import LiveDots, redact_batch
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.version_vector import Beginning, VersionVector
@@ -46,6 +47,9 @@ SPACES_BEGIN: Final = "spaces begin"
 
 _LAST_EXPIRY: Final = "erased"
 """The metadata with the result of the last complete expiry; absent while the log is redacted."""
+
+_HASHED: Final = ("crdtmem", "hashed")
+_HASH_BYTES: Final = 12
 
 _DAY_US: Final = 24 * 3_600 * 1_000_000
 _REST_US: Final = _DAY_US - 2 * 3_600 * 1_000_000
@@ -68,7 +72,8 @@ SpaceBeginnings = Mapping[SpaceName, VersionVector]
 
 The erasure of a subject adds entries named ``(*ERASURES_SPACE, *space)``. Each has a vector that
 covers the removals which the erasure redacted in ``space``: a change feed that starts before that
-vector would miss them.
+vector would miss them. The name of a space may be a person's, so an erasure also replaces all names
+by their ``hashed_name``. Look a space up with ``beginning_of``.
 """
 
 
@@ -96,6 +101,22 @@ class _LastExpiry(NamedTuple):
 def read_space_beginnings(store: Store) -> SpaceBeginnings:
     """Return the beginning of each shortened space's history."""
     return {space: end.vector for space, end in _ends(store).items()}
+
+
+def hashed_name(name: SpaceName) -> SpaceName:
+    """Return a name in ``SpaceBeginnings`` with a hash for its space; a hashed one is unchanged."""
+    depth = len(ERASURES_SPACE) if name[: len(ERASURES_SPACE)] == ERASURES_SPACE else 0
+    if len(name) == depth or name[depth:-1] == _HASHED:
+        return name
+    return *name[:depth], *_HASHED, blake2b(pack(name[depth:]), digest_size=_HASH_BYTES).hexdigest()
+
+
+def beginning_of(beginnings: SpaceBeginnings, name: SpaceName) -> VersionVector:
+    """Return the vector of a name in either form, which is empty if the name has none."""
+    vector = VersionVector()
+    for form in (name, hashed_name(name)) if beginnings else ():
+        vector.join(beginnings.get(form, {}))
+    return vector
 
 
 def redacted_through(store: Store) -> int:
@@ -131,29 +152,23 @@ def _ends(store: Store) -> dict[SpaceName, ExpiryPoint]:
     }
 
 
-def note_ends(store: Store, new: Mapping[SpaceName, ExpiryPoint]) -> SpaceBeginnings:
-    """Record durably the new beginnings of some spaces, and that a redaction is in progress."""
-    ends = _ends(store)
-    for space, end in [one for one in new.items() if one[1].ordinal]:
-        held = ends.get(space, ExpiryPoint(0, VersionVector()))
-        ends[space] = ExpiryPoint(max(end.ordinal, held.ordinal), end.vector.copy())
-        ends[space].vector.join(held.vector)
+def note_ends(
+    store: Store,
+    new: Mapping[SpaceName, ExpiryPoint],
+    renamed: Callable[[SpaceName], SpaceName] = lambda name: name,
+) -> SpaceBeginnings:
+    """Record durably the new beginnings of some spaces, and that a redaction is in progress.
+
+    All names are stored as they are ``renamed``; names that become equal keep the latest.
+    """
+    ends: dict[SpaceName, ExpiryPoint] = {}
+    for space, end in [*_ends(store).items(), *[one for one in new.items() if one[1].ordinal]]:
+        held = ends.get(name := renamed(space), ExpiryPoint(0, VersionVector()))
+        ends[name] = ExpiryPoint(max(end.ordinal, held.ordinal), end.vector.copy())
+        ends[name].vector.join(held.vector)
     store.put_metadata({SPACES_BEGIN: _packed(ends), _LAST_EXPIRY: None})
     store.sync()
     return read_space_beginnings(store)
-
-
-def forget_ends(store: Store, is_gone: Callable[[SpaceName], bool], heir: SpaceName) -> None:
-    """Remove the names of some spaces durably. ``heir`` takes their beginnings over."""
-    ends = _ends(store)
-    if gone := [ends.pop(space) for space in list(ends) if is_gone(space)]:
-        vector = VersionVector()
-        gone += [ends[heir]] if heir in ends else []
-        for end in gone:
-            vector.join(end.vector)
-        ends[heir] = ExpiryPoint(max(end.ordinal for end in gone), vector)
-        store.put_metadata({SPACES_BEGIN: _packed(ends), _LAST_EXPIRY: None})
-        store.sync()
 
 
 def expire_again(store: Store) -> None:

@@ -45,7 +45,9 @@ from crdtmem.runtime.executor import Executor, InStore, Procedure, Rewritten
 from crdtmem.runtime.history_expiry import (
     ExpiryPoint,
     SpaceBeginnings,
+    beginning_of,
     expire_again,
+    hashed_name,
     note_ends,
     order_at,
     read_space_beginnings,
@@ -158,7 +160,7 @@ class HoleFiller:
         yield from self._checkpointer.renew(hole.marker)
         if (yield InStore(store.checkpoint)) is None:
             return None
-        new = [one for one in redactions if not own.get(one[0], _START.vector).dominates(one[1])]
+        new = [one for one in redactions if not beginning_of(own, one[0]).dominates(one[1])]
         if new:
             last = yield InStore(store.last_ordinal)
             ends = {space: ExpiryPoint(last, vector) for space, vector in new}
@@ -169,12 +171,12 @@ class HoleFiller:
         self, hole: Hole, own: SpaceBeginnings, redactions: Redactions
     ) -> Procedure[_Redaction]:
         """Return the redaction for the next slice from a source."""
-        executor, theirs = self._executor, dict(redactions)
+        executor, theirs = self._executor, {hashed_name(name): at for name, at in redactions}
         # Only where this replica has expired more can the source send values that are gone here.
         if not any(
             vector.dominates(hole.through)
             and not _is_of_erasure(space)
-            and not theirs.get(space, _START.vector).dominates(vector)
+            and not beginning_of(theirs, space).dominates(vector)
             for space, vector in own.items()
         ):
             return _Redaction(own, DotBitmap())
@@ -347,10 +349,10 @@ class _Redaction:
 
     def _may_go(self, segment: Segment, dot: int) -> bool:
         space = main_space_of(segment.space)
-        if self._beginnings.get(space, _START.vector).covers(dot):
+        if beginning_of(self._beginnings, space).covers(dot):
             return True
         is_part = segment.values is not None and segment.datatype in (DOCUMENT, FACT)
-        is_erased = is_part and (*ERASURES_SPACE, *space) in self._beginnings
+        is_erased = is_part and bool(beginning_of(self._beginnings, (*ERASURES_SPACE, *space)))
         self.has_erased |= is_erased
         return is_erased
 

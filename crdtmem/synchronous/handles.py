@@ -2898,9 +2898,10 @@ class SyncMemoryProtocol(Shell):
         when they hear of it, and each then removes the bytes from its disk: ``erasures`` shows the
         progress. An API key needs the role ``admin`` for all spaces, else ``Forbidden`` is raised.
 
-        If nothing is marked with ``subject``, but with an id that differs only in case or blanks,
-        the erasure is recorded and ``UnknownName`` is raised, with those ids in its details under
-        ``similar``. Their data stays.
+        Two refusals come before anything is erased. ``UnknownName``: nothing is marked with
+        ``subject``, but something with an id that differs only in case or blanks; its details have
+        those ids under ``similar``, and ``keep_doubtful`` overrides it. ``ConditionFailed``: edits
+        have mixed the person's data with that of others in a value, document or file.
 
         An event in ``places`` is erased with this node's rejected copies of it, its undo event and
         its stream's summaries; a task with its result; and a fact with its verdicts. Idempotency

@@ -44,6 +44,7 @@ def erasure(random: Random, number: int, _machines: int) -> Drawing:
         fact = {"space": [_SPACE], "key": key_of(name), "name": name}
         return "remember", {**fact, "verb": verb, "said": {"text": text}, **options}
     if chance < 0.27:
+        key += "".join(about)  # An edit cannot add a person to a document.
         place: dict[str, Any] = {"space": [_SPACE], "key": key, "position": random.randrange(9)}
         return "edit", {**place, "insert": text, "delete": 0, "retries": 2, **options}
     if chance < 0.35:
@@ -62,4 +63,9 @@ def erasure(random: Random, number: int, _machines: int) -> Drawing:
         kind = random.choice(("register", "set", "log", "map"))
         return write(operation(_SPACE, kind, key, "delete"))
     count = random.choice((1, 1, 1, 3))
-    return write(*random.sample(rows, count), observe=random.random() < 0.2, **options)
+    rows = random.sample(rows, count)
+    if about and (marked := [row for row in rows if row[1] != "counter"]):
+        rows = marked
+    elif about:
+        options["about"] = []  # A counter refuses a mark.
+    return write(*rows, observe=random.random() < 0.2, **options)

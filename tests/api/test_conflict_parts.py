@@ -129,12 +129,14 @@ def test_chosen_side_keeps_merged_edits_and_all_persons(regions, place, door, au
     assert [side.metadata["s"] for side in place.read(eu).siblings] == [["eu", "us"]]
 
 
-def test_erasure_of_the_losers_person_reaches_the_settlement(regions):
+def test_settlement_is_about_the_losers_person_whose_erasure_it_holds_up(regions):
     eu, us = clash(regions)
     us.settle(side_of("us"), follow=False)
-    regions.sync("us").erase("eu", reason="asked")
+    assert [mention.key for mention in regions.sync("us").mentions(about="eu")] == ["ada"]
+    with pytest.raises(ConditionFailed, match="nothing was erased"):
+        regions.sync("us").erase("eu", reason="asked")
     regions.converge()
-    assert eu.get("ada") is us.get("ada") is None
+    assert eu.get("ada") == us.get("ada") is not None
 
 
 def test_chosen_side_with_an_expiry_does_not_end_the_edits_of_others(regions):

@@ -64,10 +64,20 @@ def regions():
 
 
 def edit_apart(
-    regions, earlier=EARLIER, later=LATER, *, write=PLACES["register"][1], first=GAME, schema=Game
+    regions,
+    earlier=EARLIER,
+    later=LATER,
+    *,
+    write=PLACES["register"][1],
+    first=GAME,
+    schema=Game,
+    marks=True,
 ):
     """Return both regions' spaces after concurrent writes; their parent has the schema."""
-    eu, us = [regions.sync(name).session(about=name).space("games", "may") for name in regions]
+    eu, us = [
+        regions.sync(name).session(about=name if marks else ()).space("games", "may")
+        for name in regions
+    ]
     if schema:
         regions.sync("eu").space("games").set_policy(Policy(schema=schema))
     write(eu, first)
@@ -154,14 +164,14 @@ def test_stale_write_merges_as_declared(regions, way):
 
 
 def test_write_with_a_base_can_choose_what_would_be_read_without_the_schema(regions):
-    _, us = edit_apart(regions)
+    _, us = edit_apart(regions, marks=False)
     read = us.register("game").read()
     us.register("game").set(read.value | {"best": 3}, base=read)
     assert us.get("game") == MERGED | {"best": 3}
 
 
 def test_write_is_stored_though_it_fails_the_schema(regions):
-    _, us = edit_apart(regions)
+    _, us = edit_apart(regions, marks=False)
     us.update("game", lambda game: game | {"level": "last"})
     assert us.get("game") == MERGED | {"level": "last"}
 
@@ -210,7 +220,7 @@ def test_other_values_and_datatypes_of_the_space_are_read_as_before(regions):
         space.multi_value("votes").set(number)
         space.map("usage").apply("best", "counter", "increment", number)
 
-    _, us = edit_apart(regions, 7, 3, write=write, first=1)
+    _, us = edit_apart(regions, 7, 3, write=write, first=1, marks=False)
     assert us.get("note")["best"] == 3
     assert sorted(us.multi_value("votes").get()) == [3, 7]
     assert us.map("usage").get("best") == 11

@@ -463,8 +463,8 @@ def test_three_regions_keep_each_change_that_no_other_region_touched(steps, seed
 
 
 @pytest.mark.parametrize("way", ["base", "update", "transaction"])
-def test_derived_value_is_about_its_former_persons_and_those_of_the_session(regions, way):
-    team(regions, "eu", about="ada").put("ada", PROFILE)
+def test_derived_value_is_about_all_its_former_persons(regions, way):
+    team(regions, "eu", about=["ada", "bo"]).put("ada", PROFILE)
     session, new = regions.sync("eu").session(about="bo"), {**PROFILE, "city": "Oslo"}
     register = session.space("team").register("ada")
     if way == "update":

@@ -107,7 +107,7 @@ def test_honest_repetition_raises_nothing_and_writes_nothing() -> None:
         memory = regions.sync("eu")
         for name, (first, again) in SAME_WRITES.items():
             done = write(memory, first, name)
-            repeated = write(memory, again, name, about="ann")
+            repeated = write(memory, again, name, author="ann")
             assert repeated.repeated, name
             assert (repeated.dot, repeated.count) == (done.dot, done.count)
 
@@ -225,7 +225,10 @@ def test_erasure_removes_the_digests_that_may_cover_its_keys(tmp_path: Path) -> 
     url = f"sqlite:///{tmp_path}/store.db"
     blocks: dict[str, tuple[Block, dict[str, str]]] = {
         "stays": (lambda shop: shop.put("bob", 1), {"about": "bob"}),
-        "lost": (lambda shop: (shop.put("zelda", 1), pay(shop)), {"about": "zelda"}),
+        "lost": (
+            lambda shop: (shop.put("zelda", 1), shop.log("paid").append(1)),
+            {"about": "zelda"},
+        ),
         "zelda's delete": (lambda shop: shop.delete("zelda's cart"), {"about": "zelda"}),
         "beside": (lambda shop: (shop.put("x", 1), shop.delete("zelda's list")), {}),
         "path": (lambda shop: (shop.map("m").set("a", 1), shop.map("m").remove("zelda")), {}),

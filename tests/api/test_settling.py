@@ -10,7 +10,16 @@ from queue import SimpleQueue
 
 import pytest
 
-from crdtmem import Closed, InvalidValue, Memory, Observed, Policy, SyncMemory, settle
+from crdtmem import (
+    Closed,
+    ConditionFailed,
+    InvalidValue,
+    Memory,
+    Observed,
+    Policy,
+    SyncMemory,
+    settle,
+)
 from tests.support.memories import fresh_url, opened
 from tests.support.waiting import Scenario, eventually_answered
 
@@ -128,6 +137,10 @@ def test_settlement_has_persons_and_expiry_of_its_sources(kind, answer):
         assert [await place.settle(decide, follow=False) for _ in range(2)] == [1, 0]
         merged = (3, ["ann", "bob"], second[2])
         assert await place.held("k") == [(first, second, merged)[answer - 1]]
+        if answer == 3 and kind is Values:
+            with pytest.raises(ConditionFailed, match="mixed the person's data"):
+                await place.memory.erase("bob", reason="asked")
+            return
         await place.memory.erase("bob", reason="asked")
         assert await place.held("k") == ([first] if answer == 1 else [])
 

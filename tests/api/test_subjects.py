@@ -28,7 +28,6 @@ async def _write_everywhere(space: Any) -> None:
     await space.map("plan").set("Alice-member", "Alice-value")
     await space.log("talk").append("Alice-entry")
     await space.document("draft").update(_update("Alice-text"))
-    await space.counter("visits").increment(3)
     await space.facts.add("Alice-fact likes tea", tags=["Alice-tag"])
     for number in range(3):
         await space.stream("said").publish(f"Alice-event {number}")
@@ -45,6 +44,7 @@ def test_data_of_a_subject_leaves_reads_and_disk(tmp_path: Path) -> None:
         async with await opened(f"sqlite:///{tmp_path}/agents.db") as memory:
             await _write_everywhere(memory.session(author="bot", about="alice").space("notes"))
             notes = memory.space("notes")
+            await notes.counter("visits").increment(3)
             await notes.put("weather", "Bob-rain")
             await notes.stream("said").publish("Bob-event")
             assert len(await notes.facts.recall("who likes tea?", everybody=True)) == 1
@@ -347,8 +347,8 @@ def test_idempotency_keys_leave_the_disk_and_retries_still_count_once(tmp_path: 
 
     async def call(memory: Memory, identity: str) -> int:
         """Write a ticket about Alice and count it, as one operation."""
-        async with memory.session(about="alice").transaction(operation_id=identity) as both:
-            both.space("tickets").put(identity[-1], "called")
+        async with memory.transaction(operation_id=identity) as both:
+            both.space("tickets", about="alice").put(identity[-1], "called")
             both.space("visits").counter("calls").increment()
         return await memory.space("visits").counter("calls").get()
 

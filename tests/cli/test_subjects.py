@@ -40,7 +40,7 @@ def test_erasure_that_finds_nothing_says_so_and_names_a_similar_id(ask: Run) -> 
     assert said.startswith("found nothing about bob")
     assert "which found nothing: [erased] [erased] asked" in ask("receipt", said.split()[-1]).out
     assert "complete, found nothing" in ask("receipt").out
-    assert "the data of 'alice' stays" in ask("erase", "Alice", *options, code=4).err
+    assert "some is about 'alice'" in ask("erase", "Alice", *options, code=4).err
     assert ask("erase", "alice", *options).out.startswith("erased 1 entry")
 
 

@@ -22,7 +22,7 @@ _RESENT = {
     "a repetition only adds a line to the audit log": "record",
     "it changes nothing": (
         "status members member_changes peers links regions keyring rescue_list verify stranded "
-        "shard_records load api_keys erasure_sources receipt erasures audit"
+        "shard_records load api_keys check_erasure erasure_sources receipt erasures audit"
     ),
 }
 

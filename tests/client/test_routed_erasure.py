@@ -7,8 +7,9 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 
-from crdtmem import Facts, Forbidden, UnknownName, Unreachable
+from crdtmem import ConditionFailed, Facts, Forbidden, UnknownName, Unreachable
 from crdtmem.api.shards.tenants import backend_of
+from crdtmem.client.routed_erasure import RoutedErasure
 from tests.api.erasures import is_erasure_complete
 from tests.support.inside import run
 from tests.support.relays import hurried
@@ -54,11 +55,11 @@ def test_similar_id_is_an_error_only_if_no_shard_has_the_given_one() -> None:
             memory = await fleet.client()
             await memory.space("shop").facts.add("A chain of gold.", user="mira")
             with pytest.raises(UnknownName) as error:
-                await memory.erase("MIRA", reason="asked")
+                await memory.erase("MIRA", reason="asked", places=await memory.mentions("gold"))
             assert list(error.value.details["similar"]) == ["mira"]
             await memory.space("mail").facts.add("A chain of mails.", user="Mira")
             await memory.erase("Mira", reason="asked")
-            assert [one["found"] for one in await memory.erasures()] == ["marks", "nothing"]
+            assert [one["found"] for one in await memory.erasures()] == ["marks"]
             assert await _left(memory) == ["A chain of gold."]
             await memory.space("mail").put("k", "gold")
             exported = [one["space"] async for one in memory.export(about="x", words="gold")]
@@ -151,5 +152,27 @@ def test_marked_deletions_on_two_shards_lose_the_name_and_can_still_be_undone() 
             assert not fleet.files_with("gone-name")
             await memory.undo(author="bot", since=0)
             assert [await memory.space(one).get("city") for one in ("crm", "shop")] == ["Rome"] * 2
+
+    run(play)
+
+
+def test_refusal_of_one_shard_comes_before_any_erases_or_names_those_that_have(monkeypatch) -> None:
+    async def play() -> None:
+        async with fleet_of(THREE) as fleet:
+            memory = await fleet.client()
+            await memory.session(about="mira").space("mail").put("letter", 1)
+            await memory.space("shop").put("stock", 500)
+            await memory.session(about=["mira", "noor"]).space("shop").put("stock", 498)
+            with pytest.raises(ConditionFailed, match=r"^nothing was erased"):
+                await memory.erase("mira", reason="asked")
+            assert await memory.space("mail").keys() == ["letter"]
+            assert await memory.erasures() == []
+            # As if the value had been written between the check and the erasure.
+            monkeypatch.setattr(RoutedErasure, "check", AsyncMock())
+            with pytest.raises(ConditionFailed, match="; on another shard") as error:
+                await memory.erase("mira", reason="asked")
+            assert " is done on shards " in error.value.state_left
+            assert await memory.space("mail").keys() == []
+            assert await memory.space("shop").get("stock") == 498
 
     run(play)

@@ -51,7 +51,7 @@ class Scene:
 async def _write(memory: Memory, author: str, drink: str) -> str:
     space = memory.session(author=author, about="ann").space("s")
     await space.facts.of(user="ann").add(f"Ann drinks {drink}.", key="drink")
-    await space.counter("cups").increment(len(drink))
+    await memory.session(author=author).space("s").counter("cups").increment(len(drink))
     return (await space.put("drink", drink)).dot
 
 

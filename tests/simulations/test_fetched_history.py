@@ -29,6 +29,12 @@ from tests.simulations.history_scene import KEYS, Scene
 
 
 @pytest.fixture
+def edits_add_persons(monkeypatch):
+    """Lets an edit add a person to a document, as one of 0.8.0 did."""
+    monkeypatch.setattr("crdtmem.crdt.datatypes.document.require_same_persons", lambda *_: None)
+
+
+@pytest.fixture
 def tiny_pages(monkeypatch):
     """Send one batch a page, and rest a tenth of a second after each."""
     monkeypatch.setattr(history_source, "PAGE_BYTES", 1)
@@ -249,6 +255,7 @@ def test_pages_are_small_on_a_thin_link(monkeypatch):
 
 
 @pytest.mark.smoke
+@pytest.mark.usefixtures("edits_add_persons")
 def test_erased_document_leaves_the_snapshot_of_a_replaced_node():
     scene, edit = Scene(), {"space": ["s"], "key": "notes", "position": 0, "delete": 0}
     scene.do(scene.a, "edit", {**edit, "insert": text(100)})
@@ -285,6 +292,7 @@ def test_batches_out_of_order_are_not_stored(monkeypatch):
 
 
 @pytest.mark.smoke
+@pytest.mark.usefixtures("edits_add_persons")
 def test_document_that_an_erasure_has_removed_within_the_gap_is_erased_before_it_too():
     scene, edit = Scene(), {"space": ["s"], "key": "notes", "position": 0, "delete": 0}
     scene.do(scene.a, "edit", {**edit, "insert": text(100)})

@@ -99,6 +99,10 @@ class WriteView(Protocol):
         """Whether the operation repeats an earlier write, for an undo, a rescue or an import."""
 
     @property
+    def subjects(self) -> frozenset[str]:
+        """The persons whom the operation or its transaction names."""
+
+    @property
     def key(self) -> str:
         """The key that the operation addresses."""
 
@@ -171,10 +175,6 @@ class WriteView(Protocol):
 class ClaimView(WriteView, Protocol):
     """The view of an operation that writes a claim of a fact."""
 
-    @property
-    def subjects(self) -> frozenset[str]:
-        """The persons whom the operation or its transaction names."""
-
     def put_outlasting(
         self,
         entries: Sequence[Entry],
@@ -197,6 +197,9 @@ class ChangeView(WriteView, Protocol):
 
     def reader(self) -> Reader:
         """Return the reader of the key or member."""
+
+    def persons_of_edit(self, edited: Sequence[Entry]) -> frozenset[str]:
+        """Return the persons of edited entries. Raises ``InvalidValue`` if the write adds any."""
 
     def put_changes(self, base: Any, value: Any, field: Field | None = None) -> int:
         """Stage the present value with the differences between two others; returns its dot."""

@@ -43,8 +43,9 @@ from crdtmem.crdt.datatypes.base import (
 )
 from crdtmem.crdt.datatypes.log import canonical_order
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Entry, Field, Slot
+from crdtmem.crdt.file_keys import file_of
 from crdtmem.crdt.slices import finish, sliced
-from crdtmem.crdt.subjects import persons_of
+from crdtmem.crdt.subjects import persons_of, require_same_persons
 from crdtmem.errors import ConditionFailed, InvalidValue
 
 COMPACT_AT_COUNT: Final = 64
@@ -107,6 +108,10 @@ class DocumentType(NestedType):
         # Imported here, so that programs without documents do not load pycrdt.
         from crdtmem.crdt.datatypes.yjs_updates import check_update
 
+        # The record of a file decides whose it is.
+        is_checked = view.subjects and not view.restores and file_of(view.key) is None
+        if is_checked and (content := visible([e for _, held in view.fields() for e in held])):
+            require_same_persons(view.key, view.subjects, [persons_of(content)])
         return view.put(check_update(data), (), OWN_DOT)
 
     def restate(self, field: Any, value: Any) -> Call:

@@ -16,7 +16,7 @@ Each place has exactly one field. Fields that this program cannot read are ignor
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable, Iterator, Mapping
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 from functools import cache, lru_cache
 from typing import Any, Final, NamedTuple
 
@@ -265,6 +265,16 @@ class MemberView:
         view: Any = self._view
         reader: Reader = view.reader().of_member(member_field(self.path, self.datatype))
         return reader
+
+    @property
+    def subjects(self) -> frozenset[str]:
+        """The persons whom the operation or its transaction names."""
+        return self._view.subjects
+
+    def persons_of_edit(self, edited: Sequence[Entry]) -> frozenset[str]:
+        """Return the persons of edited entries. Raises ``InvalidValue`` if the write adds any."""
+        view: Any = self._view
+        return frozenset(view.persons_of_edit(edited))
 
     def put_changes(self, base: Any, value: Any, field: Field | None = None) -> int:
         """Stage the present value with the differences between two others; returns its dot."""

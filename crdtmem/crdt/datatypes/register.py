@@ -59,7 +59,7 @@ class _SingleField(FlatType):
             kept = {name: item for name, item in present.items() if name not in changed}
             written = {name: frozen[name] for name in changed if name in frozen}
             frozen = dict(sorted({**kept, **written}.items()))
-        return view.put(frozen, view.supersede(view.slot()))
+        return view.put(frozen, view.supersede(view.slot()), about=view.persons_of_edit(live))
 
     def delete(self, view: WriteView) -> None:
         """Remove the observed entries. A concurrent write survives."""

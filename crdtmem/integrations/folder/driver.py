@@ -19,7 +19,7 @@ from crdtmem.api.files.copies import Copies
 from crdtmem.api.files.paths import is_conflict_path
 from crdtmem.api.files.writer import FILE_BYTES
 from crdtmem.crdt.version_vector import Context
-from crdtmem.errors import ConditionFailed, ConfigError, Forbidden, LimitExceeded
+from crdtmem.errors import ConditionFailed, ConfigError, Forbidden, InvalidValue, LimitExceeded
 from crdtmem.integrations.folder import steps
 from crdtmem.integrations.folder.deletion_guard import Consent, DeletionGuard
 from crdtmem.integrations.folder.disk import OWN_FOLDER, LocalFolder, path_to_rescan, removal_of
@@ -346,13 +346,13 @@ class Folder:
     async def _write(self, path: str, data: bytes, base: Any) -> Any:
         try:
             return await self._copies.write(path, data, base)
-        except (Forbidden, LimitExceeded) as error:
+        except (Forbidden, InvalidValue, LimitExceeded) as error:
             return steps.StepRefusal(error.message)
 
     async def _rename(self, old: str, new: str) -> bool:
         try:
             is_done = await self._copies.rename(old, new)
-        except Forbidden:
+        except Forbidden, InvalidValue:
             return False
         return self._done(f"sent: renamed to {new}", old, is_done)
 

@@ -32,7 +32,7 @@ from crdtmem.replica.wait_queue import not_a_member, not_covered
 
 _NEEDS_STATE: Final = READS | {
     "spaces", "moment", "backup", "api_keys", "create_api_key", "revoke_api_key", "audit",
-    "move_facts", "hand_over", "release", "erasure_sources", "shard_records",
+    "move_facts", "hand_over", "release", "check_erasure", "erasure_sources", "shard_records",
 }  # fmt: skip
 """The verbs that are refused: those whose answer would be wrong without the cluster's state."""
 

@@ -30,7 +30,8 @@ class _KeyedFiles(Files):
     """Files whose next change has an operation id."""
 
     def __init__(self, session: Session, space: SpaceName, operation_id: bytes) -> None:
-        super().__init__(session._backend, space, self._commit, trust=session.options.trust)
+        by = session.options
+        super().__init__(session._backend, space, self._commit, trust=by.trust, about=by.about)
         self._session, self._plain = session, session.space(space).files
         self._keyed = Session(session._backend, replace(session.options, operation_id=operation_id))
         self._is_written = False
@@ -46,14 +47,14 @@ class _KeyedFiles(Files):
         await self._plain._keep_overwritten(path, merged, source)
 
     async def _commit(
-        self, operations: Iterable[Operation], *, locally: bool = False, trust: int | None = None
+        self, operations: Iterable[Operation], *, locally: bool = False, **how: Any
     ) -> Committed:
         steps = list(operations)
         # A transaction that is full of records may be followed by more of the same folder.
         is_last = 0 < sum(map(_is_record, steps)) < FILES_PER_WRITE
-        # Only the conflict copy of a less trusted writer names a trust.
-        if self._is_written or not is_last or trust is not None:
-            return await self._session._commit_steps(steps, locally=locally, trust=trust)
+        # Only a conflict copy has further options.
+        if self._is_written or not is_last or how:
+            return await self._session._commit_steps(steps, locally=locally, **how)
         committed = await self._keyed._commit_steps(steps, locally=locally)
         if committed.repeated:
             raise Overtaken

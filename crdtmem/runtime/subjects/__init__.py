@@ -4,7 +4,8 @@
 
 - ``requests``: searches for a subject, and writes the record of an erasure.
 - ``places``, ``names``: the places that an erasure removes, and those that it renames.
-- ``similar_names``: tells the caller of an erasure that finds nothing of ids like the given one.
+- ``shared_values``: refuses an erasure that would delete a value which is also the data of others.
+- ``similar_names``: finds the ids like that of an erasure which finds nothing.
 - ``copy_search``: the copies of entries that a search for words has found.
 - ``unmarked``, ``logged_entries``: a person's entries that lack the mark, in state and log.
 - ``old_forms``: stored copies that do not name their subject, and the erasures that missed them.

@@ -1,8 +1,8 @@
 """Answers a request for an erasure that another attempt has recorded already.
 
-The repetition erases nothing, but ends like the first attempt: once reads no longer show the data,
-and with the same warning of a mistaken name. It is refused if it asks for anything that the erasure
-leaves. A record cannot hold the words of a search, so the entries that they found are compared.
+The repetition erases nothing, but ends like the first attempt: once reads no longer show the data.
+It is refused if it asks for anything that the erasure leaves. A record cannot hold the words of a
+search, so the entries that they found are compared.
 """
 
 from __future__ import annotations
@@ -17,32 +17,24 @@ from crdtmem.crdt.datatypes.codes import DOCUMENT, FACT
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import as_siblings, dot_text, pack_dot, parse_dot
 from crdtmem.crdt.streams.event import EventRow
-from crdtmem.crdt.subjects import FOUND_MARKS, Erasure, author_token
+from crdtmem.crdt.subjects import Erasure, author_token
 from crdtmem.crdt.table_walks import TableViews
 from crdtmem.crdt.text.counted import counted
-from crdtmem.crdt.text.spelling import composed
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.subjects.mentions import Mention
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.slices import Slicer
-from crdtmem.runtime.subjects.similar_names import names_like, refuse_mistaken_name
 
 _POLL_S: Final = 0.01
 
 
 async def answer_repetition(
-    runtime: Runtime,
-    slicer: Slicer,
-    erasure: Erasure,
-    name: str,
-    derived: bool,
-    replaced: Iterable[str],
-    events: AsyncIterable[list[EventRow]],
+    runtime: Runtime, erasure: Erasure, name: str, derived: bool, replaced: Iterable[str]
 ) -> None:
-    """Wait until the removals of an erasure are staged; ``events`` are those about the person.
+    """Wait until the removals of an erasure are staged.
 
     Raises ``InvalidValue`` if the request asks for another person, or for more than the erasure
-    has done, and the errors of ``refuse_mistaken_name``.
+    has done.
     """
     asks_more = (derived and erasure.derived is False) or not (
         erasure.first_us or erasure.authors.issuperset(map(author_token, replaced))
@@ -55,10 +47,6 @@ async def answer_repetition(
         if not replica.writable or replica.halted is not None:
             break  # The caller's next write raises the reason.
         await asyncio.sleep(_POLL_S)
-    if erasure.found != FOUND_MARKS:
-        similar = await names_like(runtime, slicer, name, events)
-        others = {one for one in similar if composed(one) != composed(name)}
-        refuse_mistaken_name(runtime, erasure.id, name, others)
 
 
 async def refuse_other_places(

@@ -26,6 +26,7 @@ from functools import partial
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
+from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.operation_ids import is_generated
 from crdtmem.crdt.policy import ERASURES_SPACE
@@ -43,8 +44,8 @@ from crdtmem.runtime.executor import Executor, InStore, Pause, Procedure, Quiet
 from crdtmem.runtime.history_expiry import (
     ExpiryPoint,
     HistoryExpiry,
-    forget_ends,
-    read_space_beginnings,
+    hashed_name,
+    note_ends,
 )
 from crdtmem.runtime.subjects.dropped_names import is_dropped
 from crdtmem.runtime.subjects.log_survey import LogSurvey
@@ -165,9 +166,9 @@ class SubjectScrub:
         ends[ERASURES_SPACE] = ExpiryPoint(through, joined)
         point = Beginning(joined, order, executor.date_us())
         yield from self._expiry.redact(ordinals, survey.redacted, ends, point)
-        if erased.drops:
-            yield InStore(partial(forget_ends, store, partial(is_dropped, erased), ERASURES_SPACE))
-            executor.space_beginnings = yield InStore(partial(read_space_beginnings, store))
+        if erased.erasures:
+            renamed = partial(_name_to_keep, erased, is_upgraded=engine.epoch.is_upgraded)
+            executor.space_beginnings = yield InStore(partial(note_ends, store, {}, renamed))
         kept = LogSurvey(copy(erased), joined)
         yield InStore(partial(kept.feed_quarantine, store, survey.gone))
         steps = store.rewrite_quarantined(kept.redact_quarantined_record)
@@ -225,6 +226,14 @@ class SubjectScrub:
             note.add(Operation(space, StreamType.code, stream, name, tuple(given)))
             note.finalize(engine.limits)
             executor.attempt(partial(engine.submit, None, note, executor.steady_us()))
+
+
+def _name_to_keep(erased: ErasedSubjects, name: SpaceName, *, is_upgraded: bool) -> SpaceName:
+    """Return the name under which the beginning of a space's history stays after an erasure."""
+    if is_upgraded:
+        return hashed_name(name)
+    # Members of the previous release ask for these names, and know no hashes.
+    return ERASURES_SPACE if is_dropped(erased, name) else name
 
 
 def _forget_in_memory(engine: Engine, erased: ErasedSubjects, survey: LogSurvey) -> Procedure[None]:

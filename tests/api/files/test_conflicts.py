@@ -29,7 +29,7 @@ def regions() -> Iterator[Regions]:
 def clash(regions: Regions, base: Any = BASE, anns: Any = ANNS, bobs: Any = BOBS) -> Any:
     """Let Ann and then Bob write during a cut, and return the space in Bob's region."""
     if base is not None:
-        files_in(regions, "eu").write("a.md", base)
+        regions.sync("eu").session(about=["ann", "bob"]).space("notes").files.write("a.md", base)
         regions.converge()
     regions.cut("eu")
     for region, author, content in ("eu", "ann", anns), ("us", "bob", bobs):

@@ -45,20 +45,19 @@ def test_file_stays_about_a_person_whoever_changes_it() -> None:
     async def scene() -> None:
         async with await opened("memory:") as memory:
             own = memory.session(about="alice").space("files").files
-            others = memory.session(about="bob").space("files").files
             plain = memory.space("files").files
             for name in ("text.md", "small.bin", "large.md", "grows.md", "shrinks.md", "moved.md"):
                 content = _LARGE if name in ("large.md", "shrinks.md") else "Alice\n"
                 await own.write(name, content.encode() if name.endswith("bin") else content)
-            await others.str_replace("text.md", "Alice", "Alice and Bob")
+            await plain.str_replace("text.md", "Alice", "Alice and Bob")
             await plain.write("small.bin", b"Alice, too")
-            await others.write("large.md", f"{_LARGE} and Bob")
+            await plain.write("large.md", f"{_LARGE} and Bob")
             await plain.write("grows.md", _LARGE)
             await plain.write("shrinks.md", "Alice, too")
-            await others.rename("moved.md", "elsewhere.md")
+            await plain.rename("moved.md", "elsewhere.md")
             await plain.write("kept.md", "Bob")
-            found = await memory.mentions(about="bob")
-            assert {one.about for one in found} == {("alice", "bob")}
+            found = await memory.mentions(about="alice")
+            assert {one.about for one in found} == {("alice",)}
             assert {key.partition("//")[0] for key in await _erased(memory)} == {"kept.md"}
 
     asyncio.run(scene())

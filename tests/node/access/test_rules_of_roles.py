@@ -32,7 +32,7 @@ _OPERATORS: Final = {
     "keyring", "rotate", "leave", "api_keys", "create_api_key", "revoke_api_key", "audit",
     "regions", "retire",
     "invite", "erase", "erasures", "receipt", "stranded", "reclaim", "move_facts", "hand_over",
-    "release", "load", "record", "erasure_sources", "shard_records",
+    "release", "load", "record", "check_erasure", "erasure_sources", "shard_records",
 }  # fmt: skip
 _OF_TEAM: Final = (("team", "notes"), ("team", "tasks"), ("team", "threads", "t", "-"))
 

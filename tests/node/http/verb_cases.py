@@ -549,6 +549,7 @@ def _cases_of_subjects() -> list[Case]:
         Case("hand_over", (_TWO_SHARDS, 1, "heir"), None, refused="not_covered"),
         Case("shard_records", (1, (0,) * 64), None, refused="not_covered"),
         Case("release", (2,), None, refused="not_covered"),
+        Case("check_erasure", ("nobody",), None),
         Case("erasure_sources", ("nobody", (), ()), None),
         Case("erasures", (), asks("GET", "/v1/admin/erasures", part="erasures"), _lists),
         Case("receipt", ("none", ""), asks("POST", "/v1/admin/receipt", {"id": "none"}),

@@ -44,8 +44,12 @@ def _note(step: Step, path: str, content: str | None) -> None:
 
 @rule
 def write_file(step: Step) -> None:
-    path, line = step.one_of(*PATHS), f"{step.text('file')} is noted\n"
-    files, old = step.marked.files, step.model.files[step.labels].get(path)
+    path = step.one_of(*PATHS)
+    if (old := step.model.files[step.labels].get(path)) is not None:
+        refused = MEMORY.session(about="a stranger").space(*step.labels).files
+        step.refused(refused.write(path, "other words"), "invalid_value")
+        step.person = ""
+    files, line = step.marked.files, f"{step.text('file')} is noted\n"
     before = step.cluster.settle()
     if not old:
         how = [files.write(path, line)] + ([files.create(path, line)] if old is None else [])

@@ -146,7 +146,9 @@ def switch_flag(step: Step) -> None:
 @rule
 def count(step: Step) -> None:
     place, amount = step.place(step.one_of("counter", "g_counter"), "visits"), step.one_of(1, 7)
-    counter = handle(step.marked, place)
+    if step.person:
+        step.refused(handle(step.marked, place).increment(amount), "invalid_value")
+    counter = handle(step.authored, place)
     match "up" if place.datatype == "g_counter" else step.one_of("up", "down", "reset"):
         case "up":
             step.write(counter.increment(amount))
@@ -211,12 +213,16 @@ def change_log(step: Step) -> None:
 
 @rule
 def edit_document(step: Step) -> None:
-    place, words = step.place("document", "minutes"), f"{step.text('document')} ü🚆 "
-    document = step.marked.document(place.key)
-    step.read(document.load())
+    place = step.place("document", "minutes")
+    step.read(step.marked.document(place.key).load())
     copy = Doc()
     copy.apply_update(bytes.fromhex(step.cluster.run(lambda: _update_of(step, place))))
     notes, state = copy.get("notes", type=Text), copy.get_state()
+    if state != Doc().get_state():
+        refused = MEMORY.session(about="a stranger").space(*step.labels).document(place.key)
+        step.refused(refused.append_text("notes", "x"), "invalid_value")
+        step.person = ""
+    document, words = step.marked.document(place.key), f"{step.text('document')} ü🚆 "
     end = len(str(notes))
     match step.one_of("edit", "update", "characters"):
         case "edit":
@@ -279,8 +285,10 @@ def check_blob(step: Step, place: Place) -> None:
 def commit_transaction(step: Step) -> None:
     """Commit two writes together, twice with one operation id: they count once."""
     value, space = step.text("value"), IT.space(*step.labels)
-    steps = space.put(REGISTERS[0], value), space.counter("visits").increment(3)
-    transaction = step.session.transaction(operation_id=f"order-{len(step.model.tags)}")
+    marked = IT.space(*step.labels, about=step.person) if step.person else space
+    steps = marked.put(REGISTERS[0], value), space.counter("visits").increment(3)
+    session = MEMORY.session(author=step.author)
+    transaction = session.transaction(operation_id=f"order-{len(step.model.tags)}")
     step.write(within(transaction, *steps))
     step.write(within(transaction, *steps), is_retry=True)
     register, counter = step.place("register", REGISTERS[0]), step.place("counter", "visits")

@@ -226,7 +226,7 @@ def test_untagged_writes_go_by_their_place() -> None:
 def test_counters_keep_their_totals() -> None:
     world = World()
     (node,) = world.cluster("a")
-    _write(node, "counter", "visits", "increment", 3)
+    _submit(node, Operation(SPACE, DATATYPES["counter"].code, "visits", "increment", (3,)))
     _erase(node, "one")
     world.until(lambda: node.engine.replica.erased.erasures, "erasure")
     _settle(world, [node])

@@ -93,12 +93,14 @@ def test_repetition_is_refused_for_a_place_that_only_the_history_holds():
     with_memory(fresh_url(), body)
 
 
-def test_repetition_warns_of_a_mistaken_name_again():
+def test_mistaken_name_is_refused_again_and_leaves_its_id_unused():
     async def body(memory):
         await _of_ann(memory).put("k", 1)
         for _ in range(2):
-            with pytest.raises(UnknownName, match="stays"):
+            with pytest.raises(UnknownName, match="nothing was erased"):
                 await memory.erase("Ann", **_ASKED)
+        await memory.erase("ann", **_ASKED)
+        assert await memory.space("s").keys() == []
 
     with_memory(fresh_url(), body)
 

@@ -112,7 +112,7 @@ def test_marked_deletion_of_a_moved_fact_stays_one_version_of_its_history():
 def test_counter_of_a_map_that_an_unmarked_session_deletes_leaves_no_name():
     async def body(memory):
         marked = memory.session(about="gone-name").space("s").map("m")
-        await marked.apply("visits", "counter", "increment", 1)
+        await memory.space("s").map("m").apply("visits", "counter", "increment", 1)
         await marked.set("city", "gone-city")
         await memory.space("s").map("m").delete()
         await memory.erase("gone-name", reason="asked")

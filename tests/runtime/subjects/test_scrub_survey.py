@@ -18,6 +18,7 @@ from crdtmem.crdt.policy import (
 )
 from crdtmem.crdt.subjects import DONE, ERASURE, SEEN
 from crdtmem.crdt.version_vector import VersionVector
+from crdtmem.replica.staging import views
 from crdtmem.replica.subjects.erased import erase_operations, erasure_transactions
 from crdtmem.runtime.subjects import log_survey, scrub
 from crdtmem.runtime.subjects.dropped_names import is_dropped
@@ -44,6 +45,12 @@ def surveyed(erased, records, searched=0):
     return survey
 
 
+@pytest.fixture
+def marked_resets(monkeypatch):
+    """Lets the deletion of a map mark the resets of its counters, as that of 0.8.0 did."""
+    monkeypatch.setattr(views, "is_of_counter", lambda *_: False)
+
+
 def gone(survey):
     return [sequence for sequence in range(20) if 1 << 64 | sequence in survey.gone]
 
@@ -53,7 +60,7 @@ def test_marked_entries_and_labels_go_but_totals_and_later_writes_stay(form):
     node = KernelNode()
     node.put("plain", 1)
     node.put("marked", 2, metadata=ANN)
-    node.commit(operation("counter", "n", "increment", 3), metadata=ANN)
+    node.commit(operation("counter", "n", "increment", 3))
     node.commit(operation("fact", "f", "write", {"claim": {"text": "tea"}}, metadata=ANN))
     for tag in "before", "after":
         node.commit(operation("fact", "f", "write", {"tags": {tag: True}}))
@@ -119,6 +126,7 @@ def test_removal_at_an_erased_place_goes_although_its_entry_has_left_the_log():
     assert (b"erased-key" in data, b"kept-key" in data) == (False, True)
 
 
+@pytest.mark.usefixtures("marked_resets")
 def test_marked_reset_of_a_counter_in_a_map_stays():
     node = KernelNode()
     node.commit(operation("map", "m", "apply", "c", "counter", "increment", 2))
@@ -127,10 +135,10 @@ def test_marked_reset_of_a_counter_in_a_map_stays():
     assert gone(surveyed(erased_ann(), records_of(node))) == [3]
 
 
-def test_counters_do_not_store_the_subjects_of_their_operations():
-    node = KernelNode()
-    node.commit(operation("map", "m", "apply", "c", "counter", "increment", 2, metadata=ANN))
-    node.commit(operation("counter", "n", "increment", 2, metadata=ANN))
+def test_counters_do_not_store_the_subjects_of_restored_operations():
+    node, restored = KernelNode(), ANN | {"o": "9:2"}
+    node.commit(operation("map", "m", "apply", "c", "counter", "increment", 2, metadata=restored))
+    node.commit(operation("counter", "n", "increment", 2, metadata=restored))
     node.commit(operation("map", "m", "set", "city", "Rome", metadata=ANN))
     assert [b"ann" in one.data for one in records_of(node)] == [False, False, True]
 
@@ -159,6 +167,7 @@ def test_marked_removal_in_the_quarantine_keeps_its_key_unless_the_entry_is_eras
     assert (b"city" in data, b"ann" in data) == (not is_entry_erased, False)
 
 
+@pytest.mark.usefixtures("marked_resets")
 def test_marked_removal_beside_a_reset_is_not_reported_by_each_pass():
     node = KernelNode()
     node.commit(operation("map", "m", "apply", "c", "counter", "increment", 2))

@@ -1,4 +1,4 @@
-"""An erasure that finds nothing says so, and names ids that differ only in case or blanks."""
+"""An erasure that finds only ids that differ in case or blanks is refused, and names them."""
 
 from __future__ import annotations
 
@@ -30,10 +30,13 @@ def test_erasure_names_a_similar_id_and_leaves_its_data(typed, held):
                 await memory.session(about=f"user {number}").space("s").put(str(number), 1)
             table = memory.engine.state.table(("s",), REGISTER)
             assert pack_table(table)
-        with pytest.raises(UnknownName, match="the data of 'ann lee' stays") as error:
-            await memory.erase(typed, reason="asked")
+        places = await memory.mentions("insulin")
+        with pytest.raises(UnknownName, match="some is about 'ann lee'") as error:
+            await memory.erase(typed, reason="asked", places=places)
         assert list(error.value.details["similar"]) == ["ann lee"]
-        assert (await memory.receipt(error.value.details["erasure"]))["found_nothing"]
+        assert await memory.erasures() == []
+        other = await memory.erase(typed, reason="asked", keep_doubtful=True)
+        assert (await memory.receipt(other))["found_nothing"]
         assert len(await memory.mentions("insulin")) == 1
         identity = await memory.erase("ann lee", reason="asked")
         assert "found_nothing" not in await memory.receipt(identity)

@@ -297,7 +297,9 @@ def test_erasure_that_waits_for_a_stopped_member_raises_the_alarm(
     asyncio.run(scene())
 
 
-def test_archived_events_are_searched_by_space_and_spared_by_an_older_copy(tmp_path: Path) -> None:
+def test_archived_events_are_searched_by_space_and_taken_by_a_copy(
+    tmp_path: Path,
+) -> None:
     async def scene(memory: Memory) -> None:
         await _plant(memory)
         await _retain(memory)
@@ -312,7 +314,7 @@ def test_archived_events_are_searched_by_space_and_spared_by_an_older_copy(tmp_p
             assert len([one async for one in memory.export(label, about="alice")]) == count
         older = erasure_of(ERASURE + "e", 1, record_value(b"secret", "alice", (), "", "", 1))
         await copy_erasures(memory.runtime, memory.slicer, [older])
-        assert len(await find_events(memory.runtime, Slicer(), query, None, None)) == 6
+        assert await find_events(memory.runtime, Slicer(), query, None, None) == []
 
     _play(tmp_path, scene)
 

@@ -73,6 +73,7 @@ from crdtmem.api.transfer.importing.planning import (
     content_of,
     identity_of,
     plan,
+    without_counts,
 )
 from crdtmem.api.transfer.importing.records import (
     RecordRow,
@@ -193,7 +194,9 @@ class ImportPlanner:
         redirect: bool,
         restore: bool,
         spread: bool = False,
+        is_personal: bool = False,
     ) -> None:
+        self._is_personal = is_personal
         self._memory = memory
         self._space = space
         self._redirect = redirect
@@ -643,6 +646,8 @@ class ImportPlanner:
             is_present = before is None and await self._unmarked.compare(event) == "same"
             try:
                 operations = plan(event, self._place_of(event), now_us=now_us)
+                if self._is_personal:
+                    operations = without_counts(operations)
                 if is_present:
                     operations = missing_operations(operations)
                 elif before is not None:

@@ -60,7 +60,12 @@ def plan(event: ImportEvent, space: SpaceName, *, now_us: int | None = None) -> 
     if event.user is None:
         return operations
     # The registers and logs have the user's words too, so an erasure has to find them.
-    return [with_added_subjects(operation, (event.user,)) for operation in operations]
+    return [with_added_subjects(step, (event.user,)) for step in without_counts(operations)]
+
+
+def without_counts(operations: list[Operation]) -> list[Operation]:
+    """Leave out the counts of a person's turns and tool calls, which no erasure would reach."""
+    return [step for step in operations if step.datatype != DATATYPES["counter"].code]
 
 
 def author_of(event: ImportEvent) -> str:

@@ -135,7 +135,9 @@ async def import_events(
     ``Space.spread_facts`` finds them. ``on_commit`` is called after each commit. Raises the error
     of the first failing event, with its line and the number of events already written; those stay.
     """
-    planner = ImportPlanner(memory, space, redirect=redirect, restore=restore, spread=spread)
+    planner = ImportPlanner(
+        memory, space, redirect=redirect, restore=restore, spread=spread, is_personal=bool(about)
+    )
     writer = _Writer(memory, on_commit, subjects_of(about) if about else (), planner.copies)
     try:
         for part in chain.from_iterable(map(split_at_references, _parts(events))):

@@ -121,7 +121,7 @@ def test_checksums_of_any_content_equal_those_of_its_rows(
             await space.log(name).append(value)
             await space.map(name).set([text], value)
             await space.set(name).update([text, "b", 1])
-            await space.counter(name).increment(3)
+            await memory.session(author=text).space(name, name).counter(name).increment(3)
             await space.stream(name).publish(value, kind=text, key=text, headers={"h": text})
             await space.facts.add(
                 f"says {text}", key="k", object=value, user=f"u{text}", confidence=confidence,

@@ -17,6 +17,10 @@ async def furnish(memory: Any, text: str, *labels: Any) -> None:
     await ada.set_policy(Policy(quota_keys=1_000))
     await _facts(ada, bob, text)
     await _values(ada, bob, text)
+    unmarked = memory.session(author=f"ada {text}").space(*labels)
+    await unmarked.counter(text).increment()
+    await unmarked.bounded_counter(text).mint(100)
+    await unmarked.bounded_counter(text).consume(30)
     await _events(ada, bob, text)
     await _tasks(ada, text)
 
@@ -34,14 +38,11 @@ async def _values(ada: Any, bob: Any, text: str) -> None:
     await bob.register(text).set(text, observed=Observed())
     await ada.map(text).set(text, 1)
     await bob.map(text).set(text, 2, observed=Observed())
-    await ada.counter(text).increment()
     await ada.set(text).add(text)
     await ada.log(text).extend([text, b"\xff"])
     await ada.blob("scan").write(b"\0" * 10)
     await ada.files.write(f"notes/{text.replace('/', '')}.md", f"{text}\n")
     await ada.files.write("logo", b"\0")
-    await ada.bounded_counter(text).mint(100)
-    await ada.bounded_counter(text).consume(30)
 
 
 async def _events(ada: Any, bob: Any, text: str) -> None:

@@ -184,7 +184,9 @@ def test_erasure_of_a_misspelt_name_names_the_id_and_is_never_green(tmp_path: Pa
         await memory.session(about="alice").space("team").put("city", "Oslo")
         fields = (await look(served, f"{path}?name=Alice")).fields
         answer = await press(served, path, {**fields, "reason": "asked", "repeated": "Alice"})
-        assert answer.code == "unknown_name"
+        assert (answer.code, await memory.erasures()) == ("unknown_name", [])
+        confirmed = {"reason": "asked", "repeated": "Alice", "keep_doubtful": "true"}
+        assert (await press(served, path, fields | confirmed)).status == 303
 
         async def is_complete() -> bool:
             return bool((await memory.erasures())[0]["complete"])

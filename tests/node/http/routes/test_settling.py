@@ -20,7 +20,7 @@ _EDITS = {
 async def _clash(served: Served) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return a listed conflict of a profile's dose and pet, and the body that names it."""
     memory = served.node.memory
-    await memory.space("team").put("ada", _START)
+    await memory.session(about=[*_EDITS]).space("team").put("ada", _START)
     observed = (await memory.space("team").register("ada").read()).observed
     for author, edit in _EDITS.items():
         space = memory.session(author=author, about=author).space("team")
