@@ -228,6 +228,9 @@ class Model:
         Once a judged fact has been changed, the order of later undos decides whether one returns.
         A replacement outlasts the deletion and the correction of the newer fact, but not its undo.
         """
+        if space == group_of(space[:-1], user):
+            held, whole = self.stored_facts(space, user), self.verdicts(space[:-1], user)
+            return tuple({ids: said for ids, said in v.items() if ids[0] in held} for v in whole)
         certain, possible = {}, {}
         for place, claims in self.judged.items():
             if (place.space, place.field) != (space, user):

@@ -16,7 +16,7 @@ from crdtmem.common.thawed import thawed
 from crdtmem.crdt.version_vector import Context
 
 _NAMES: Final = [one.name for one in fields(Fact)]
-_SELDOM_SET: Final = ("object", "decision", "claims", "verdicts")
+_SELDOM_SET: Final = ("object", "decision", "instruction", "claims", "verdicts")
 """The fields beside ``metadata`` that may hold values which a caller can change."""
 _DEFAULTS: Final = {one.name: one.default for one in fields(Fact)}
 _THAWED: Final = thawed(Fact)

@@ -70,11 +70,12 @@ class UserFacts(Facts):
         both = self._space, group_of(self._space, self.scopes["user"])
         return next((space for space in both if space not in places), None)
 
-    async def _former(self, found: Facts) -> Facts:
-        """Return the place that has no facts of the user now, but may have had some."""
+    async def _with_former_place(self, found: Facts) -> Facts:
+        """Return the user's places with the one that has no facts now, but may have had some."""
         other = not self._backend._lacks_groups(self._space) and self._space_besides(found._spaces)
-        is_former = other and await unless_away(is_foreign(self, other)) is False
-        return self._with(other) if other and is_former else found
+        if other and await unless_away(is_foreign(self, other)) is False:
+            return facts_in(self, [*found._spaces, other])
+        return found
 
 
 async def with_other_place(facts: Facts) -> Facts:
@@ -104,6 +105,10 @@ def _passed_on(name: str) -> Callable[..., Any]:
         if "user" not in self.scopes:
             return await method(self, *arguments, **options)
         found, answer, unknown = await self._found(kept_us, is_sure=is_sure), None, None
+        is_past = name in _OF_PAST or options.get("as_of")
+        # One fact of the past that is found needs no other place, but a list may be incomplete.
+        if is_past and name not in ("get", "history"):
+            found = await self._with_former_place(found)
         try:
             # By its class, since a transaction has already registered this call.
             answer = await getattr(type(found), name)(found, *arguments, **options)
@@ -113,10 +118,8 @@ def _passed_on(name: str) -> Callable[..., Any]:
             if name not in _ASKING:
                 raise
             unknown = error
-        again = await self._found(is_sure=True)
-        if again._spaces == found._spaces and (name in _OF_PAST or options.get("as_of")):
-            again = await self._former(found)
-        if again._spaces != found._spaces:
+        again = await (self._with_former_place(found) if is_past else self._found(is_sure=True))
+        if not {*again._spaces} <= {*found._spaces}:
             return await getattr(type(again), name)(again, *arguments, **options)
         if unknown is not None:
             raise unknown

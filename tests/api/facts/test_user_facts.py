@@ -46,6 +46,9 @@ def test_past_of_a_user_without_facts_is_read_in_the_former_place(memory, is_in_
     alice.delete_all()
     assert [*map(str, alice.as_of(added.committed.context))] == [TEA]
     assert alice.history(added.id).versions
+    then = places(memory, "app")[not is_in_group].add("Alice likes rain.").committed.context
+    assert [*map(str, alice.as_of(then))] == ["Alice likes rain."]
+    assert [*map(str, alice.as_of(added.committed.context))] == [TEA]
 
 
 def test_space_that_only_has_the_name_of_a_group_is_not_read(memory):

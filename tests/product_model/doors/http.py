@@ -47,7 +47,10 @@ class Http(AsyncDoor):
             return ROUTES.answer(self, call)
         except NotOffered:
             # A client in another language has no routes for these.
-            if {link.name for link in links_of(call)} & _ONLY_IN_PYTHON:
+            if (names := {link.name for link in links_of(call)}) & _ONLY_IN_PYTHON:
+                raise
+            # Python's code would write these by key, and only the routes of facts find a group.
+            if self.cluster.has_groups and names & {"decided_by", "judge"}:
                 raise
         return super().answer(call)
 
