@@ -55,7 +55,7 @@ class UserFacts(Facts):
             kept.clear()
         known = kept.get(space) or kept.setdefault(space, KnownPlaces(space, spread=False))
         places = await known.places(self, user, kept_us)
-        if is_sure and (other := self._space_besides(places)):
+        if is_sure and (other := _space_besides(self, places)):
             if await unless_away(count_in(self, user, other)):
                 places = await known.places(self, user, 0)
         return facts_in(self, places)
@@ -65,17 +65,19 @@ class UserFacts(Facts):
         found = await self._with(scopes=statement.scopes)._found(_ADDING_US)
         return await facts_in(self, found._spaces)._propose(statement, *more, **options)
 
-    def _space_besides(self, places: Sequence[SpaceName]) -> SpaceName | None:
-        """Return the space that could be a further place of the user."""
-        both = self._space, group_of(self._space, self.scopes["user"])
-        return next((space for space in both if space not in places), None)
 
-    async def _with_former_place(self, found: Facts) -> Facts:
-        """Return the user's places with the one that has no facts now, but may have had some."""
-        other = not self._backend._lacks_groups(self._space) and self._space_besides(found._spaces)
-        if other and await unless_away(is_foreign(self, other)) is False:
-            return facts_in(self, [*found._spaces, other])
-        return found
+def _space_besides(facts: Facts, places: Sequence[SpaceName]) -> SpaceName | None:
+    """Return the space that could be a further place of the user of some facts."""
+    both = facts._space, group_of(facts._space, facts.scopes["user"])
+    return next((space for space in both if space not in places), None)
+
+
+async def with_former_place(facts: Facts, places: Sequence[SpaceName]) -> list[SpaceName]:
+    """Return a user's places, and the one that has no facts of the user but may have had some."""
+    other = not facts._backend._lacks_groups(facts._space) and _space_besides(facts, places)
+    if other and await unless_away(is_foreign(facts, other)) is False:
+        return [*places, other]
+    return [*places]
 
 
 async def with_other_place(facts: Facts) -> Facts:
@@ -108,7 +110,7 @@ def _passed_on(name: str) -> Callable[..., Any]:
         is_past = name in _OF_PAST or options.get("as_of")
         # One fact of the past that is found needs no other place, but a list may be incomplete.
         if is_past and name not in ("get", "history"):
-            found = await self._with_former_place(found)
+            found = facts_in(self, await with_former_place(self, found._spaces))
         try:
             # By its class, since a transaction has already registered this call.
             answer = await getattr(type(found), name)(found, *arguments, **options)
@@ -118,7 +120,10 @@ def _passed_on(name: str) -> Callable[..., Any]:
             if name not in _ASKING:
                 raise
             unknown = error
-        again = await (self._with_former_place(found) if is_past else self._found(is_sure=True))
+        if is_past:
+            again = facts_in(self, await with_former_place(self, found._spaces))
+        else:
+            again = await self._found(is_sure=True)
         if not {*again._spaces} <= {*found._spaces}:
             return await getattr(type(again), name)(again, *arguments, **options)
         if unknown is not None:

@@ -35,6 +35,7 @@ from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from crdtmem.api.facts.layout import places_of_user
+from crdtmem.api.facts.user_facts import with_former_place
 from crdtmem.api.lost_writes import goes_on
 from crdtmem.api.session import MemoryProtocol, Session
 from crdtmem.api.transfer.export import to_json
@@ -100,11 +101,13 @@ class ServedSpace:
     team: str = ""
     """The team whose findings the agent shares: see ``ServedTeam``."""
 
-    async def memories(self, session: Session) -> list[SpaceName]:
+    async def memories(self, session: Session, *, is_past: bool = False) -> list[SpaceName]:
         """Return the spaces with the memories and events; new ones go to the first."""
         if (user := self.scopes.get("user")) is None:
             return [self.space]
-        return await places_of_user(session.space(self.space).facts, user, spread=self.spread)
+        facts = session.space(self.space).facts.of(user=user)
+        places = await places_of_user(facts, user, spread=self.spread)
+        return await with_former_place(facts, places) if is_past else places
 
 
 class MemoryServer:
@@ -204,7 +207,7 @@ class MemoryServer:
         scopes = [_pseudonym(one) if name == "user" else one for name, one in served.scopes.items()]
         reach = "all" if served.everybody else served.tasks
         tasks = AgentTasks(memory, own, served.space, served.scopes.get("user"), reach)
-        places = await served.memories(session)
+        places = await served.memories(session, is_past=spec.name in ("history", "as_of"))
         graph = KnowledgeGraph(
             session, places, served.scopes, self._turns, everybody=served.everybody
         )

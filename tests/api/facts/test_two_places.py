@@ -209,6 +209,10 @@ def test_mcp_reads_changes_and_forgets_in_both_places(tmp_path):
         assert str(await own.get(bees)) == RAIN
         await mcp.result_of(client, "forget", id=(await own.add(GOATS)).id)
         assert [str(one) for facts in (own, grouped) for one in await facts.get_all()] == [RAIN]
+        await own.delete(bees)
+        await grouped.add(GOATS)
+        versions = (await mcp.result_of(client, "history", id=bees))["versions"]
+        assert [version["text"] for version in versions] == [None]
 
     async def body():
         server = MemoryServer(
