@@ -16,10 +16,10 @@ from crdtmem.agent.options import AgentOptions
 from crdtmem.api.facts.cross_encoder import load_cross_encoder
 from crdtmem.api.session import Session
 from crdtmem.common.event_loops import is_own_loop, running_loop
+from crdtmem.common.shared_cache import SharedCache
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.errors import CrdtmemError, Forbidden, LocalError, Unreachable
 from crdtmem.recall.embedders.static_files import download_hint
-from crdtmem.recall.shared_cache import SharedCache
 from crdtmem.synchronous.reach import AdapterMemory, can_block
 
 _log = logging.getLogger("crdtmem.agent")

@@ -18,9 +18,9 @@ from crdtmem.api.facts import Assembled, Fact
 from crdtmem.api.facts.checks import check_count
 from crdtmem.api.facts.reranking import Reranker
 from crdtmem.api.jobs.job import start_task
+from crdtmem.common.shared_cache import SharedCache
 from crdtmem.crdt.codec import plain
 from crdtmem.errors import InvalidValue
-from crdtmem.recall.shared_cache import SharedCache
 from crdtmem.teams.prompts import Shown, TeamPrompt
 from crdtmem.teams.team import Team
 from crdtmem.teams.topic_reader import TopicCache

@@ -191,10 +191,13 @@ def write_options[F: Callable[..., Any]](command: F) -> F:
     return author(trust(durability(command)))
 
 
-def _column_meanings(_context: object, _option: object, columns: Sequence[str]) -> dict[str, str]:
+def column_meanings(columns: Sequence[str]) -> dict[str, str]:
+    """Return the meaning of each column that ``column_option`` names."""
     for column in columns:
         if "=" not in column:
-            raise click.BadParameter(f"expected NAME=MEANING, got {column!r}")
+            raise click.BadParameter(
+                f"expected NAME=MEANING, got {column!r}", param_hint="--column"
+            )
     return dict(column.rpartition("=")[::2] for column in columns)
 
 
@@ -203,7 +206,6 @@ column_option = click.option(
     "columns",
     multiple=True,
     metavar="NAME=MEANING",
-    callback=_column_meanings,
     help="Say what a column or a field of JSON means for a fact: one of the known columns, as in "
     "Datum=valid_at, or metadata. Repeatable.",
 )

@@ -13,7 +13,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from crdtmem.cli.base import about_option, ask, column_option, node_options, parse_space
+from crdtmem.cli.base import (
+    about_option,
+    ask,
+    column_meanings,
+    column_option,
+    node_options,
+    parse_space,
+)
 from crdtmem.cli.exit_codes import exit_code_of, print_json
 from crdtmem.cli.operation_ids import counts_once
 from crdtmem.cli.progress import Watching
@@ -73,7 +80,7 @@ def import_command(
     space: str | None,
     user: str | None,
     encoding: str | None,
-    columns: dict[str, str],
+    columns: tuple[str, ...],
     restore: bool,
     spread: bool,
     about: str,
@@ -100,6 +107,7 @@ def import_command(
     _check_options(space, user, restore=restore, spread=spread)
     redirect = space is not None and user is None
     options: dict[str, Any] = {"restore": restore, "about": about, "spread": spread}
+    meanings = column_meanings(columns)
 
     async def run(client: Client) -> list[ImportTotals]:
         from crdtmem.agent.imported_turns import import_turns
@@ -118,8 +126,8 @@ def import_command(
                 Watching(f"importing {path.name}", quiet=as_json) as watching,
             ):
                 if redirect:
-                    require_one_space(read_events(held, encoding=encoding, columns=columns))
-                read = partial(read_events, held, encoding=encoding, columns=columns)
+                    require_one_space(read_events(held, encoding=encoding, columns=meanings))
+                read = partial(read_events, held, encoding=encoding, columns=meanings)
                 if user is None:
                     events = read(watching.update)
                     totals = await import_events(client, events, name, redirect=redirect, **options)

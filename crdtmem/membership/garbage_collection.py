@@ -332,6 +332,7 @@ class _Trial:
     replica = 1
     author = ""
     restores = False
+    subjects = frozenset[str]()
     trust_ordered = False
     outsiders = frozenset[int]()
     folds = Folds()

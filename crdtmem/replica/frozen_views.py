@@ -7,35 +7,35 @@ existed at the context are kept, each once: the views never hold more than the s
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterable
+from typing import Any
 
 from crdtmem.crdt.batch import Batch, SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.facts.user_spaces import main_space_of
-from crdtmem.crdt.policy import SYSTEM_SPACE, policy_space
+from crdtmem.crdt.policy import SYSTEM_SPACE, Policy, policy_space
 from crdtmem.crdt.subjects import is_by_erasure
 from crdtmem.crdt.table import State, Table
 from crdtmem.crdt.table_walks import TableViews
 from crdtmem.replica.derived_state import Policies
-
-if TYPE_CHECKING:
-    from crdtmem.replica.reader import ReadSide
+from crdtmem.replica.facts.users import UserSpaces
 
 
 class FrozenViews(TableViews):
     """The content of a replica's tables at ``vector``, as long as it is in ``replica.frozen``."""
 
-    def __init__(self, replica: ReadSide) -> None:
-        super().__init__(replica.state, 0)
-        self.vector = replica.state.vector.copy()
-        self.policy = replica.policy
-        self.kept = State(replica.state.shapes)
+    def __init__(
+        self, state: State, users: UserSpaces, policy: Callable[[SpaceName], Policy]
+    ) -> None:
+        super().__init__(state, 0)
+        self.vector = state.vector.copy()
+        self.policy = policy
+        self.kept = State(state.shapes)
         """A partial state with the former places of the keys that have changed."""
         self.is_spoiled = False
         """Whether an erasure has removed entries since, or the tables were replaced."""
-        self._users, self._has_policies = replica.facts.users, False
+        self._users, self._has_policies = users, False
         # By main space and id: the spaces in which a fact is kept.
         self._holders: dict[tuple[SpaceName, str], list[SpaceName]] = {}
 
@@ -51,7 +51,8 @@ class FrozenViews(TableViews):
                 self.policy, self._has_policies = policies.of, True
             table, kept = self.state.table(space, datatype), self.kept.table(space, datatype).slots
             for key in keys:
-                if key not in kept and self._is_older(place := table.slots.get(key)):
+                place: Any = table.slots.get(key)
+                if key not in kept and self._is_older(place):
                     kept[key] = dict(place) if table.nested else place
                     if datatype == FACT:
                         self._holders.setdefault((main_space_of(space), key), []).append(space)

@@ -62,7 +62,8 @@ class Export:
         self._spaces = None if space is None else with_groups(replica, space)
         self._among = covering(replica, space, among)
         self._runtime, self._slicer, self._now_us = runtime, slicer, runtime.date_us()
-        self._views, self._erasures = FrozenViews(replica), replica.erased.digest
+        self._views = FrozenViews(replica.state, replica.facts.users, replica.policy)
+        self._erasures = replica.erased.digest
         replica.frozen.append(self._views)
 
     def close(self) -> None:
@@ -129,8 +130,8 @@ class Export:
         extent = extent_of(state, *stream)
         cursor = extent.begin
         while not cursor.dominates(extent.end):
-            read = Archive.read, extent, cursor, "", _PAGE_EVENTS
-            page = await asyncio.to_thread(self._runtime.archive.ask, *read)
+            ask = self._runtime.archive.ask
+            page = await asyncio.to_thread(ask, Archive.read, extent, cursor, "", _PAGE_EVENTS)
             cursor = page.cursor
             yield page.rows
         if person is not None and person.with_deleted:

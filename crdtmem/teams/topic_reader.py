@@ -14,6 +14,7 @@ from typing import Final
 from crdtmem.api.facts import Facts
 from crdtmem.api.policies import find_policy
 from crdtmem.api.team_survey import Listed, version_of
+from crdtmem.common.shared_cache import SharedCache
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.entries import UNDOES, parse_dot
@@ -23,7 +24,6 @@ from crdtmem.crdt.facts.tally import overruled_by
 from crdtmem.crdt.facts.verdicts import has_effects
 from crdtmem.crdt.facts.votes import Voter, vote_of_claim, votes_of_claims
 from crdtmem.crdt.version_vector import AnyContext
-from crdtmem.recall.shared_cache import SharedCache
 from crdtmem.replica.facts.teams import named_resolver
 from crdtmem.replica.read_results import Reading
 from crdtmem.teams.origins import with_origins

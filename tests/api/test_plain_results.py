@@ -113,6 +113,7 @@ def test_each_class_of_results_can_be_the_type_of_a_response() -> None:
     arguments = (
         "crdtmem.api.streams.windows",
         "crdtmem.api.facts.decision",
+        "crdtmem.api.models",
         "crdtmem.teams.team",
     )
     kinds = [one for one in python_objects() if inspect.isclass(one)]

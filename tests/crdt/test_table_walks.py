@@ -384,7 +384,12 @@ def test_sliced_walks_stay_right_while_tables_are_packed_and_unpacked() -> None:
 
         works: list[Callable[[], Any]] = [
             lambda: mentions(state, MentionQuery(words="499")),
-            lambda: export_records(replica, FrozenViews(replica), now_us, [("app", USERS[1])]),
+            lambda: export_records(
+                replica,
+                FrozenViews(replica.state, replica.facts.users, replica.policy),
+                now_us,
+                [("app", USERS[1])],
+            ),
             lambda: keys(select_by_key(scan())),
             lambda: keys(NewestOrders().select(scan(newest=True))),
             lambda: count_items(scan()),

@@ -177,7 +177,8 @@ def test_export_keeps_merged_value_and_time_of_first_write() -> None:
     nodes[0].commit(operation("register", "k", "change", ["c"], {"a": 1, "b": 0}))
     exchange(nodes)
     replica = nodes[0].replica
-    records = list(filter(None, export_records(replica, FrozenViews(replica), NOW_US, [SPACE])))
+    views = FrozenViews(replica.state, replica.facts.users, replica.policy)
+    records = list(filter(None, export_records(replica, views, NOW_US, [SPACE])))
     records = [from_json(json.loads(json.dumps(to_json(record)))) for record in records]
     (fresh,) = fleet(1)
     fresh.now_us = NOW_US + 10**9

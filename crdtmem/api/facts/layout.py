@@ -22,10 +22,10 @@ from crdtmem.api.covered_spaces import possible_groups
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.facts import Facts
 from crdtmem.api.shards.tenants import placement_of, tenant_of
+from crdtmem.common.shared_cache import SharedCache
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.facts.user_groups import group_of
 from crdtmem.errors import CrdtmemError, Forbidden
-from crdtmem.recall.shared_cache import SharedCache
 
 _SAMPLED_GROUPS: Final = 3
 _OTHER_SHARD_S: Final = 0.5

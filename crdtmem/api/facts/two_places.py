@@ -107,7 +107,7 @@ class TwoPlaces(Facts):
     def _reader_of(self, scopes: Mapping[str, str]) -> Facts:
         return self._with(scopes=scopes, everybody=False)
 
-    def _places(self) -> list[Any]:
+    def _places(self) -> list[Facts]:  # type: ignore[override]
         return [*map(self._with, self._spaces)]
 
     async def _copies_of(self, fact_id: str | None, **options: Any) -> list[_Copy]:

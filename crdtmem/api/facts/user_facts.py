@@ -53,7 +53,9 @@ class UserFacts(Facts):
             return facts_in(self, await places_of_user(self, user))
         if len(kept) > _SPACES_KEPT:
             kept.clear()
-        known = kept.get(space) or kept.setdefault(space, KnownPlaces(space, spread=False))
+        if space not in kept:
+            kept[space] = KnownPlaces(space, spread=False)
+        known: KnownPlaces = kept[space]
         places = await known.places(self, user, kept_us)
         if is_sure and (other := _space_besides(self, places)):
             if await unless_away(count_in(self, user, other)):

@@ -252,8 +252,8 @@ def key_records(
 
 def _part_of(kind: DataType, place: Any, chosen: Chosen) -> Any:
     """Return a place with only the chosen entries."""
+    place = without_pending(place) if kind.code == FACT else place
     fields = place if kind.nested else {None: place}
-    fields = without_pending(fields) if kind.code == FACT else fields
     kept = {
         field: Siblings([entry for entry in as_siblings(fields.get(field)) if entry[0] in dots])
         for field, dots in chosen.items()
@@ -575,11 +575,11 @@ def _restated(
     elif kind.code == STREAM:
         # Concurrent entries of an attribute, or of a group's position, count as one value.
         for field in sorted(place):
-            dot, _, stamp = max(live := reader.live(place[field]))
+            dot, _, stamp = max(entries := reader.live(place[field]))
             if field.startswith(ATTRIBUTE):
-                yield field, [(dot, greatest_value(live), stamp)], False
+                yield field, [(dot, greatest_value(entries), stamp)], False
             elif field.startswith(GROUP):
-                yield field, [(dot, joined_position(live).flat(), stamp)], False
+                yield field, [(dot, joined_position(entries).flat(), stamp)], False
     else:
         for field in sorted(place, key=str):
             if kind.exists({field: place[field]}, reader):

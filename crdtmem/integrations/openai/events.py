@@ -10,10 +10,10 @@ from typing import Any, Final
 from agents.tracing import TracingProcessor, get_current_span, get_current_trace
 
 from crdtmem.agent import users_in
+from crdtmem.common.shared_cache import SharedCache
 from crdtmem.integrations.openai.session import CrdtSession
 from crdtmem.integrations.openai.users import Running, running
 from crdtmem.integrations.run_events import RunEvents
-from crdtmem.recall.shared_cache import SharedCache
 from crdtmem.synchronous import Shared
 
 _OPEN_SPANS: Final = 100_000

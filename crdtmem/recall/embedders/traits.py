@@ -21,11 +21,11 @@ from typing import Final, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from crdtmem.common.shared_cache import SharedCache
 from crdtmem.crdt.text.scripts import is_piece
 from crdtmem.recall.documents import ONE
 from crdtmem.recall.embedders.base import Attempt, Embedder, attempted
 from crdtmem.recall.query_terms import focused, is_english, question_words
-from crdtmem.recall.shared_cache import SharedCache
 from crdtmem.recall.vectors import Rows, cosines, inverse_lengths
 
 DEFAULT_FLOOR: Final = 200_000

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
-from crdtmem.recall.shared_cache import SharedCache
+from crdtmem.common.shared_cache import SharedCache
 
 
 def test_setting_renews_a_key_and_reading_does_not() -> None:
