@@ -16,8 +16,8 @@ from typing import Any, Final, NamedTuple
 
 from crdtmem.api.facts.claim_input import CheckedStatement
 from crdtmem.api.facts.conflicts import Disagreements
-from crdtmem.api.facts.deletion import DeletedFacts, total_of
-from crdtmem.api.facts.fact import Fact, Verdict, claims_of
+from crdtmem.api.facts.deletion import DeletedFacts, names_origin, total_of
+from crdtmem.api.facts.fact import Fact, Verdict, claims_of, is_ahead
 from crdtmem.api.facts.facts import LABELS, PARTS, Facts, Remembered
 from crdtmem.api.facts.hits import Recalled
 from crdtmem.api.facts.prompt import Assembled
@@ -59,14 +59,16 @@ def _leading_first(copies: list[_Copy]) -> list[_Copy]:
     Of two equal statements, the one that was replaced leads, unless the other was written since.
     """
     is_equal = len({str(copy.fact) for copy in copies}) == 1
+    is_plain = is_equal and not any(copy.fact.replaced_by for copy in copies)
 
     def rank(copy: _Copy) -> tuple[int, bool, int]:
         fact = copy.fact
         endings = [
             v.recorded_at_us for v in fact.verdicts if is_equal and v.relation == REPLACED_BY
         ]
-        began_us = fact.valid_at_us or fact.recorded_at_us
-        has_begun = (fact.valid_at_us or 0) <= copy.place._backend.now_us()
+        # Equal copies are changed one after the other, which must not swap them.
+        began_us = fact.valid_at_us or (fact.created_at_us if is_plain else fact.recorded_at_us)
+        has_begun = not is_ahead(fact, copy.place._backend.now_us())
         return fact.trust, has_begun, max([began_us, *endings])
 
     return sorted(copies, key=rank, reverse=True)
@@ -237,15 +239,19 @@ class TwoPlaces(Facts):
         said: Mapping[str, Any],
         dot: str | None = None,
     ) -> Remembered:
-        """Change the leading copy, or the one with the claim ``dot``; then make the other equal."""
+        """Change the leading copy, or the one with the claim ``dot``; then make the other equal.
+
+        A copy that has not begun keeps its value, like an upcoming claim in one place.
+        """
         copies = await self._copies_of(fact_id)
         chosen = [claim for copy in copies for claim in claims_of(copy.fact) if claim.dot == dot]
         copies.sort(key=lambda copy: dot not in [c.dot for c in claims_of(copy.fact.as_conflict())])
         done = await change(self._first_of(copies), _without_followers(expect, copies))
-        for other, _ in copies[1:] if done.id == fact_id else ():
+        for other, follower in copies[1:] if done.id == fact_id else ():
             names = () if said and said.keys() <= LABELS else PARTS
             stated = {name: getattr(next(iter(chosen), copies[0].fact), name) for name in names}
-            await Facts.update(other, fact_id, **{**stated, **said})
+            if not (names and is_ahead(follower, self._backend.now_us())):
+                await Facts.update(other, fact_id, **{**stated, **said})
         return done
 
     async def update(self, fact_id: str, *, expect: Any = None, **said: Any) -> Remembered:
@@ -284,10 +290,12 @@ class TwoPlaces(Facts):
         for at, replaced, name in (place, older, newer.id), (newer_place, newer, older.id):
             if relation == COMPATIBLE and name in replaced.replaced_by:
                 return await at._withdraw_ending(replaced, name)
-        if relation != REPLACES or older.trust > min(newer.trust, self._trust):
+        is_early = is_ahead(newer, self._backend.now_us())
+        if relation != REPLACES or is_early or older.trust > min(newer.trust, self._trust):
             raise ConditionFailed(
                 f"the verdict {relation!r:.40} cannot be stored: the facts lie in different spaces",
-                hint="update or delete a fact, or let it replace one without higher trust",
+                hint="update or delete a fact; only a fact that has begun replaces one in the "
+                "other space, and only one without higher trust",
             )
         older = other if isinstance(other, Fact) else older
         done = await place._apply(ending(place._space, older, newer.id, options.get("judge", "")))
@@ -316,14 +324,24 @@ class TwoPlaces(Facts):
         return done
 
     async def delete_all(self, **options: Any) -> DeletedFacts:
-        """Delete in both places. A hidden copy goes with the leading one, whatever it says."""
-        copies = await self._copies()
+        """Delete in both places. A hidden copy goes with the leading one, whatever it says.
+
+        An equal copy stays if the filter names an origin that it lacks, as an equal claim would.
+        """
+        copies, is_by_origin = await self._copies(), names_origin(options.get("where") or {})
         outcomes = [await Facts.delete_all(place, **options) for place in self._places()]
+        total = total_of(outcomes)
+        deleted, kept = total.deleted, total.kept
         for name, (leading, hidden) in copies.items():
-            if await leading.place.get(name) is None and await hidden.place.get(name) is not None:
+            left = [copy for copy in (leading, hidden) if await copy.place.get(name) is not None]
+            if not left:
+                deleted -= 1
+            elif len(left) == 1 and is_by_origin and str(leading.fact) == str(hidden.fact):
+                deleted, kept = deleted - 1, kept + 1
+            elif left[0] is hidden:
                 await Facts.delete(hidden.place, name, linked=False)
         after = max([outcome.after for outcome in outcomes if outcome.after], default=None)
-        return replace(total_of(outcomes), after=after)
+        return replace(total, deleted=deleted, kept=kept, after=after)
 
 
 def _without_followers(expect: AnyObserved | None, copies: Sequence[_Copy]) -> Observed | None:

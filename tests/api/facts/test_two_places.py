@@ -456,6 +456,54 @@ def test_fact_replaces_one_of_the_other_place_until_that_is_withdrawn(regions):
     assert not own.get(bees).replaced_by
 
 
+def test_update_leaves_the_upcoming_value_of_the_other_place(regions):
+    own, group = places(memory := regions.sync("eu"))
+    city = own.set("alice", "city", "Rome").id
+    group.set("alice", "city", "Oslo", valid_at=memory.now_us() + 86_400_000_000)
+    found(regions).update(city, object="Milan")
+    assert found(regions).get(city).object == "Milan"
+    regions.advance(days=2)
+    assert found(regions).get(city).object == "Oslo"
+
+
+@pytest.mark.parametrize("hidden", ["Rome", "Oslo"])
+def test_update_keeps_the_source_and_labels_of_the_leading_copy(regions, hidden):
+    own, group = places(regions.sync("eu"))
+    own.set("alice", "city", hidden, source="chat", metadata={"zip": "00100"})
+    regions.advance(1_000)
+    city = group.set("alice", "city", "Oslo", source="crm", metadata={"zip": "0150"}).id
+    before = found(regions).get(city)
+    regions.advance(1_000)
+    found(regions).update(city, confidence=0.5)
+    after = found(regions).get(city)
+    assert (after.object, after.confidence) == ("Oslo", 0.5)
+    assert (after.source, after.metadata) == (before.source, before.metadata)
+
+
+@pytest.mark.parametrize("source", ["chat", "crm"])
+def test_deletion_of_a_source_keeps_the_equal_copy_of_another(regions, source):
+    for place, own_source in zip(places(regions.sync("eu")), ("chat", "crm"), strict=True):
+        place.add(BEES, source=own_source)
+    done = found(regions).delete_all(where={"source": source})
+    assert (done.deleted, done.kept) == (0, 1)
+    assert {fact.source for fact in found(regions).get_all()} == {"chat", "crm"} - {source}
+
+
+def test_fact_of_both_places_counts_once_in_a_deletion(regions):
+    for place in places(regions.sync("eu")):
+        place.add(BEES)
+    assert (found(regions).delete_all().deleted, stored(regions)) == (1, [])
+
+
+def test_upcoming_fact_is_refused_as_replacement_across_places(regions):
+    own, group = places(memory := regions.sync("eu"))
+    bees = own.add(BEES).id
+    goats = group.add(GOATS, valid_at=memory.now_us() + 86_400_000_000).id
+    with pytest.raises(ConditionFailed, match="different spaces"):
+        found(regions).relate(goats, "replaces", bees)
+    assert not found(regions).get(bees).replaced_by
+
+
 def test_update_with_an_old_token_changes_neither_copy(regions):
     both, alice = places(regions.sync("eu")), found(regions)
     (pet,) = {facts.add(BEES, key="pet").id for facts in both}
