@@ -29,6 +29,9 @@ _TOPICS: Final = {
 _OF_HANDLES: Final = ("key", "name")
 """These attributes mean something else outside the handles of a space."""
 
+_PUBLIC_NAMES: Final = {"UserFacts": "Facts", "TwoPlaces": "Facts"}
+"""Internal classes, each with the public one as which a program knows it."""
+
 _READING: Final = re.compile(
     r"\.a?(get|read|search|find|recall|before|pop|list|view|load|batch|call|execute|take|claim)"
 )
@@ -68,7 +71,8 @@ def method_name(frame: FrameType, *, is_blocking: bool = False) -> str:
     if frame.f_code.co_varnames[:1] != ("self",):
         return frame.f_code.co_qualname
     has_twin = is_blocking and name[0] == "a" and hasattr(type(receiver), name[1:])
-    return f"{type(receiver).__name__}.{name[1:] if has_twin else name}"
+    kind = type(receiver).__name__
+    return f"{_PUBLIC_NAMES.get(kind, kind)}.{name[1:] if has_twin else name}"
 
 
 def describe_frame(frame: FrameType, name: str, *, has_options: bool = True) -> MethodCall:
