@@ -4,7 +4,3 @@ SWIM with Lifeguard, anti-entropy between member tables, a wide-area pool of gat
 packets. ``mesh`` is a pure state machine; ``driver`` and ``transport`` run it on asyncio. Payloads
 are opaque bytes. The package imports nothing of ``crdtmem``.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

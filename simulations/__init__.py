@@ -2,7 +2,3 @@
 
 ``python -m simulations --help`` lists what it can do.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

@@ -2,5 +2,3 @@
 
 It is the same for an embedded memory and a client. Imports ``replica`` and ``crdt``.
 """
-
-__all__: list[str] = []

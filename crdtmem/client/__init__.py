@@ -2,7 +2,3 @@
 
 Imports ``api``, ``replica`` and ``crdt``.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

@@ -12,7 +12,3 @@
 The package is pure: no sockets, clocks or randomness. It imports ``membership``, ``replica`` and
 ``crdt``.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

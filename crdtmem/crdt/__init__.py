@@ -3,7 +3,3 @@
 ``join`` and ``table`` join deltas. The package is pure: no asyncio, sockets, files or clocks. It
 imports only ``errors`` and ``wall_clock``.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

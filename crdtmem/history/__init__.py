@@ -13,5 +13,3 @@
 
 Imports ``runtime``, ``store``, ``api``, ``replica`` and ``crdt``.
 """
-
-__all__: list[str] = []

@@ -5,7 +5,3 @@ the store there and serves it on a control socket, and ``inspection`` answers fo
 ``reading_copy`` copies a store that may not be written. ``postgres`` shares a store on PostgreSQL.
 Imports ``node.rpc``, ``node.handlers``, ``node.health``, ``memory`` and ``client``.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

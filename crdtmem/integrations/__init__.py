@@ -13,7 +13,3 @@ An integration that needs a library has an extra that installs it, such as ``pip
 '.[langgraph]'``. It may import that library and the lower packages; nothing else in crdtmem imports
 an integration, except the commands that start it.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

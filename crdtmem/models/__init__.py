@@ -4,7 +4,3 @@
 quotes the provider's own words for it. ``chat_model`` asks for a JSON object, and ``cut_questions``
 notices a server that has dropped a part of the question. ``hub_models`` describes local models.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

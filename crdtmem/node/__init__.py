@@ -3,7 +3,3 @@
 ``handlers`` carry out the requests that ``rpc`` and ``http`` receive; ``peers`` holds the
 connections to other nodes. Imports ``memory`` and the packages that ``memory`` may import.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

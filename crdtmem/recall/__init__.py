@@ -4,5 +4,3 @@ An index is a function of the documents in it, and is rebuilt whenever it is los
 ``space_index.SpaceIndex`` searches one space and knows neither facts, replicas nor clocks;
 ``indexer`` keeps the indexes up to date with memory, and ``search`` answers questions.
 """
-
-__all__: list[str] = []

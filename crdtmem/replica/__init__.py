@@ -2,7 +2,3 @@
 
 Pure: no sockets, clocks or randomness. Imports ``crdt``.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

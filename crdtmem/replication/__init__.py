@@ -2,7 +2,3 @@
 
 Decides which delta goes to which peer. Pure. Imports ``replica`` and ``crdt``.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

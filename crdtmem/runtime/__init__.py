@@ -11,7 +11,3 @@
 
 Imports ``engine``, ``store`` and their imports.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

@@ -5,7 +5,3 @@ decides which claims a finding supersedes. ``topic_reader`` reads a ``topic`` wi
 ``prompts`` chooses topics, and ``lines`` words them. ``answers`` records which findings an answer
 was given, and ``handover`` passes a context on. ``arbiter`` runs the judge and the ``rules``.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

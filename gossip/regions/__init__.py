@@ -2,7 +2,3 @@
 
 Pure state machines. Imports ``pool``, and what ``pool`` may import.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

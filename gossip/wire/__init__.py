@@ -2,7 +2,3 @@
 
 Pure. Imports ``config``, ``messages`` and ``errors``.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

@@ -9,7 +9,3 @@
 - ``item_spaces`` has the spaces of a store's items, for the store and for imports.
 - ``plain_data`` decodes a value without running code, and ``view`` reads a checkpoint for people.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

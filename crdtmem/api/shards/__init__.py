@@ -3,5 +3,3 @@
 ``tenants`` finds a space's shard, ``answers`` merges answers, and ``one_store`` says that a store
 lacks the other shards.
 """
-
-__all__: list[str] = []

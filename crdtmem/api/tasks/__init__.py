@@ -3,5 +3,3 @@
 ``tasks`` has the queue's methods, ``requests`` asks a task's home for a decision, and ``worker``
 is the loop behind ``Tasks.work``.
 """
-
-__all__: list[str] = []

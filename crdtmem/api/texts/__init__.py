@@ -2,5 +2,3 @@
 
 Files and documents use it.
 """
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """Encoding of transactions, readings and queries between a client and a node."""
-
-__all__: list[str] = []

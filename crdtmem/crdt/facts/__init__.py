@@ -4,7 +4,3 @@
 - ``findings``, ``votes``, ``sides`` and ``tally`` decide the leader of a team's topic.
 - ``user_spaces`` and ``user_groups`` place a user's facts, and ``moves`` marks those on their way.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

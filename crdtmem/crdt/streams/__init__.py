@@ -9,7 +9,3 @@
 * ``lifetime``: when a stream of the Durable Streams protocol has ended and may be deleted.
 * ``summary``: the register in which a space keeps the summary of a stream.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

@@ -10,7 +10,3 @@
 * ``base64url``: encodes and decodes tokens and cursors.
 * ``counted``: formats amounts, such as "2 entries" and "1.5 MiB".
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

@@ -16,7 +16,3 @@ for a file, and the next host recognises a repeated write by its operation id.
 Calls are not queued in a table, because that would leave personal data on disk for erasures to
 find.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

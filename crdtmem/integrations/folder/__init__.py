@@ -11,7 +11,3 @@
 - ``resend`` writes the files again into a memory that has lost them.
 - ``conformance`` has checks for any program that syncs two folders.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

@@ -6,7 +6,3 @@
 - ``graph`` keeps the knowledge graph of MCP's reference memory server as facts.
 - ``team`` adds the tools of a team of agents.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

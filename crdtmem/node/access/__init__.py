@@ -1,3 +1,1 @@
 """API keys: their records, the rights that they grant, and the check of every request."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """Handlers of the control protocol's verbs, shared by the ``http`` and ``rpc`` packages."""
-
-__all__: list[str] = []

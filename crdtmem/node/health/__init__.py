@@ -2,7 +2,3 @@
 
 May import the parts of a node; only the node itself and its handlers import this package.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """The control socket: a Unix socket, and the protocol of its connections."""
-
-__all__: list[str] = []

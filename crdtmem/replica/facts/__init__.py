@@ -7,7 +7,3 @@
 * ``everybody``: searches all users' spaces without unpacking them.
 * ``listings``: lists the ids and the conflicts of all these facts.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

@@ -7,7 +7,3 @@
 * ``filter``: compiles ``where``.
 * ``cursor``: encodes the position at which the next page begins.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

@@ -27,7 +27,3 @@ passes the limit on siblings: ``single`` and ``put_group`` leave a key with sibl
 to the general path. No path takes an event to which a rule applies. A write that a fast path does
 not take is staged by a slower one.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

@@ -15,7 +15,3 @@
 
 ``runtime.subjects`` takes the requests, and removes the bytes from logs, checkpoints and archives.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

@@ -6,7 +6,3 @@
 
 The table of events and the archive are in ``store.streams``.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

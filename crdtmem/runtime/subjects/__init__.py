@@ -16,7 +16,3 @@
 - ``receipts``: builds and checks the signed proof.
 - ``export``: the filter that limits an export to one subject.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

@@ -13,7 +13,3 @@
 
 What it shares with SQLite is in ``store.sql``.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

@@ -5,7 +5,3 @@
 - ``log``: reads, cuts and quarantines the records of the log.
 - ``checkpoint``: writes, verifies and deletes checkpoints.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

@@ -7,7 +7,3 @@
 
 What it shares with PostgreSQL is in ``store.sql``.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

@@ -6,7 +6,3 @@
 - ``distinct``: reads pages that have one of these copies.
 - ``archive``: old events in object storage or a folder.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []

@@ -2,7 +2,3 @@
 
 ``docs/console.md`` is the guide, and lists how much data each page reads.
 """
-
-from __future__ import annotations
-
-__all__: list[str] = []
