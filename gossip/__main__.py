@@ -101,7 +101,7 @@ class _Member:
         keys = [bytes.fromhex(key) for key in given["key"]]
         self.ring = Keyring(keys) if keys else None
         self.seal = Seal(label, self.ring, secrets.token_bytes(SESSION_BYTES))
-        self.driver = Driver(Sockets(self._stream_seal), on_effect=self._print_effect, events=0)
+        self.driver = Driver(Sockets(self._stream_seal), on_effect=self._print_effect)
         self.mesh: Mesh | None = None
         self.broadcasts = 0
 

@@ -3,7 +3,7 @@
 One timer follows the machine's next deadline. When it fires late, because the loop was busy or the
 process was stopped, the input that waits in the sockets is read first: otherwise members whose
 answers are merely unread would look dead. Effects that are not about the network go to the
-embedding program, through a callback and a bounded queue.
+embedding program, through a callback.
 
 Effects are carried out in list order. Each exchange reports its outcome exactly once, unless the
 driver was closed. An exception from the machine stops the driver and is kept in ``defect``: a
@@ -19,7 +19,7 @@ import asyncio
 import logging
 import time
 from collections import Counter, deque
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
 from gossip.effects import (
@@ -32,7 +32,6 @@ from gossip.effects import (
 from gossip.errors import TransportError
 from gossip.transport.base import Transport
 
-_EVENTS: Final = 10_000
 _LATE_US: Final = 10_000
 _CATCH_UP_TURNS: Final = 64
 _log = logging.getLogger("gossip.driver")
@@ -83,8 +82,7 @@ class Driver:
 
     ``open`` binds the socket, so that the member's record can contain the address; ``start`` runs
     the machine. ``on_effect`` is called with every effect that is not about the network; it may
-    call ``command``, and an exception from it stops the driver. ``events`` is the capacity of the
-    queue behind ``events()``; 0 where that is not read.
+    call ``command``, and an exception from it stops the driver.
     """
 
     def __init__(
@@ -92,7 +90,6 @@ class Driver:
         transport: Transport,
         *,
         on_effect: Callable[[Effect], None] | None = None,
-        events: int = _EVENTS,
         steady: Callable[[], int] = steady_us,
         wall: Callable[[], int] = wall_us,
     ) -> None:
@@ -115,8 +112,6 @@ class Driver:
         self._effects: deque[Effect] = deque()
         self._executing = False
         self._exchanges: set[asyncio.Task[None]] = set()
-        self._events: deque[Effect] = deque(maxlen=events)
-        self._event_added = asyncio.Event()
         self._stopped = asyncio.Event()
         self._closed = False
 
@@ -159,7 +154,6 @@ class Driver:
             task.cancel()
         await asyncio.gather(*exchanges, return_exceptions=True)
         await self.transport.close()
-        self._event_added.set()
         self._stopped.set()
 
     async def wait_closed(self) -> None:
@@ -173,7 +167,7 @@ class Driver:
         """Whether the driver was closed, or stopped by a defect."""
         return self._closed
 
-    # ------------------------------------------------------------------ commands and events
+    # ------------------------------------------------------------------ commands
 
     def command(self, run: Callable[[int, int], list[Effect] | None]) -> None:
         """Call ``run(now_us, wall_us)``, and carry out the effects that it returns.
@@ -184,22 +178,6 @@ class Driver:
         if not self._closed:
             effects = run(self._steady(), self._wall()) or []
             self._step(lambda _now, _wall: effects)
-
-    async def events(self) -> AsyncIterator[Effect]:
-        """Yield effects that are not about the network, until the driver is closed; for one reader.
-
-        When the queue is full, the oldest effect is dropped and counted in ``counters``. Raises the
-        defect that stopped the driver.
-        """
-        while True:
-            while self._events:
-                yield self._events.popleft()
-            if self._closed:
-                if self.defect is not None:
-                    raise self.defect
-                return
-            self._event_added.clear()
-            await self._event_added.wait()
 
     # ------------------------------------------------------------------ input from the transport
 
@@ -262,17 +240,12 @@ class Driver:
                 self._report(effect)
 
     def _report(self, effect: Effect) -> None:
-        """Pass an effect that is not about the network to the callback and the event queue."""
-        if isinstance(effect, Warn) and self._on_effect is None:
-            # With a callback, the embedding program logs warnings itself.
-            _log.warning("%s: %s %s", effect.name, effect.message, effect.details)
-        if self._events.maxlen:
-            if len(self._events) == self._events.maxlen:
-                self.counters["events dropped"] += 1
-            self._events.append(effect)
-            self._event_added.set()
+        """Pass an effect that is not about the network to the callback."""
         if self._on_effect is not None:
             self._on_effect(effect)
+        elif isinstance(effect, Warn):
+            # With a callback, the embedding program logs warnings itself.
+            _log.warning("%s: %s %s", effect.name, effect.message, effect.details)
 
     async def _exchange(self, asked: Exchange) -> None:
         """Carry out one exchange, and pass its outcome to the machine."""
@@ -294,7 +267,6 @@ class Driver:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        self._event_added.set()
         self._stopped.set()
 
     # ------------------------------------------------------------------ the timer

@@ -191,23 +191,6 @@ def test_late_timer_fires_despite_constant_input() -> None:
     run(body)
 
 
-def test_events_are_bounded_and_end_with_driver() -> None:
-    async def body() -> None:
-        driver = await opened(Network(Random(1)), events=3)
-        driver.start(Script())
-        driver.command(lambda _now, _wall: [Deliver(number, b"") for number in range(5)])
-        assert driver.counters["events dropped"] == 2
-        seen = []
-        async for event in driver.events():
-            seen.append(event)
-            if len(seen) == 3:
-                asyncio.get_running_loop().call_soon(asyncio.ensure_future, driver.close())
-        assert seen == [Deliver(number, b"") for number in (2, 3, 4)]
-        await driver.wait_closed()
-
-    run(body)
-
-
 def test_callback_may_call_commands() -> None:
     async def body() -> None:
         seen: list[Effect] = []
@@ -243,9 +226,6 @@ def test_defect_of_machine_stops_driver() -> None:
         assert driver.closed
         with pytest.raises(ZeroDivisionError):
             await driver.wait_closed()
-        with pytest.raises(ZeroDivisionError):
-            async for _ in driver.events():
-                pass
         driver.on_datagram(b"?", "x:1")
         assert driver.counters["datagrams ignored"] == 1
         await driver.close()

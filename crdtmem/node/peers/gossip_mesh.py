@@ -166,7 +166,7 @@ class MeshMember:
 
     async def _open_datagrams(self, address: str) -> None:
         self._sockets = Sockets(self._connection_seal, routes=self._routes, listen_streams=False)
-        self.driver = Driver(self._sockets, on_effect=self._happened, events=0)
+        self.driver = Driver(self._sockets, on_effect=self._happened)
         await self.driver.open(address)
 
     def start(self, metadata: Mapping[str, bytes]) -> None:
