@@ -90,8 +90,7 @@ class Decider(ABC):
     def note(self, segment: Segment) -> None:
         """Note a published segment of a space with this label."""
         if segment.datatype == REGISTER:
-            keys = (segment.keys,) if type(segment.keys) is str else segment.keys
-            self._changed.update({(segment.space, key): None for key in keys})
+            self._changed.update({(segment.space, key): None for key in segment.written_keys})
 
     def note_commit(self, decision: DecisionTicket, *, refused: bool) -> None:
         """Release the registers of a decision whose commit has ended.

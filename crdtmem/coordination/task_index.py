@@ -120,7 +120,7 @@ class TaskIndex:
         index = self._spaces.get(segment.space)
         if index is None or segment.datatype != REGISTER:
             return
-        index.note((segment.keys,) if type(segment.keys) is str else segment.keys)
+        index.note(segment.written_keys)
         table = state.find(segment.space, REGISTER)
         held = max(len(index.noted), index.expiring_count)
         if table is None or not table.slots or held > 2 * len(table.slots) + _FEW:

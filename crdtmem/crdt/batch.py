@@ -26,8 +26,9 @@ for it.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import repeat
 from typing import Any, Final
 
 from msgpack import Unpacker
@@ -105,6 +106,21 @@ class Segment:
     values: Any
     superseded: Any
     stamp: Stamp
+
+    @property
+    def written_keys(self) -> Sequence[str]:
+        """The keys of the deltas. A key that all of them share is given once."""
+        return (self.keys,) if type(self.keys) is str else self.keys
+
+    @property
+    def distinct_keys(self) -> Iterable[str]:
+        """The keys of the deltas, each once."""
+        return (self.keys,) if type(self.keys) is str else dict.fromkeys(self.keys)
+
+    @property
+    def key_column(self) -> Iterable[str]:
+        """The key of each delta."""
+        return repeat(self.keys, self.count) if type(self.keys) is str else self.keys
 
     def deltas(self) -> Iterator[tuple[int, str, Field | None, Any, tuple[int, ...]]]:
         """Yield ``(dot, key, field, value, superseded dots)``; removals have the value ``REMOVED``.

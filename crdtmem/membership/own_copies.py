@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import repeat, starmap
+from itertools import starmap
 from typing import Any, Final, NamedTuple
 
 from cachetools import FIFOCache
@@ -346,9 +346,8 @@ def _count_in_bulk(copy: OwnCopy, segment: Segment, earlier: EarlierTotals) -> b
     assert values is not None
     if max(map(len, values)) > kind.width + 1:
         return False
-    keys = repeat(segment.keys) if type(segment.keys) is str else segment.keys
     births = [dot - value[0] for dot, value in enumerate(values, segment.first)]
-    totals = list(zip(keys, births, strict=False))
+    totals = list(zip(segment.key_column, births, strict=False))
     last = {total: index for index, total in enumerate(totals)}
     first = {totals[index]: index for index in range(len(totals) - 1, -1, -1)}
     for (key, birth), end in last.items():

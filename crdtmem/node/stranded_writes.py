@@ -93,9 +93,8 @@ def _has_data(store: Store, sequences: dict[int, range]) -> bool:
 def _is_data(segment: Segment) -> bool:
     if segment.space[-1:] == (SPACE_LABEL,):
         return not all(_is_about_waiting(key, value) for _, key, _, value, _ in segment.deltas())
-    keys = [segment.keys] if type(segment.keys) is str else segment.keys
     # Nothing says what a redacted segment was.
-    return not segment.space or any(is_data(segment.space, key) for key in keys)
+    return not segment.space or any(is_data(segment.space, key) for key in segment.written_keys)
 
 
 def _is_about_waiting(key: str, value: Any) -> bool:

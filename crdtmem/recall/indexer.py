@@ -363,7 +363,7 @@ class RecallIndexer:
         for batch in batches:
             has_batches = True
             for segment in batch.segments:
-                keys = (segment.keys,) if type(segment.keys) is str else segment.keys
+                keys = segment.written_keys
                 if segment.datatype == _FACT.code:
                     self._note_facts(segment.space, keys, removes=segment.values is None)
                 elif segment.space == SYSTEM_SPACE:

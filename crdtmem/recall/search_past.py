@@ -197,8 +197,7 @@ class _PastSpaces:
             if is_ours and not is_moved(segment.stamp.metadata) and self._late_count <= _MOST_LATE:
                 late = self._late.setdefault(segment.space, {})
                 before = len(late)
-                keys = (segment.keys,) if type(segment.keys) is str else segment.keys
-                late.update(dict.fromkeys(keys))
+                late.update(dict.fromkeys(segment.written_keys))
                 self._late_count += len(late) - before
 
     async def read_changed(self) -> None:

@@ -63,7 +63,7 @@ class DocumentConflicts:
             return
         changed, held = self._changed.setdefault(space, {}), self.held.get(space, {})
         size = len(changed)
-        for key in (segment.keys,) if isinstance(segment.keys, str) else segment.keys:
+        for key in segment.written_keys:
             if file_of(key) is None:
                 changed[key] = object()
                 if key in held:

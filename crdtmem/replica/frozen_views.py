@@ -43,7 +43,7 @@ class FrozenViews(TableViews):
         """Keep the places that some batches are about to change."""
         for segment in [segment for batch in batches for segment in batch.segments]:
             space, datatype = segment.space, segment.datatype
-            keys = (segment.keys,) if type(segment.keys) is str else segment.keys
+            keys = segment.written_keys
             self.is_spoiled |= is_by_erasure(segment.stamp, is_removal=segment.values is None)
             if space == SYSTEM_SPACE and not self._has_policies and any(map(policy_space, keys)):
                 policies = Policies(self.state)

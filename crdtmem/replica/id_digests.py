@@ -239,9 +239,8 @@ def _has_all_keys(segments: Sequence[Segment], steps: Sequence[_Step]) -> bool:
             if missing[step.space, step.key] > 1 and _counted(step) is None:
                 return False
     for segment in segments if missing else ():
-        keys = (segment.keys,) if type(segment.keys) is str else segment.keys
         space = main_space_of(segment.space)
-        for key in keys:
+        for key in segment.written_keys:
             missing.pop((space, key), None)
     return not missing
 

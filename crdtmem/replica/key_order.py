@@ -43,7 +43,7 @@ class KeyOrders:
         if not (self._orders or self._written or self.filters):
             return
         place = segment.space, segment.datatype
-        keys = (segment.keys,) if type(segment.keys) is str else segment.keys
+        keys = segment.written_keys
         self.filters.note(place, keys)
         for written in self._written.get(place, ()):
             written.update(dict.fromkeys(keys))

@@ -163,8 +163,7 @@ class LogOrders:
         """Note the entries that a published segment appended or removed as changed."""
         if not self._orders or segment.datatype != LogType.code:
             return
-        keys = (segment.keys,) if type(segment.keys) is str else segment.keys
-        noted = {key for key in keys if (segment.space, key) in self._orders}
+        noted = {key for key in segment.written_keys if (segment.space, key) in self._orders}
         if not noted:
             return
         changed: dict[str, list[Any]] = {}

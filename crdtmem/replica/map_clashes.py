@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Generator
 from copy import deepcopy
 from dataclasses import replace
-from itertools import chain, repeat
+from itertools import chain
 from typing import Any, Final
 
 from crdtmem.crdt.batch import Segment, SpaceName
@@ -65,8 +65,7 @@ class MapClashes:
             return
         changed = self._changed.setdefault(space, set())
         size = len(changed)
-        keys = repeat(segment.keys) if type(segment.keys) is str else segment.keys
-        changed.update(zip(keys, segment.fields, strict=False))
+        changed.update(zip(segment.key_column, segment.fields, strict=False))
         if size <= _MOST_CHANGED < len(changed):
             self._known.remove(space)
             self._unknown[space] = None

@@ -76,7 +76,7 @@ class ProlongationCounts:
         """Note a segment that was published."""
         if (counts := self.spaces.get(segment.space)) is None:
             return
-        keys: Iterable[str] = (segment.keys,) if type(segment.keys) is str else segment.keys
+        keys: Iterable[str] = segment.written_keys
         if PROLONGS not in segment.stamp.metadata:
             held = counts.by_datatype.get(segment.datatype)
             keys = [key for key in keys if key in held] if held else ()

@@ -66,8 +66,7 @@ class TraceCounts:
     def note(self, segment: Segment) -> None:
         """Note a segment that was published."""
         if segment.datatype == SET and (counts := self.spaces.get(segment.space)) is not None:
-            keys = (segment.keys,) if type(segment.keys) is str else {*segment.keys}
-            counts.recount(self._state.table(segment.space, SET), keys)
+            counts.recount(self._state.table(segment.space, SET), segment.distinct_keys)
 
     def forget(self) -> None:
         """Drop all counts, after the tables were replaced."""

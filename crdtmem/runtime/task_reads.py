@@ -192,7 +192,7 @@ class LocalTaskReads:
         for batch in batches:
             for segment in batch.segments:
                 if segment.space[-1] == SPACE_LABEL:
-                    for key in (segment.keys,) if type(segment.keys) is str else segment.keys:
+                    for key in segment.written_keys:
                         _wake(self._waiting.get((segment.space, key), ()))
 
     def close(self) -> None:

@@ -195,7 +195,7 @@ class Transactions(CallChecker):
             for transaction in self.history.transactions(batch)
             if transaction.first == applied.first
             for segment in transaction.segments
-            for key in ([segment.keys] if type(segment.keys) is str else segment.keys)
+            for key in segment.written_keys
         }
         for item in applied.asked:
             if applied.is_rescue and _may_leave_no_trace(item):

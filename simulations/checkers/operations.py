@@ -251,8 +251,9 @@ class Operations:
                             self._personal.setdefault(subject, set()).add(place)
                 elif name is not None and name.startswith(RESCUE_PREFIX):
                     for segment in written.segments:
-                        keys = [segment.keys] if type(segment.keys) is str else segment.keys
-                        self.unchecked.update((segment.space, segment.datatype, k) for k in keys)
+                        self.unchecked.update(
+                            (segment.space, segment.datatype, k) for k in segment.written_keys
+                        )
         for subject in self._history.erased & self._personal.keys():
             self.unchecked |= self._personal[subject]
 

@@ -499,8 +499,7 @@ class DataType(ABC):
         A key without a field stands for all its fields.
         """
         if self.leaves_behind(segment):
-            keys = (segment.keys,) if type(segment.keys) is str else segment.keys
-            for key in keys:
+            for key in segment.written_keys:
                 yield key, None
 
     def collect(self, view: WriteView, stable: Callable[[int], bool]) -> None:

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from dataclasses import replace
-from itertools import chain, repeat
+from itertools import chain
 from typing import Any, ClassVar, Final, cast
 
 from crdtmem.crdt.batch import Segment
@@ -319,8 +319,9 @@ class MapType(NestedType):
         """Yield the fields of typed members that ``collect`` has to examine later."""
         if segment.values is None or are_lone(segment.fields):
             return
-        keys = repeat(segment.keys) if type(segment.keys) is str else segment.keys
-        for key, field, value in zip(keys, segment.fields, segment.values, strict=False):
+        for key, field, value in zip(
+            segment.key_column, segment.fields, segment.values, strict=False
+        ):
             if type(field) is bytes and field[0] == ARRAY_OF_ONE:
                 continue
             member = parse_field(field)

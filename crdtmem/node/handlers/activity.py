@@ -262,7 +262,7 @@ def _activities_in(
     """Yield what the author of a segment did, each with the keys, tasks or events concerned."""
     author, region, space = segment.stamp.author, segment.stamp.region, segment.space
     datatype = DATATYPES_BY_CODE[segment.datatype].name
-    keys = [segment.keys] if type(segment.keys) is str else segment.keys
+    keys = segment.written_keys
     if datatype == "stream":
         for dot, stream, field, value, _ in segment.deltas():
             if field == EVENT and value is not REMOVED:

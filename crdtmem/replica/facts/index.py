@@ -342,10 +342,9 @@ class _Updates:
 
     def note(self, segment: Segment, users: UserSpaces, moment: int) -> None:
         """Note a segment of facts before its publication at ``moment``."""
-        keys = (segment.keys,) if type(segment.keys) is str else dict.fromkeys(segment.keys)
         main_space = main_space_of(segment.space)
         find = users.finder_of_writes(segment.space)
-        for key in keys:
+        for key in segment.distinct_keys:
             claims = without_pending(find(key) or {}).get(CLAIM)
             if claims is not None:
                 self._latest.append((moment, main_space, key, claims))

@@ -45,7 +45,7 @@ _FACTS_PER_SLICE: Final = 200
 
 def targets_of(segment: Segment, state: State, users: UserSpaces, own: int) -> list[Target]:
     """Return the visits that a published segment makes due; ``own`` is this replica's id."""
-    keys = [segment.keys] * segment.count if type(segment.keys) is str else segment.keys
+    keys = segment.key_column
     if segment.datatype == SET and segment.values is not None:
         return [(segment.space, key[len(MARKER) :]) for key in keys if is_marker_key(key)]
     if segment.datatype != FACT or is_moved(metadata := segment.stamp.metadata):
@@ -91,8 +91,10 @@ def changed_by(segment: Segment) -> set[str]:
     """Return the facts of which a segment changes a verdict, or replaces or removes a claim."""
     if segment.datatype != FACT or is_moved(segment.stamp.metadata):
         return set()
-    keys = [segment.keys] * segment.count if type(segment.keys) is str else segment.keys
-    pairs, rewrites = zip(keys, segment.fields, strict=True), segment.superseded is not None
+    pairs, rewrites = (
+        zip(segment.key_column, segment.fields, strict=True),
+        segment.superseded is not None,
+    )
     return {key for key, field in pairs if (rewrites if field == CLAIM else other_of(field))}
 
 

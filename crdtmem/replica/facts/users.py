@@ -316,7 +316,7 @@ class UserSpaces:
         space = segment.space
         if space in self._numbers and not self._is_behind(space):
             held = self._slots(space)
-            self._was_held.update({(space, key): key in held for key in _keys_of(segment)})
+            self._was_held.update({(space, key): key in held for key in segment.distinct_keys})
 
     def note(self, segment: Segment) -> None:
         """Update the locator after a segment of facts was published."""
@@ -324,10 +324,10 @@ class UserSpaces:
         if space not in self._numbers:
             # A user's space that is not discovered yet is read as a whole by ``catch_up``.
             if space in self._main_spaces:
-                self._note_shared(space, self._located(space, _keys_of(segment)))
+                self._note_shared(space, self._located(space, segment.distinct_keys))
             return
         main_space, held = main_space_of(space), self._slots(space)
-        for key in _keys_of(segment):
+        for key in segment.distinct_keys:
             was_held = self._was_held.pop((space, key), None)
             if was_held and key not in held:
                 self._locator.remove(main_space, key, self._numbers[space])
@@ -482,7 +482,3 @@ class UserSpaces:
         return lambda key: united(
             [in_main.get(key), *[slots(one).get(key) for one in self.candidates(main_space, key)]]
         )
-
-
-def _keys_of(segment: Segment) -> Iterable[str]:
-    return (segment.keys,) if type(segment.keys) is str else dict.fromkeys(segment.keys)

@@ -132,7 +132,7 @@ class PrefixCache[D: CacheEntry]:
         for batch in batches if self._entries else ():
             for segment in batch.segments:
                 space = composed(segment.space)
-                keys = (segment.keys,) if type(segment.keys) is str else segment.keys
+                keys = segment.written_keys
                 for changed in (
                     filter(None, map(policy_space, keys)) if space == SYSTEM_SPACE else ()
                 ):

@@ -108,7 +108,7 @@ class SubjectIndex:
         if segment.values is None:
             return
         table = self._state.table(segment.space, segment.datatype)
-        marks: Iterable[_Mark] = (segment.keys,) if type(segment.keys) is str else segment.keys
+        marks: Iterable[_Mark] = segment.written_keys
         if table.nested:
             marks = [(key, field) for _, key, field, _, _ in segment.deltas()]
         before = self._size
